@@ -6,6 +6,8 @@
 //!
 //! What went into it is found by looking through the workspace, not in cargo's list beside the binary: cargo writes
 //! that for `cargo build` only, so that in a fresh clone there is none.
+//!
+//! `FLOTILLA_TEST_BINARY` names another binary instead, such as a release on which a new test must fail.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,6 +28,9 @@ const OTHER_FOLDERS: [&str; 6] = ["target", "tests", "benches", "fuzz", "docs", 
 pub fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| {
+        if let Some(named) = std::env::var_os("FLOTILLA_TEST_BINARY") {
+            return named.into();
+        }
         let test = std::env::current_exe().expect("a running test knows its own executable");
         // target/<profile>/deps/<test>
         let profile = test.ancestors().nth(2).expect("a test lies two levels below the profile's directory");
