@@ -17,7 +17,7 @@ use crate::lane::{Attempt, Carried, Lane, Shared};
 use crate::operation::{Answered, Kind, Operation};
 use crate::session::{SessionTable, Ticket};
 use crate::space::Space;
-use crate::{Error, Reply};
+use crate::{Error, Reply, TimeSource};
 use bytes::Bytes;
 use proto::{Code, Consistency, Outcome, ShardId, keys_of_shards, shard_of};
 use std::sync::{Arc, OnceLock};
@@ -56,6 +56,8 @@ pub(crate) struct Terms {
     pub(crate) deadline: Duration,
     /// The trace that it is a part of, where the program has said one.
     pub(crate) trace: Option<TraceContext>,
+    /// Where the cluster time comes from, if not from a request to a node.
+    pub(crate) time_source: Option<Arc<dyn TimeSource>>,
 }
 
 impl Core {

@@ -7,7 +7,7 @@ use crate::directory::Directory;
 use crate::following::Following;
 use crate::http::Http;
 use crate::lane::Shared;
-use crate::lease::Lease;
+use crate::lease::{self, Lease, LeaseTtl};
 use crate::operation::{Deleted, Operation, Reply, Value, Written, owned};
 use crate::random::Random;
 use crate::scan::{Page, Range, Scan, last};
@@ -16,7 +16,7 @@ use crate::space::Space;
 use crate::transaction::{Draft, Transaction};
 use crate::transport::Transport;
 use crate::watch::{Watch, Watched};
-use crate::{Config, DEADLINE_MAX, Error};
+use crate::{Config, Credentials, DEADLINE_MAX, Error, TimeSource};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::{Consistency, Expect, LeaseId, Version};
@@ -128,7 +128,8 @@ impl Client {
 
     fn new(shared: Arc<Shared>, directory: Directory) -> Self {
         let (consistency, deadline) = (shared.config.consistency, shared.config.deadline);
-        let terms = Terms { space: Space::default(), consistency, following: None, deadline, trace: None };
+        let (following, trace, time_source) = (None, None, None);
+        let terms = Terms { space: Space::default(), consistency, following, deadline, trace, time_source };
         Self { core: Arc::new(Core::new(shared, directory)), terms }
     }
 
@@ -210,6 +211,17 @@ impl Client {
     #[must_use]
     pub fn with_trace(&self, trace: TraceContext) -> Self {
         Self { core: self.core.clone(), terms: Terms { trace: Some(trace), ..self.terms.clone() } }
+    }
+
+    /// This client with `source` answering [`time`](Self::time).
+    #[must_use]
+    pub fn with_time_source(&self, source: Arc<dyn TimeSource>) -> Self {
+        Self { core: self.core.clone(), terms: Terms { time_source: Some(source), ..self.terms.clone() } }
+    }
+
+    /// The token and the TLS settings that this client presents.
+    pub fn credentials(&self) -> &Credentials {
+        &self.core.shared.config.credentials
     }
 
     /// The value of `key`; `None` where it does not exist.
@@ -443,6 +455,14 @@ impl Client {
     /// [`Error::NotFound`] where it has ended; [`Error::Unavailable`] or [`Error::Rejected`].
     pub async fn resume_lease(&self, lease: LeaseId) -> Result<Lease, Error> {
         Lease::resume(self.core.clone(), self.terms.clone(), lease).await
+    }
+
+    /// How long a lease still lasts, by way of the node at `address`; `None` where it has ended or never was.
+    ///
+    /// # Errors
+    /// As [`look`](Self::look).
+    pub async fn lease_ttl(&self, address: &str, lease: LeaseId) -> Result<Option<LeaseTtl>, Error> {
+        lease::ttl(&self.core, address, lease, self.terms.deadline).await
     }
 
     /// The cluster as a node describes it now.

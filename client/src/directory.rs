@@ -281,6 +281,12 @@ impl Directory {
         if !path.starts_with('/') {
             return Err(Error::rejected(Code::BadRequest, format!("path must start with a slash: {path}")));
         }
+        let lane = self.lane_at(address).await?;
+        seen(&lane, path, self.shared.answer_timeout()).await.map_err(Fault::into_error)
+    }
+
+    /// The lane to the node at `address`, which must be one of the cluster's.
+    pub(crate) async fn lane_at(self: &Arc<Self>, address: &str) -> Result<Arc<Lane>, Error> {
         let known = || {
             lock(&self.view)
                 .peers
@@ -289,16 +295,13 @@ impl Directory {
                 .find(|lane| lane.address() == address)
                 .cloned()
         };
-        let lane = match known() {
-            Some(lane) => lane,
-            None => {
-                self.freshen().await;
-                let stranger =
-                    || Error::rejected(Code::BadRequest, format!("no node is at this address: {address}"));
-                known().ok_or_else(stranger)?
-            }
-        };
-        seen(&lane, path, self.shared.answer_timeout()).await.map_err(Fault::into_error)
+        if let Some(lane) = known() {
+            return Ok(lane);
+        }
+        self.freshen().await;
+        known().ok_or_else(|| {
+            Error::rejected(Code::BadRequest, format!("no node is at this address: {address}"))
+        })
     }
 
     /// What a node answers to a `GET` of `path`, within `patience`: one after the other is asked until one does.

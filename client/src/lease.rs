@@ -2,6 +2,7 @@
 
 use crate::Error;
 use crate::call::{Core, Terms};
+use crate::fault::Fault;
 use crate::operation::{Answered, Kind, Operation};
 use crate::post::{Twice, senseless};
 use crate::space::Space;
@@ -26,6 +27,16 @@ pub struct Lease {
     id: LeaseId,
     ttl: Duration,
     until: Instant,
+}
+
+/// How long a lease lasts, by replicated time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct LeaseTtl {
+    /// Each time that it is kept alive, in milliseconds.
+    pub ttl_ms: u64,
+    /// From the moment at which its shard answered, in milliseconds.
+    pub left_ms: u64,
 }
 
 /// What a node answers.
@@ -128,6 +139,25 @@ impl Lease {
 
     async fn say(&self, word: &str, deadline: Instant, twice: Twice) -> Result<Answer, Error> {
         ask(&self.core, &self.terms, &format!("/v1/leases/{}/{word}?", self.id), deadline, twice).await
+    }
+}
+
+/// See [`Client::lease_ttl`](crate::Client::lease_ttl).
+pub(crate) async fn ttl(
+    core: &Core,
+    address: &str,
+    lease: LeaseId,
+    timeout: Duration,
+) -> Result<Option<LeaseTtl>, Error> {
+    let path = format!("/v1/leases/{lease}?timeout={}", timeout.as_millis().max(1));
+    let lane = core.directory.lane_at(address).await?;
+    let response = lane.get(&path, timeout).await.map_err(|error| Fault::from(error).into_error())?;
+    if response.status == 200 {
+        return serde_json::from_slice(&response.body).map_err(senseless);
+    }
+    match Fault::of_refusal(&response) {
+        fault if response.status == 404 && !fault.is_unserved => Ok(None),
+        fault => Err(fault.into_error()),
     }
 }
 

@@ -82,6 +82,9 @@
 //! [`Client::lease`] grants a claim that ends by itself unless it is kept alive. Keys that are attached to it go with it, and a
 //! write that demands it takes effect only while it is alive.
 //!
+//! # Time
+//! [`Client::time`] reads the cluster's clock, which is the same for all nodes and clients whatever their wall clocks say.
+//!
 //! # What exactly once rests on
 //! - The server keeps a session's answers while it lives. A session lives an hour beyond its last write, but only
 //!   ten minutes where the server must make room for others: calls end within [`DEADLINE_MAX`], and a session
@@ -123,6 +126,7 @@ mod sequence;
 mod session;
 mod space;
 mod sync;
+mod time;
 mod topics;
 mod transaction;
 mod transport;
@@ -134,7 +138,7 @@ pub use config::{ATTEMPT_TIMEOUT_MAX, Config, DEADLINE_MAX};
 pub use credentials::Credentials;
 pub use error::Error;
 pub use http::Http;
-pub use lease::Lease;
+pub use lease::{Lease, LeaseTtl};
 pub use misfit::Misfit;
 pub use operation::{Deleted, Operation, Record, Reply, Value, Written};
 pub use proto::{
@@ -143,7 +147,8 @@ pub use proto::{
 pub use scan::{PAGE_BYTES, PAGE_RECORDS, Page, Range, Scan};
 pub use sequence::Numbered;
 pub use session::{IDLE_MAX, WINDOW};
-pub use topics::{Message, Published, Subscription};
+pub use time::{ClusterTime, TimeSource};
+pub use topics::{Delivery, Message, Published, Subscription};
 pub use traces::{Context as TraceContext, NoContext};
 pub use transaction::{Draft, Transacted, Transaction};
 pub use transport::{

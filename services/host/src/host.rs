@@ -4,14 +4,17 @@ mod page;
 
 pub use page::{Page, PageRequest, ServicePage};
 
+use crate::clock::ClusterClock;
 use crate::entrance::{Access, Entrance};
+use crate::environment::Environment;
 use crate::guard::Guard;
 use crate::log_tail::LogTail;
+use crate::pause::{PauseDetector, Paused};
 use crate::playground::Playground;
 use crate::settings::{DoorSettings, Settings};
 use access::Caller;
 use bytes::Bytes;
-use client::Client;
+use client::{Client, ClusterTime};
 use futures_util::future::BoxFuture;
 use proto::{NodeId, Right};
 use std::any::{Any, TypeId};
@@ -52,8 +55,9 @@ pub struct Host {
 /// What all services of a node share.
 pub(crate) struct Node {
     context: NodeContext,
-    guard: Option<Arc<Guard>>,
-    tracer: Tracer,
+    environment: Environment,
+    pauses: Arc<PauseDetector>,
+    clock: Arc<ClusterClock>,
     /// Set once all services have said their parts.
     pages: OnceLock<Vec<ServicePage>>,
     /// What services have in common, by its type.
@@ -79,6 +83,39 @@ impl Host {
     /// Keys there that begin with `tasks/` are the host's.
     pub fn space(&self) -> Client {
         self.node.context.founder.space(self.name())
+    }
+
+    /// The cluster's time, for everything that expires, is retained or is due. It waits for the cluster only at its first
+    /// use, after 5 s without one, and after a pause.
+    ///
+    /// # Errors
+    /// As [`Client::time`].
+    pub async fn time(&self) -> Result<ClusterTime, client::Error> {
+        self.client().time().await
+    }
+
+    /// How often this process has been paused for more than a second, a pause that has just ended included.
+    pub fn pause_count(&self) -> u64 {
+        self.node.pauses.count()
+    }
+
+    /// Ends after the first pause that follows this call.
+    pub fn next_pause(&self) -> BoxFuture<'static, ()> {
+        let (pauses, count) = (self.node.pauses.clone(), self.pause_count());
+        Box::pin(async move { pauses.after(count).await })
+    }
+
+    /// The output of `work`, unless the process is paused after this call: then `work` is dropped without being polled again.
+    /// A write that it has handed to the client may still take effect, so writes also need a condition.
+    ///
+    /// # Errors
+    /// [`Paused`].
+    pub fn unless_paused<F: Future>(
+        &self,
+        work: F,
+    ) -> impl Future<Output = Result<F::Output, Paused>> + use<F> {
+        let (pauses, count) = (self.node.pauses.clone(), self.pause_count());
+        async move { pauses.guard(count, work).await }
     }
 
     /// The node that this runs on.
@@ -211,11 +248,11 @@ impl Host {
 
     /// What doors that speak HTTP ask before they answer.
     pub(crate) fn guard(&self) -> Option<&Guard> {
-        self.node.guard.as_deref()
+        self.node.environment.guard.as_deref()
     }
 
     pub(crate) fn tracer(&self) -> &Tracer {
-        &self.node.tracer
+        &self.node.environment.tracer
     }
 
     pub(crate) fn tls(&self) -> &Tls {
@@ -228,8 +265,27 @@ impl Host {
 }
 
 impl Node {
-    pub(crate) fn new(context: NodeContext, guard: Option<Arc<Guard>>, tracer: Tracer) -> Arc<Self> {
-        Arc::new(Self { context, guard, tracer, pages: OnceLock::new(), shared: Mutex::default() })
+    pub(crate) fn new(mut context: NodeContext, environment: Environment) -> Arc<Self> {
+        let pauses = Arc::new(PauseDetector::new(context.node, environment.wall_clock.clone()));
+        let clients = (&context.client, &context.founder);
+        let clock = ClusterClock::new(context.node, clients, &environment, pauses.clone());
+        context.client = context.client.with_time_source(clock.clone());
+        context.founder = context.founder.with_time_source(clock.clone());
+        let (pages, shared) = Default::default();
+        Arc::new(Self { context, environment, pauses, clock, pages, shared })
+    }
+
+    pub(crate) fn clock(&self) -> &ClusterClock {
+        &self.clock
+    }
+
+    /// Detects pauses and compares the nodes' clocks, until it is dropped.
+    pub(crate) async fn watch_clocks(self: Arc<Self>) {
+        tokio::select! {
+            biased;
+            never = self.pauses.run() => match never {},
+            never = self.clock.run(|_skew_ms| ()) => match never {},
+        }
     }
 
     /// Shows all services each other's pages; the first call holds.

@@ -27,6 +27,10 @@
 //! In the cluster, and nowhere else: any node may take a service over at any moment. What it remembers beside that is a
 //! copy that it can do without.
 //!
+//! # Time and pauses
+//! A service reads the cluster's clock by [`Host::time`], never its machine's. When the process was paused, the host drops
+//! every task before it runs again and starts it anew; [`Host::unless_paused`] does the same for other work.
+//!
 //! # Example
 //! `services/sample` is a whole service, and docs/services.md explains it.
 //!
@@ -34,15 +38,18 @@
 //! - A task that runs on one node at a time and is cut off may have sent a write that takes effect after another node
 //!   began. Where that matters it writes with a condition.
 
+mod clock;
 mod command;
 mod connection;
 mod door;
 mod entrance;
+mod environment;
 mod error;
 mod guard;
 mod host;
 mod http;
 mod log_tail;
+mod pause;
 mod playground;
 mod problem;
 mod routes;
@@ -55,16 +62,19 @@ mod task;
 mod web;
 
 pub use access::{COOKIE, Caller};
+pub use clock::{CLOCK_KEY, CLOCK_PATH, CLOCK_SKEW_MS_MAX, CLOCK_SPACE, ClockSkew, NodeClock};
 pub use command::{Command, CommandOption, Tell, found_space};
 pub use connection::Connection;
 pub use door::{Datagram, Door};
 pub use entrance::{Access, Pass};
+pub use environment::{Environment, WallClock};
 pub use error::{Failure, deepest};
 pub use guard::Guard;
 pub use host::{Host, NodeContext, Page, PageRequest, ServicePage};
 pub use http::Visitor;
 pub use log_tail::{LogLine, LogTail};
 pub use maud::Markup;
+pub use pause::Paused;
 pub use playground::{Action, NodeState, Playground, PlaygroundNode};
 pub use problem::Problem;
 pub use proto::{NodeId, PROGRAM_HEADER, Right};

@@ -2,16 +2,21 @@
 
 use crate::door::Door;
 use crate::entrance::OWN_NAME;
+use crate::environment::Environment;
 use crate::guard::Guard;
 use crate::host::{Host, Node, NodeContext};
+use crate::problem::Problem;
 use crate::routes::{Routes, answering_all, switched_off};
 use crate::service::{Parts, Service};
 use crate::settings::{DoorSettings, Settings};
 use crate::status::{Part, PartStatus, metrics};
 use crate::supervisor::supervise;
 use crate::task::Task;
+use access::{Caller, What};
+use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
+use client::ClusterTime;
 use proto::Right;
 use serde::Serialize;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,6 +30,9 @@ pub struct Services {
     /// In the order in which they start; locked while they do.
     services: tokio::sync::Mutex<Vec<Assembled>>,
     parts: Arc<[Arc<Part>]>,
+    node: Arc<Node>,
+    /// Detects pauses and compares clocks, from the start on.
+    clock_task: Mutex<JoinSet<()>>,
 }
 
 /// A service whose routes answer.
@@ -77,7 +85,19 @@ impl Services {
         context: NodeContext,
         services: impl IntoIterator<Item = (Box<dyn Service>, Settings)>,
     ) -> (Self, Router) {
-        let node = Node::new(context, guard, tracer);
+        Self::assemble_with(Environment { guard, tracer, ..Environment::default() }, context, services)
+    }
+
+    /// The same, in an `environment` that says everything else.
+    ///
+    /// # Panics
+    /// As [`assemble`](Self::assemble).
+    pub fn assemble_with(
+        environment: Environment,
+        context: NodeContext,
+        services: impl IntoIterator<Item = (Box<dyn Service>, Settings)>,
+    ) -> (Self, Router) {
+        let node = Node::new(context, environment);
         let (mut router, mut pages) = (Router::new(), Vec::new());
         let mut assembled: Vec<Assembled> = Vec::new();
         for (service, settings) in services {
@@ -99,14 +119,23 @@ impl Services {
         }
         node.publish(pages);
         let parts: Arc<[Arc<Part>]> = assembled.iter().flat_map(Assembled::parts).collect();
-        let own = Host::new(node, OWN_NAME, Settings::default(), false);
-        let router = router.merge(views(parts.clone()).mount(&format!("/v1/{OWN_NAME}"), &own));
-        (Self { services: assembled.into(), parts }, answering_all(router))
+        let own = Host::new(node.clone(), OWN_NAME, Settings::default(), false);
+        let router = router.merge(views(parts.clone(), node.clone()).mount(&format!("/v1/{OWN_NAME}"), &own));
+        (
+            Self { services: assembled.into(), parts, node, clock_task: Mutex::default() },
+            answering_all(router),
+        )
     }
 
     /// Opens the doors and begins the tasks, service by service, where that was not done before. Every door that can be
     /// opened is open afterwards.
     pub async fn start(&self) {
+        {
+            let mut clock_task = self.clock_task.lock().unwrap_or_else(PoisonError::into_inner);
+            if clock_task.is_empty() {
+                clock_task.spawn(self.node.clone().watch_clocks());
+            }
+        }
         for service in &mut *self.services.lock().await {
             service.start().await;
         }
@@ -194,12 +223,24 @@ fn statuses(parts: &[Arc<Part>]) -> Vec<PartStatus> {
 }
 
 /// The paths that tell how the services fare.
-fn views(parts: Arc<[Arc<Part>]>) -> Routes {
+fn views(parts: Arc<[Arc<Part>]>, node: Arc<Node>) -> Routes {
     const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
     let counted = parts.clone();
-    Routes::new().get("/", Right::Read, async move || Json(View { parts: statuses(&parts) })).get(
-        "/metrics",
-        Right::Read,
-        async move || ([(CONTENT_TYPE, METRICS_TYPE)], metrics(&statuses(&counted))),
-    )
+    Routes::new()
+        .get("/", Right::Read, async move || Json(View { parts: statuses(&parts) }))
+        .get("/metrics", Right::Read, async move || {
+            ([(CONTENT_TYPE, METRICS_TYPE)], metrics(&statuses(&counted)))
+        })
+        .get("/clock", Right::Read, async move || Json(node.clock().own_clock()))
+        .get("/time", Right::Read, cluster_time)
+        .open()
+}
+
+/// `GET /v1/services/time`: for every valid token, however narrow, since every client of a service needs it.
+async fn cluster_time(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+) -> Result<Json<ClusterTime>, Problem> {
+    caller.may(Right::Read, What::Anything)?;
+    Ok(Json(host.time().await?))
 }

@@ -18,11 +18,15 @@ type Run = dyn Fn(Host) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync
 /// Work without a caller. It runs until the service is to stop, and again, after a growing pause, where it fails or
 /// panics. One that ends well is done: it does not run again on this node before the node's next start, and on no other
 /// as long as this node can say so.
+///
+/// When the process was paused for more than a second, the task is dropped before it runs again, and starts anew: it must not
+/// act on what it read, measured or queued before. State outside of its future is its own to discard.
 #[derive(Clone)]
 pub struct Task {
     pub(crate) name: &'static str,
     run: Arc<Run>,
     runs_alone: bool,
+    survives_pauses: bool,
 }
 
 impl Task {
@@ -32,7 +36,12 @@ impl Task {
         F: Fn(Host) -> R + Send + Sync + 'static,
         R: Future<Output = Result<(), Failure>> + Send + 'static,
     {
-        Self { name, run: Arc::new(move |host| Box::pin(run(host))), runs_alone: false }
+        Self {
+            name,
+            run: Arc::new(move |host| Box::pin(run(host))),
+            runs_alone: false,
+            survives_pauses: false,
+        }
     }
 
     /// A task that runs on one node at a time. When that node dies, or is cut off from the cluster, the task stops there,
@@ -46,8 +55,30 @@ impl Task {
         Self { runs_alone: true, ..Self::on_every_node(name, run) }
     }
 
+    /// Has the task go on after a pause of its process. For one that serves local clients or owns child processes, and decides
+    /// nothing from what it read before.
+    #[must_use]
+    pub fn surviving_pauses(self) -> Self {
+        Self { survives_pauses: true, ..self }
+    }
+
     /// Runs until the service stops, or until it is done or fails.
     pub(crate) async fn run(&self, host: &Host, part: &Part) -> Result<(), Failure> {
+        let mut is_done = false;
+        if self.survives_pauses {
+            return self.run_in_turn(host, part, &mut is_done).await;
+        }
+        loop {
+            match host.unless_paused(self.run_in_turn(host, part, &mut is_done)).await {
+                Ok(ended) => return ended,
+                Err(_) if host.is_stopping() => return Ok(()),
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Runs the task here, or takes turns with other nodes. After a pause the cluster confirms the turn anew.
+    async fn run_in_turn(&self, host: &Host, part: &Part, is_done: &mut bool) -> Result<(), Failure> {
         if !self.runs_alone {
             part.is("running");
             return self.run_here(host).await;
@@ -55,18 +86,19 @@ impl Task {
         let (node, service) = (host.node(), host.name());
         let duty = Duty::new(&host.space(), format!("tasks/{}", self.name), node.to_string());
         loop {
-            part.is("waiting");
+            part.is(if *is_done { "done" } else { "waiting" });
             let mut turn = tokio::select! {
                 biased;
                 () = host.stopping() => return Ok(()),
                 turn = duty.begin() => turn,
             };
-            part.is("running");
-            tracing::info!(%node, service, task = self.name, "task runs on this node");
-            let mut is_done = false;
             let work = async {
-                self.run_here(host).await?;
-                is_done = true;
+                if !*is_done {
+                    part.is("running");
+                    tracing::info!(%node, service, task = self.name, "task runs on this node");
+                    self.run_here(host).await?;
+                    *is_done = true;
+                }
                 // Done, or told to stop: no other node is to begin it while this one can say so.
                 part.is("done");
                 host.stopping().await;
@@ -78,7 +110,7 @@ impl Task {
                     return ended;
                 }
                 // Another node may begin it anew, this one does not.
-                None if is_done => return Ok(()),
+                None if *is_done => return Ok(()),
                 None => tracing::warn!(
                     %node,
                     service,

@@ -1,0 +1,287 @@
+//! The cluster clock of one node: what [`Client::time`] answers to services.
+//!
+//! ```text
+//!   lease's remaining time ──▶ anchor ──▶ estimate ──▶ cluster time ─┐
+//!                                ▲ offset                            ├─▶ ClusterTime
+//!   nodes' wall clocks ──▶ monitor, majority ──▶ time of day ────────┘
+//! ```
+//! Durations never depend on a wall clock: cluster time is the replicated time of one lease. The wall clocks of most nodes
+//! only set its start and its offset to the time of day. The clock is read on demand, so an idle cluster writes nothing for it.
+
+mod anchor;
+mod estimate;
+mod majority;
+mod monitor;
+
+pub use anchor::{CLOCK_KEY, CLOCK_SPACE};
+pub use majority::CLOCK_SKEW_MS_MAX;
+pub use monitor::{CLOCK_PATH, ClockSkew, NodeClock};
+
+use crate::environment::Environment;
+use crate::pause::{GAP_MS_MAX, PauseDetector};
+use anchor::{Anchor, AnchorStore, StoredAnchor};
+use client::{Client, ClusterTime, Error, TimeSource};
+use estimate::{Estimate, Reading, VALIDITY};
+use futures_util::future::BoxFuture;
+use majority::WallRange;
+use monitor::ClockMonitor;
+use proto::NodeId;
+use std::convert::Infallible;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+/// An older reading is still used, and a new one is taken in the background.
+const REFRESH_AGE: Duration = Duration::from_millis(500);
+
+/// The least time between two attempts to read the clock that fail.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// How often the wall clocks are polled: in general, and after a start or a step, which is so many polls long.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const FAST_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const FAST_POLLS: u32 = 10;
+
+/// How often a clock that exists is read though no service uses it, so that its lease is renewed in time.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// The cluster's time of day is corrected when it is further from most nodes' clocks, in milliseconds.
+const OFFSET_TOLERANCE_MS: u64 = 20;
+
+/// A reading that is so many milliseconds before an earlier one of the same lease shows that the lease was kept alive.
+const REWIND_MS_MAX: u64 = 60_000;
+
+/// How many polls without a majority come before a new clock starts at this node's own time.
+const START_POLLS_MAX: u32 = 3;
+
+/// See the [module](self).
+pub(crate) struct ClusterClock {
+    this: Weak<Self>,
+    node: NodeId,
+    store: AnchorStore,
+    monitor: ClockMonitor,
+    pauses: Arc<PauseDetector>,
+    cache: Mutex<Cache>,
+    /// The error of the refresh that ended last.
+    refreshed: watch::Sender<Option<Error>>,
+}
+
+#[derive(Default)]
+struct Cache {
+    estimate: Option<Estimate>,
+    /// The newest reading, and its anchor.
+    last: Option<(Anchor, Reading)>,
+    /// The count of pauses when that reading began. It is not used after another.
+    pause_count: u64,
+    is_refreshing: bool,
+}
+
+impl ClusterClock {
+    pub(crate) fn new(
+        node: NodeId,
+        (client, founder): (&Client, &Client),
+        environment: &Environment,
+        pauses: Arc<PauseDetector>,
+    ) -> Arc<Self> {
+        let (wall_clock, skew) = (environment.wall_clock.clone(), environment.clock_skew.clone());
+        Arc::new_cyclic(|this| Self {
+            this: this.clone(),
+            node,
+            store: AnchorStore::new(client, founder),
+            monitor: ClockMonitor::new(node, client.clone(), wall_clock, skew, pauses.clone()),
+            pauses,
+            cache: Mutex::default(),
+            refreshed: watch::Sender::new(None),
+        })
+    }
+
+    pub(crate) fn own_clock(&self) -> NodeClock {
+        self.monitor.own_clock()
+    }
+
+    /// Polls the wall clocks, tells `on_skew` how far this node's is ahead, and keeps the clock's lease from ending.
+    pub(crate) async fn run(&self, on_skew: impl Fn(i64)) -> Infallible {
+        let (mut fast_polls, mut upkeep) = (FAST_POLLS, Instant::now() + UPKEEP_INTERVAL);
+        loop {
+            self.monitor.poll().await;
+            on_skew(self.own_clock().skew_ms);
+            if Instant::now() >= upkeep
+                && let Ok(stored) = self.store.load().await
+            {
+                upkeep = Instant::now() + UPKEEP_INTERVAL;
+                if stored.anchor.is_some() {
+                    self.start_refresh(&mut self.lock());
+                }
+            }
+            fast_polls = fast_polls.saturating_sub(1);
+            let is_fast = fast_polls > 0 || self.monitor.has_pending_step();
+            tokio::select! {
+                biased;
+                () = self.pauses.clock_stepped() => fast_polls = FAST_POLLS,
+                () = sleep(if is_fast { FAST_POLL_INTERVAL } else { POLL_INTERVAL }) => {}
+            }
+        }
+    }
+
+    /// Reads the clock in a task of its own, so that callers who give up do not cancel it for the others.
+    fn start_refresh(&self, cache: &mut Cache) {
+        let Some(this) = self.this.upgrade().filter(|_| !cache.is_refreshing) else { return };
+        cache.is_refreshing = true;
+        tokio::spawn(async move {
+            let error = this.refresh().await.err();
+            if let Some(error) = &error {
+                tracing::debug!(node = %this.node, %error, "the cluster time was not read");
+                sleep(RETRY_DELAY).await;
+            }
+            this.lock().is_refreshing = false;
+            this.refreshed.send_replace(error);
+        });
+    }
+
+    /// Takes one reading, or anchors the clock so that the next attempt can.
+    async fn refresh(&self) -> Result<(), Error> {
+        let pause_count = self.pauses.count();
+        if !self.monitor.is_current() || self.monitor.addresses().is_empty() {
+            self.monitor.poll().await;
+        }
+        let stored = self.store.load().await?;
+        let Some(anchor) = stored.anchor else { return self.anchor_anew(stored).await };
+        let reading = self.store.read(anchor, &self.monitor.addresses()).await?;
+        let Some(reading) = reading.filter(|reading| !self.is_rewound(anchor, *reading)) else {
+            return self.anchor_anew(stored).await;
+        };
+        let reading = self.correct_offset(stored, anchor, reading).await;
+        self.remember(anchor, reading, pause_count);
+        if anchor.is_due_for_renewal(reading.time.earliest_ms()) {
+            self.store.create(stored, reading).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether a caller has kept the clock's lease alive, which turns the clock back to the lease's start.
+    fn is_rewound(&self, anchor: Anchor, reading: Reading) -> bool {
+        self.lock().last.is_some_and(|(before, last)| {
+            before.has_lease_of(anchor)
+                && reading.time.latest_ms().saturating_add(REWIND_MS_MAX) < last.time.earliest_ms()
+        })
+    }
+
+    /// Starts the clock at the time of day. One whose lease is gone, as after a restore, keeps its offset to that.
+    async fn anchor_anew(&self, stored: StoredAnchor) -> Result<(), Error> {
+        // Another node may have corrected the stored offset by a clock that was turned back.
+        let last =
+            self.lock().last.filter(|(last, _)| stored.anchor.is_none_or(|now| now.has_lease_of(*last)));
+        let last_offset_ms = last.map(|(_, last)| last.time.wall_offset_ms());
+        let offset_ms = last_offset_ms.or(stored.anchor.map(|anchor| anchor.wall_offset_ms)).unwrap_or(0);
+        let wall = self.agreed_wall_time().await;
+        let time_ms = ClusterTime::new(0, 0, offset_ms).to_cluster_ms(wall.low_ms);
+        self.store.create(stored, Reading::between(wall.at, wall.at, time_ms, offset_ms)).await
+    }
+
+    /// The time of day by most nodes; by this node alone if the others cannot be asked by HTTP.
+    async fn agreed_wall_time(&self) -> WallRange {
+        for _ in 0..START_POLLS_MAX {
+            self.monitor.poll().await;
+            if let Some(agreed) = self.monitor.agreed() {
+                return agreed;
+            }
+        }
+        tracing::warn!(node = %self.node, "most nodes do not answer by HTTP; the cluster time starts at this node's clock");
+        self.monitor.read_own()
+    }
+
+    /// Stores another offset where most nodes say that the cluster's time of day is wrong, as it is after a downtime.
+    async fn correct_offset(&self, stored: StoredAnchor, anchor: Anchor, reading: Reading) -> Reading {
+        let correction = || wall_offset_by(self.monitor.confirmed()?, reading);
+        if correction().is_none() {
+            return reading;
+        }
+        // The last poll may be from before a pause that no clock of this machine has shown.
+        self.monitor.poll().await;
+        let Some(wall_offset_ms) = correction() else { return reading };
+        if let Err(error) = self.store.replace(stored, anchor.with_wall_offset(wall_offset_ms)).await {
+            tracing::debug!(node = %self.node, %error, "the offset to the time of day was not stored");
+        }
+        let time = ClusterTime::new(reading.time.earliest_ms(), reading.time.latest_ms(), wall_offset_ms);
+        Reading { time, ..reading }
+    }
+
+    fn remember(&self, anchor: Anchor, reading: Reading, pause_count: u64) {
+        let mut cache = self.lock();
+        // Cluster time that has run ahead of this machine's clocks shows that they stood still.
+        let expected_ms = cache.last.map(|(_, last)| last.extrapolate(reading.at).latest_ms());
+        let gap_ms =
+            expected_ms.map_or(0, |expected_ms| reading.time.earliest_ms().saturating_sub(expected_ms));
+        if gap_ms > GAP_MS_MAX && cache.pause_count == pause_count {
+            self.pauses.report(gap_ms);
+        }
+        match &mut cache.estimate {
+            Some(estimate) => estimate.add(reading),
+            None => cache.estimate = Some(Estimate::new(reading)),
+        }
+        (cache.last, cache.pause_count) = (Some((anchor, reading)), pause_count);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Cache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The offset that brings the time of day of `reading` within what most nodes say; `None` if it is there.
+fn wall_offset_by(majority: WallRange, reading: Reading) -> Option<i64> {
+    let now = Instant::now();
+    let (majority, time) = (majority.extrapolate(now), reading.extrapolate(now));
+    let own = WallRange { low_ms: time.wall_ms(), high_ms: time.to_wall_ms(time.latest_ms()), at: now };
+    let lead_ms = majority.lead_of(own);
+    (lead_ms.unsigned_abs() > OFFSET_TOLERANCE_MS).then(|| {
+        // The lower bounds, so that the time of day is rather late than early.
+        let target_ms = if lead_ms < 0 {
+            majority.low_ms
+        } else {
+            majority.low_ms.max(majority.high_ms.saturating_sub(CLOCK_SKEW_MS_MAX))
+        };
+        let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
+        signed(target_ms) - signed(time.latest_ms())
+    })
+}
+
+impl TimeSource for ClusterClock {
+    fn cached(&self) -> Option<ClusterTime> {
+        let (pause_count, mut cache) = (self.pauses.count(), self.lock());
+        let now = Instant::now();
+        let estimate = cache.estimate.as_ref().filter(|_| cache.pause_count == pause_count);
+        let valid = estimate
+            .map(|estimate| (estimate.age(now), estimate.time(now)))
+            .filter(|(age, _)| *age <= VALIDITY);
+        if valid.is_none_or(|(age, _)| age > REFRESH_AGE) {
+            self.start_refresh(&mut cache);
+        }
+        valid.map(|(_, time)| time)
+    }
+
+    fn fetch(&self) -> BoxFuture<'_, Result<ClusterTime, Error>> {
+        Box::pin(async {
+            let mut refreshed = self.refreshed.subscribe();
+            let mut refusal = None;
+            loop {
+                if let Some(time) = self.cached() {
+                    return Ok(time);
+                }
+                if let Some(refusal) = refusal {
+                    return Err(refusal);
+                }
+                refreshed.changed().await.expect("the clock holds the sender");
+                // The caller's deadline ends the wait for a quorum; a refusal would only be repeated.
+                refusal = refreshed.borrow().clone().filter(|error| matches!(error, Error::Rejected { .. }));
+            }
+        })
+    }
+}
+
+impl fmt::Debug for ClusterClock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "cluster clock of {}", self.node)
+    }
+}

@@ -1,0 +1,123 @@
+//! Reads replicated time from the store: one key names a lease that is never kept alive, and the cluster time at which it ends.
+//!
+//! The lease's remaining time is replicated, survives restarts and moves with its shard, so the cluster time is its end minus
+//! what remains. The key also holds the offset to the time of day. Every write of the key is conditional.
+
+use super::estimate::Reading;
+use client::{Client, Code, Consistency, Error, Expect, LeaseId, LeaseTtl, Value};
+use proto::LEASE_TTL_MS_MAX;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The space and the key of the cluster clock.
+pub const CLOCK_SPACE: &str = "flotilla-clock";
+/// See [`CLOCK_SPACE`].
+pub const CLOCK_KEY: &str = "clock";
+
+/// Each lease is shorter than the longest by up to so many milliseconds. Its TTL then tells it from another cluster's lease of
+/// the same number, after a restore.
+const TTL_VARIATION_MS: u64 = 1 << 30;
+
+/// How long one node may take to look at the lease.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The key's value, as JSON.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Anchor {
+    lease: u64,
+    ttl_ms: u64,
+    /// The cluster time at which the lease ends.
+    end_ms: u64,
+    /// The Unix time minus the cluster time.
+    pub(super) wall_offset_ms: i64,
+}
+
+/// The key as it was read.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StoredAnchor {
+    /// `None` if the key is absent or damaged.
+    pub(super) anchor: Option<Anchor>,
+    unchanged: Expect,
+}
+
+/// Reads and writes the key, and looks at its lease.
+pub(super) struct AnchorStore {
+    /// Finds the space absent where the clock was never used.
+    reader: Client,
+    /// Creates the space.
+    writer: Client,
+}
+
+impl Anchor {
+    pub(super) fn has_lease_of(self, other: Self) -> bool {
+        (self.lease, self.ttl_ms) == (other.lease, other.ttl_ms)
+    }
+
+    pub(super) fn with_wall_offset(self, wall_offset_ms: i64) -> Self {
+        Self { wall_offset_ms, ..self }
+    }
+
+    /// Whether less than half of the lease is left at `time_ms`.
+    pub(super) fn is_due_for_renewal(self, time_ms: u64) -> bool {
+        self.end_ms.saturating_sub(time_ms) < self.ttl_ms / 2
+    }
+}
+
+impl AnchorStore {
+    pub(super) fn new(client: &Client, founder: &Client) -> Self {
+        let reader = client.space(CLOCK_SPACE).with_consistency(Consistency::Linearizable);
+        Self { reader, writer: founder.space(CLOCK_SPACE) }
+    }
+
+    pub(super) async fn load(&self) -> Result<StoredAnchor, Error> {
+        let value = match self.reader.get(CLOCK_KEY).await {
+            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => None,
+            value => value?,
+        };
+        let anchor = value.as_ref().and_then(|value| serde_json::from_slice(&value.bytes).ok());
+        Ok(StoredAnchor { anchor, unchanged: Value::unchanged(value.as_ref()) })
+    }
+
+    /// Writes `anchor` unless another node has changed the key since it was `stored`; returns whether it did.
+    pub(super) async fn replace(&self, stored: StoredAnchor, anchor: Anchor) -> Result<bool, Error> {
+        let json = serde_json::to_vec(&anchor).expect("numbers are JSON");
+        match self.writer.put_if(CLOCK_KEY, json, stored.unchanged).await {
+            Ok(_) => Ok(true),
+            Err(Error::VersionMismatch { .. } | Error::NotFound) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The cluster time by the first of `addresses` that answers; `None` if the lease is gone.
+    pub(super) async fn read(&self, anchor: Anchor, addresses: &[String]) -> Result<Option<Reading>, Error> {
+        let reader = self.reader.with_deadline(LOOKUP_TIMEOUT)?;
+        let mut last = "no node is known".to_owned();
+        for address in addresses {
+            let sent = Instant::now();
+            match reader.lease_ttl(address, LeaseId(anchor.lease)).await {
+                Ok(Some(LeaseTtl { ttl_ms, left_ms, .. })) if ttl_ms == anchor.ttl_ms && left_ms > 0 => {
+                    let time_ms = anchor.end_ms.saturating_sub(left_ms);
+                    return Ok(Some(Reading::between(sent, Instant::now(), time_ms, anchor.wall_offset_ms)));
+                }
+                Ok(_) => return Ok(None),
+                Err(why) => last = format!("{address}: {why}"),
+            }
+        }
+        let attempts = u32::try_from(addresses.len()).unwrap_or(u32::MAX);
+        Err(Error::Unavailable { attempts, last: format!("the cluster time cannot be read: {last}") })
+    }
+
+    /// Anchors the clock to a new lease, on which it goes on from `reading`. Of several nodes that do so at once, one succeeds.
+    pub(super) async fn create(&self, stored: StoredAnchor, reading: Reading) -> Result<(), Error> {
+        // The lease begins no earlier than it is requested, so the clock never gains by this.
+        let time = reading.extrapolate(Instant::now());
+        let ttl_ms = LEASE_TTL_MS_MAX - 1 - time.earliest_ms() % TTL_VARIATION_MS;
+        let lease = self.writer.lease_near(CLOCK_KEY, Duration::from_millis(ttl_ms)).await?;
+        let (end_ms, wall_offset_ms) = (time.earliest_ms().saturating_add(ttl_ms), time.wall_offset_ms());
+        match self.replace(stored, Anchor { lease: lease.id().0, ttl_ms, end_ms, wall_offset_ms }).await? {
+            true => Ok(()),
+            false => lease.revoke().await,
+        }
+    }
+}

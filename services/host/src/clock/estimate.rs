@@ -1,0 +1,172 @@
+//! What recent readings of the cluster clock say about the time now. Pure: instants are arguments.
+//!
+//! Each reading bounds the time by its round trip, and consistent readings narrow each other. Replicated time can also fall
+//! behind, when its group restarts or loses its quorum. Other nodes then go by their earlier readings for up to [`VALIDITY`],
+//! so the upper bound stays with those for longer: a deadline that this node sets must not look past to them.
+
+use client::ClusterTime;
+use std::collections::VecDeque;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a node goes by its last reading while it gets no new one. Longer than an election.
+pub(super) const VALIDITY: Duration = Duration::from_secs(5);
+
+/// How long a reading counts towards the upper bound.
+const HISTORY: Duration = Duration::from_secs(10);
+
+/// Cluster time never falls further behind a valid estimate. If it does, the clock was replaced, as by a restore.
+const SETBACK_MS_MAX: u64 = 10_000;
+
+/// Monotonic clocks differ by at most one part in so many: NTP slews each by up to 500 ppm.
+const DRIFT_DIVISOR: u64 = 1_000;
+
+/// Bounds of the cluster time at an instant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Reading {
+    pub(super) time: ClusterTime,
+    pub(super) at: Instant,
+}
+
+/// See the [module](self).
+#[derive(Clone, Debug)]
+pub(super) struct Estimate {
+    /// Of the last [`HISTORY`], the newest last; never empty.
+    readings: VecDeque<Reading>,
+    /// What they add up to.
+    combined: Reading,
+    /// Neither bound falls below what callers may have seen.
+    floor: ClusterTime,
+}
+
+impl Reading {
+    /// The cluster clock showed `time_ms` at some moment between `sent` and `received`.
+    pub(super) fn between(sent: Instant, received: Instant, time_ms: u64, wall_offset_ms: i64) -> Self {
+        let latest = ClusterTime::exactly(time_ms).advanced_by(received - sent + Duration::from_millis(1));
+        Self { time: ClusterTime::new(time_ms, latest.latest_ms(), wall_offset_ms), at: received }
+    }
+
+    /// The bounds at `now`, widened by what the clocks may have drifted.
+    pub(super) fn extrapolate(self, now: Instant) -> ClusterTime {
+        let time = self.time.advanced_by(now.saturating_duration_since(self.at));
+        let drift_ms = (time.earliest_ms() - self.time.earliest_ms()) / DRIFT_DIVISOR;
+        let latest_ms = time.latest_ms().saturating_add(drift_ms + 1);
+        ClusterTime::new(time.earliest_ms() - drift_ms, latest_ms, time.wall_offset_ms())
+    }
+}
+
+impl Estimate {
+    pub(super) fn new(reading: Reading) -> Self {
+        Self { readings: [reading].into(), combined: reading, floor: ClusterTime::exactly(0) }
+    }
+
+    /// The time since the last reading.
+    pub(super) fn age(&self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.combined.at)
+    }
+
+    /// The time at `now`. Neither bound goes back.
+    pub(super) fn time(&self, now: Instant) -> ClusterTime {
+        let time = self.combined.extrapolate(now);
+        let earliest_ms = time.earliest_ms().max(self.floor.earliest_ms());
+        ClusterTime::new(earliest_ms, time.latest_ms().max(self.floor.latest_ms()), time.wall_offset_ms())
+    }
+
+    /// Takes a newer reading.
+    pub(super) fn add(&mut self, reading: Reading) {
+        let now = reading.at;
+        let floor = self.time(now.min(self.combined.at + VALIDITY));
+        if floor.earliest_ms() > reading.time.latest_ms().saturating_add(SETBACK_MS_MAX) {
+            *self = Self::new(reading);
+            return;
+        }
+        self.readings.retain(|older| now.saturating_duration_since(older.at) < HISTORY);
+        let (mut earliest_ms, mut latest_ms) = (reading.time.earliest_ms(), reading.time.latest_ms());
+        let mut before_setback_ms = 0;
+        for older in self.readings.iter().rev().map(|older| older.extrapolate(now)) {
+            if older.earliest_ms() > latest_ms {
+                before_setback_ms = before_setback_ms.max(older.latest_ms());
+            } else if older.latest_ms() >= earliest_ms {
+                earliest_ms = earliest_ms.max(older.earliest_ms());
+                latest_ms = latest_ms.min(older.latest_ms());
+            }
+        }
+        let time =
+            ClusterTime::new(earliest_ms, latest_ms.max(before_setback_ms), reading.time.wall_offset_ms());
+        (self.combined, self.floor) = (Reading { time, at: now }, floor);
+        self.readings.push_back(reading);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    const BEGIN_MS: u64 = 1_000_000;
+
+    fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    /// Whatever the round trips take, the bounds hold the true time and never go back.
+    #[test]
+    fn bounds_hold_the_time() {
+        let (start, mut random) = (Instant::now(), StdRng::seed_from_u64(1));
+        let mut estimate = Estimate::new(Reading::between(start, start, BEGIN_MS, 0));
+        let (mut now, mut last) = (0, ClusterTime::exactly(0));
+        for _ in 0..2_000 {
+            let sent = now + random.random_range(0..1_000);
+            let applied = sent + random.random_range(0..200);
+            now = applied + random.random_range(0..200);
+            for is_added in [false, true] {
+                if is_added {
+                    estimate.add(Reading::between(start + ms(sent), start + ms(now), BEGIN_MS + applied, 0));
+                }
+                let time = estimate.time(start + ms(now));
+                assert!((time.earliest_ms()..=time.latest_ms()).contains(&(BEGIN_MS + now)), "{time:?}");
+                assert!(time.earliest_ms() >= last.earliest_ms() && time.latest_ms() >= last.latest_ms());
+                last = time;
+            }
+        }
+    }
+
+    /// One slow round trip does not widen the bounds.
+    #[test]
+    fn a_slow_reading_is_narrowed_by_earlier_ones() {
+        let start = Instant::now();
+        let mut estimate = Estimate::new(Reading::between(start, start + ms(2), BEGIN_MS + 1, 0));
+        estimate.add(Reading::between(start + ms(500), start + ms(2_500), BEGIN_MS + 1_500, 0));
+        let time = estimate.time(start + ms(2_500));
+        assert!(time.latest_ms() - time.earliest_ms() < 10, "{time:?}");
+    }
+
+    /// After replicated time has lost 3 s, a node that knows sets no deadline that has passed for one that does not know yet;
+    /// later its bounds are narrow again.
+    #[test]
+    fn a_setback_makes_nothing_expire_early() {
+        let start = Instant::now();
+        let exact = |at, time_ms| Reading::between(start + ms(at), start + ms(at), time_ms, 0);
+        let unaware = Estimate::new(exact(0, BEGIN_MS));
+        let mut aware = unaware.clone();
+        for at in (3_500..=15_000).step_by(500) {
+            aware.add(exact(at, BEGIN_MS + at - 3_000));
+            if ms(at) <= VALIDITY {
+                let deadline_ms = aware.time(start + ms(at)).latest_ms() + 1;
+                assert!(!unaware.time(start + ms(at)).has_passed(deadline_ms), "{at}");
+            }
+        }
+        let time = aware.time(start + ms(15_000));
+        assert!(time.latest_ms() - time.earliest_ms() < 10, "{time:?}");
+    }
+
+    /// A clock that a restore has replaced with an earlier one is followed at once.
+    #[test]
+    fn another_clock_is_followed() {
+        let start = Instant::now();
+        let mut estimate = Estimate::new(Reading::between(start, start, BEGIN_MS, 0));
+        estimate.add(Reading::between(start, start, 5_000, 0));
+        assert_eq!(estimate.time(start).earliest_ms(), 5_000);
+    }
+}

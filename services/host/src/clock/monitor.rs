@@ -1,0 +1,192 @@
+//! Compares this node's wall clock with the other nodes', and reports it when it is wrong.
+
+use super::majority::{AgreedWallClock, CLOCK_SKEW_MS_MAX, ClockPoll, WallRange};
+use crate::environment::WallClock;
+use crate::pause::PauseDetector;
+use client::{Client, Code, Error, Node};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use proto::NodeId;
+use serde::{Deserialize, Serialize};
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// Where a node tells its wall clock, and where one of a build without this path does.
+pub const CLOCK_PATH: &str = "/v1/services/clock";
+const STATUS_PATH: &str = "/v1/status";
+
+/// How long a poll waits for the list of nodes, and for a node.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How far a node's wall clock is from most nodes'. Clones are the same.
+#[derive(Clone, Debug, Default)]
+pub struct ClockSkew(Arc<AtomicI64>);
+
+/// What a node answers at [`CLOCK_PATH`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeClock {
+    /// The node's own wall clock, in milliseconds since 1970.
+    pub clock_ms: u64,
+    /// See [`ClockSkew::ms`].
+    #[serde(default)]
+    pub skew_ms: i64,
+}
+
+/// See the [module](self).
+pub(super) struct ClockMonitor {
+    node: NodeId,
+    client: Client,
+    wall_clock: WallClock,
+    skew: ClockSkew,
+    pauses: Arc<PauseDetector>,
+    state: Mutex<PollHistory>,
+}
+
+#[derive(Default)]
+struct PollHistory {
+    /// The cluster's nodes as they were last listed, this one first.
+    nodes: Vec<Node>,
+    agreed: AgreedWallClock,
+    /// What the last poll found, if the cluster's time of day may be corrected by it.
+    confirmed: Option<WallRange>,
+    /// The count of pauses when the last poll began; `None` before the first.
+    pause_count: Option<u64>,
+}
+
+impl ClockSkew {
+    /// By how many milliseconds the clock is at least ahead of most nodes'; negative if it is behind.
+    pub fn ms(&self) -> i64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// A skew in words, as in `7200.0 s ahead of most nodes'`; `None` where it is within [`CLOCK_SKEW_MS_MAX`].
+    pub fn describe(skew_ms: i64) -> Option<String> {
+        let side = if skew_ms > 0 { "ahead of" } else { "behind" };
+        let ms = skew_ms.unsigned_abs();
+        (ms > CLOCK_SKEW_MS_MAX).then(|| format!("{}.{} s {side} most nodes'", ms / 1_000, ms % 1_000 / 100))
+    }
+}
+
+impl ClockMonitor {
+    pub(super) fn new(
+        node: NodeId,
+        client: Client,
+        wall_clock: WallClock,
+        skew: ClockSkew,
+        pauses: Arc<PauseDetector>,
+    ) -> Self {
+        Self { node, client, wall_clock, skew, pauses, state: Mutex::default() }
+    }
+
+    pub(super) fn own_clock(&self) -> NodeClock {
+        NodeClock { clock_ms: (self.wall_clock)(), skew_ms: self.skew.ms() }
+    }
+
+    /// The nodes' HTTP addresses, this node's first.
+    pub(super) fn addresses(&self) -> Vec<String> {
+        self.lock().nodes.iter().map(|node| node.http.clone()).collect()
+    }
+
+    /// Whether there was a poll since the start and since the last pause.
+    pub(super) fn is_current(&self) -> bool {
+        self.lock().pause_count == Some(self.pauses.count())
+    }
+
+    /// What the last poll found, if the cluster's time of day may be corrected by it.
+    pub(super) fn confirmed(&self) -> Option<WallRange> {
+        self.lock().confirmed
+    }
+
+    pub(super) fn has_pending_step(&self) -> bool {
+        self.lock().agreed.has_pending_step()
+    }
+
+    /// The time that most nodes agreed on last; `None` if no majority has answered this process yet.
+    pub(super) fn agreed(&self) -> Option<WallRange> {
+        self.lock().agreed.accepted()
+    }
+
+    /// This node's own clock.
+    pub(super) fn read_own(&self) -> WallRange {
+        let clock_ms = (self.wall_clock)();
+        WallRange { low_ms: clock_ms, high_ms: clock_ms.saturating_add(1), at: Instant::now() }
+    }
+
+    /// Asks the nodes for their clocks. A poll that a pause interrupts counts for nothing.
+    pub(super) async fn poll(&self) {
+        let pause_count = self.pauses.count();
+        let Ok(poll) = self.pauses.guard(pause_count, self.ask_majority()).await else { return };
+        let mut state = self.lock();
+        state.pause_count = Some(pause_count);
+        state.confirmed = poll.filter(|poll| state.agreed.observe(*poll)).map(|poll| poll.range);
+        if let Some(poll) = poll {
+            self.publish_skew(state.agreed.nearest(poll).lead_of(self.read_own()));
+        }
+    }
+
+    /// Asks all nodes, until most agree or all have answered or timed out.
+    async fn ask_majority(&self) -> Option<ClockPoll> {
+        let nodes = self.list_nodes().await;
+        let mut answers: FuturesUnordered<_> = nodes.iter().map(|node| self.ask(node)).collect();
+        let (mut clocks, mut poll) = (Vec::new(), None::<ClockPoll>);
+        while poll.is_none_or(|poll| poll.spread_ms > CLOCK_SKEW_MS_MAX)
+            && let Some(answer) = answers.next().await
+        {
+            clocks.extend(answer);
+            poll = ClockPoll::of(&clocks, nodes.len(), Instant::now());
+        }
+        poll
+    }
+
+    async fn list_nodes(&self) -> Vec<Node> {
+        if let Ok(Ok(mut cluster)) = timeout(POLL_TIMEOUT, self.client.cluster()).await {
+            cluster.nodes.sort_by_key(|node| node.id != self.node);
+            self.lock().nodes = cluster.nodes;
+        }
+        self.lock().nodes.clone()
+    }
+
+    async fn ask(&self, node: &Node) -> Option<WallRange> {
+        if node.id == self.node {
+            return Some(self.read_own());
+        }
+        let sent = Instant::now();
+        let request = async {
+            match self.client.look(&node.http, CLOCK_PATH).await {
+                Err(Error::Rejected { code: Code::NotFound, .. }) => {
+                    self.client.look(&node.http, STATUS_PATH).await
+                }
+                answer => answer,
+            }
+        };
+        let body = timeout(POLL_TIMEOUT, request).await.ok()?.ok()?;
+        let NodeClock { clock_ms, .. } = serde_json::from_slice(&body).ok()?;
+        // The node read its clock at some moment since the request was sent.
+        let latest = WallRange { low_ms: clock_ms, high_ms: clock_ms.saturating_add(1), at: sent };
+        Some(WallRange { low_ms: clock_ms, ..latest.extrapolate(Instant::now()) })
+    }
+
+    fn publish_skew(&self, skew_ms: i64) {
+        let before_ms = self.skew.0.swap(skew_ms, Ordering::Relaxed);
+        let is_news =
+            ClockSkew::describe(before_ms).is_none() || before_ms.abs_diff(skew_ms) > CLOCK_SKEW_MS_MAX;
+        match ClockSkew::describe(skew_ms) {
+            Some(skew) if is_news => tracing::warn!(
+                node = %self.node,
+                skew_ms,
+                "this node's clock is {skew}; services go by the cluster's time; set the clock with chrony or systemd-timesyncd"
+            ),
+            None if ClockSkew::describe(before_ms).is_some() => {
+                tracing::info!(node = %self.node, "this node's clock agrees with most nodes' again");
+            }
+            Some(_) | None => {}
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, PollHistory> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,63 @@
+//! What the service host takes from the process around it, and a simulation replaces.
+
+use crate::clock::ClockSkew;
+use crate::guard::Guard;
+use std::fmt;
+use std::sync::Arc;
+use traces::Tracer;
+
+/// Reads a machine's wall clock, in milliseconds since 1970.
+pub type WallClock = Arc<dyn Fn() -> u64 + Send + Sync>;
+
+/// See the module. The default is this machine's clock, no guard and no traces.
+#[derive(Clone)]
+pub struct Environment {
+    pub(crate) guard: Option<Arc<Guard>>,
+    pub(crate) tracer: Tracer,
+    pub(crate) wall_clock: WallClock,
+    pub(crate) clock_skew: ClockSkew,
+}
+
+impl Environment {
+    /// Doors that speak HTTP ask `guard` before they answer.
+    #[must_use]
+    pub fn with_guard(self, guard: Arc<Guard>) -> Self {
+        Self { guard: Some(guard), ..self }
+    }
+
+    /// `tracer` decides which requests at doors are traced.
+    #[must_use]
+    pub fn with_tracer(self, tracer: Tracer) -> Self {
+        Self { tracer, ..self }
+    }
+
+    /// The node reads `wall_clock` in place of this machine's clock.
+    #[must_use]
+    pub fn with_wall_clock(self, wall_clock: WallClock) -> Self {
+        Self { wall_clock, ..self }
+    }
+
+    /// The host publishes in `clock_skew` how far the node's clock is from most nodes'.
+    #[must_use]
+    pub fn with_clock_skew(self, clock_skew: ClockSkew) -> Self {
+        Self { clock_skew, ..self }
+    }
+}
+
+impl Default for Environment {
+    #[expect(clippy::disallowed_methods, reason = "this is the node's vote on the time of day")]
+    fn default() -> Self {
+        Self {
+            guard: None,
+            tracer: Tracer::default(),
+            wall_clock: Arc::new(service_recipes::now_ms),
+            clock_skew: ClockSkew::default(),
+        }
+    }
+}
+
+impl fmt::Debug for Environment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Environment").finish_non_exhaustive()
+    }
+}

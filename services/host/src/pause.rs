@@ -1,0 +1,205 @@
+//! Detects that this process did not run for a while: it was stopped, or its machine was suspended.
+//!
+//! What a task has read, measured or queued before a pause is out of date after it. A ticker notes that the process runs, and
+//! every query compares the clocks with the last tick, so that work which wakes before the ticker sees the pause, too. A
+//! stopped process finds a gap in the monotonic clock, a suspended machine one in the wall clock. Where both stood still, the
+//! [cluster clock](crate::clock) reports the pause once it hears from other nodes.
+
+use crate::environment::WallClock;
+use proto::NodeId;
+use std::convert::Infallible;
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::task::Poll;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+/// How often the ticker notes that the process runs.
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A longer gap between two ticks is a pause, in milliseconds.
+pub(crate) const GAP_MS_MAX: u64 = 1_000;
+
+/// In place of the last tick while the ticker does not run: no gap is a pause then.
+const NOT_TICKING: u64 = u64::MAX;
+
+/// The process was paused, and the work was dropped without being polled again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Paused;
+
+/// See the [module](self).
+pub(crate) struct PauseDetector {
+    node: NodeId,
+    wall_clock: WallClock,
+    started: Instant,
+    /// The last tick, in milliseconds since `started` and by the wall clock. Stored after `count`.
+    tick_ms: AtomicU64,
+    tick_wall_ms: AtomicU64,
+    count: AtomicU64,
+    /// Held while a tick is noted, so that one pause counts once.
+    ticking: Mutex<()>,
+    paused: Notify,
+    clock_stepped: Notify,
+}
+
+/// Stops the detection when the ticker is dropped.
+struct TickerGuard<'a>(&'a PauseDetector);
+
+impl PauseDetector {
+    pub(crate) fn new(node: NodeId, wall_clock: WallClock) -> Self {
+        Self {
+            node,
+            wall_clock,
+            started: Instant::now(),
+            tick_ms: AtomicU64::new(NOT_TICKING),
+            tick_wall_ms: AtomicU64::new(NOT_TICKING),
+            count: AtomicU64::new(0),
+            ticking: Mutex::default(),
+            paused: Notify::new(),
+            clock_stepped: Notify::new(),
+        }
+    }
+
+    /// The ticker.
+    pub(crate) async fn run(&self) -> Infallible {
+        let _guard = TickerGuard(self);
+        loop {
+            self.tick();
+            sleep(TICK_INTERVAL).await;
+        }
+    }
+
+    /// How many pauses there have been, one that has just ended included.
+    pub(crate) fn count(&self) -> u64 {
+        if self.gap_ms(self.now_ms(), (self.wall_clock)()) > GAP_MS_MAX {
+            self.tick();
+        }
+        self.count.load(Ordering::Acquire)
+    }
+
+    /// Counts a pause of about `gap_ms`.
+    pub(crate) fn report(&self, gap_ms: u64) {
+        self.count.fetch_add(1, Ordering::AcqRel);
+        self.paused.notify_waiters();
+        self.clock_stepped.notify_one();
+        tracing::warn!(node = %self.node, gap_ms, "node was paused or its clock stepped forward; services read their state again");
+    }
+
+    /// Ends once there have been more than `count` pauses.
+    pub(crate) async fn after(&self, count: u64) {
+        loop {
+            let paused = self.paused.notified();
+            if self.count() != count {
+                return;
+            }
+            paused.await;
+        }
+    }
+
+    /// Ends once the wall clock has stepped either way, or the process was paused. For one caller.
+    pub(crate) async fn clock_stepped(&self) {
+        self.clock_stepped.notified().await;
+    }
+
+    /// The output of `work`, unless there is a pause after the first `count`.
+    pub(crate) async fn guard<T>(&self, count: u64, work: impl Future<Output = T>) -> Result<T, Paused> {
+        let (mut work, mut paused) = (pin!(work), pin!(self.after(count)));
+        poll_fn(|context| {
+            if self.count() != count || paused.as_mut().poll(context).is_ready() {
+                return Poll::Ready(Err(Paused));
+            }
+            work.as_mut().poll(context).map(Ok)
+        })
+        .await
+    }
+
+    fn tick(&self) {
+        let _ticking = self.ticking.lock().unwrap_or_else(PoisonError::into_inner);
+        let (now_ms, wall_ms) = (self.now_ms(), (self.wall_clock)());
+        let gap_ms = self.gap_ms(now_ms, wall_ms);
+        if gap_ms > GAP_MS_MAX {
+            self.report(gap_ms);
+        } else if wall_ms.saturating_add(GAP_MS_MAX) < self.tick_wall_ms.load(Ordering::Acquire) {
+            self.clock_stepped.notify_one();
+        }
+        self.tick_ms.store(now_ms, Ordering::Release);
+        self.tick_wall_ms.store(wall_ms, Ordering::Release);
+    }
+
+    /// The time since the last tick, by the clock that has advanced more.
+    fn gap_ms(&self, now_ms: u64, wall_ms: u64) -> u64 {
+        let since = |now_ms: u64, tick: &AtomicU64| now_ms.saturating_sub(tick.load(Ordering::Acquire));
+        since(now_ms, &self.tick_ms).max(since(wall_ms, &self.tick_wall_ms))
+    }
+
+    fn now_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+}
+
+impl Drop for TickerGuard<'_> {
+    fn drop(&mut self) {
+        self.0.tick_ms.store(NOT_TICKING, Ordering::Release);
+        self.0.tick_wall_ms.store(NOT_TICKING, Ordering::Release);
+    }
+}
+
+impl fmt::Display for Paused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("this node was paused")
+    }
+}
+
+impl std::error::Error for Paused {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use std::sync::Arc;
+    use tokio::time::advance;
+
+    fn detector() -> (PauseDetector, Arc<AtomicU64>) {
+        let wall_ms = Arc::new(AtomicU64::new(1_000_000));
+        let read = wall_ms.clone();
+        (PauseDetector::new(NodeId(1), Arc::new(move || read.load(Ordering::Relaxed))), wall_ms)
+    }
+
+    /// Work that is ready after a pause is not polled, though the ticker has not run yet.
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_is_seen_before_the_ticker_runs() {
+        let (detector, _) = detector();
+        let mut ticker = pin!(detector.run());
+        assert!((&mut ticker).now_or_never().is_none());
+        let mut work = pin!(detector.guard(0, sleep(Duration::from_millis(100))));
+        assert_eq!((&mut work).now_or_never(), None);
+        advance(Duration::from_secs(20)).await;
+        assert_eq!(work.await, Err(Paused));
+        assert!(ticker.now_or_never().is_none());
+        assert_eq!(detector.count(), 1);
+    }
+
+    /// A suspended machine, whose monotonic clock stood still, is found by its wall clock; a step back is no pause.
+    #[tokio::test(start_paused = true)]
+    async fn a_gap_in_the_wall_clock_is_a_pause() {
+        let (detector, wall_ms) = detector();
+        let work = async {
+            wall_ms.fetch_sub(60_000, Ordering::Relaxed);
+            assert_eq!(detector.guard(0, sleep(Duration::from_secs(30))).await, Ok(()));
+            wall_ms.fetch_add(20_000, Ordering::Relaxed);
+            assert_eq!(detector.guard(0, async {}).await, Err(Paused));
+        };
+        tokio::select! {
+            biased;
+            never = detector.run() => match never {},
+            () = work => {}
+        }
+        advance(Duration::from_secs(20)).await;
+        assert_eq!(detector.count(), 1, "nothing is detected without a ticker");
+    }
+}
