@@ -53,6 +53,16 @@ pub struct Message {
     pub lost: u64,
 }
 
+/// What a subscription receives: see [`Subscription::receive`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Delivery {
+    /// A message.
+    Message(Message),
+    /// The number of messages that were dropped, or removed by the topic's retention, before they could be delivered.
+    Lost(u64),
+}
+
 /// What a node tells.
 #[derive(Debug, Deserialize)]
 struct Told {
@@ -74,6 +84,7 @@ pub struct Subscription {
     name: Option<String>,
     /// The number that comes next of a topic that is kept.
     from: Option<u64>,
+    prefetch: Option<u16>,
     lost: u64,
     stream: Option<Pieces>,
     arrived: BytesMut,
@@ -124,6 +135,7 @@ impl Client {
             group: None,
             name: None,
             from: None,
+            prefetch: None,
             lost: 0,
             stream: None,
             arrived: BytesMut::new(),
@@ -134,10 +146,17 @@ impl Client {
 }
 
 impl Subscription {
-    /// One of a group gets each message.
+    /// One of a group gets each message. On a topic that is kept, a member receives more only as it acknowledges messages with
+    /// [`done`](Self::done); see [`prefetch`](Self::prefetch).
     #[must_use]
     pub fn group(self, name: &str) -> Self {
         Self { group: Some(name.to_owned()), ..self }
+    }
+
+    /// The most unacknowledged messages that this member of a [group](Self::group) holds: 1 to 256, default 8.
+    #[must_use]
+    pub fn prefetch(self, count: u16) -> Self {
+        Self { prefetch: Some(count), ..self }
     }
 
     /// Under this name the cluster remembers which messages of a topic that is kept are [done](Self::done).
@@ -174,9 +193,22 @@ impl Subscription {
     /// As [`begin`](Self::begin).
     pub async fn next(&mut self) -> Result<Message, Error> {
         loop {
+            match self.receive().await? {
+                Delivery::Message(message) => return Ok(message),
+                Delivery::Lost(count) => self.lost += count,
+            }
+        }
+    }
+
+    /// Like [`next`](Self::next), but reports lost messages at once instead of with the next message, which may never come.
+    ///
+    /// # Errors
+    /// As [`begin`](Self::begin).
+    pub async fn receive(&mut self) -> Result<Delivery, Error> {
+        loop {
             self.begin().await?;
             match self.event().await {
-                Ok(Some(Told { lost: Some(lost), .. })) => self.lost += lost,
+                Ok(Some(Told { lost: Some(count), .. })) => return Ok(Delivery::Lost(count)),
                 Ok(Some(Told { topic: Some(topic), data, b64, reply, number, .. })) => {
                     let payload = match (data, b64) {
                         (Some(text), _) => text.into(),
@@ -187,7 +219,7 @@ impl Subscription {
                         self.from = Some(number + 1);
                     }
                     let lost = std::mem::take(&mut self.lost);
-                    return Ok(Message { topic, payload, reply, number, lost });
+                    return Ok(Delivery::Message(Message { topic, payload, reply, number, lost }));
                 }
                 Ok(Some(Told { ended: None, .. })) => {}
                 Ok(_) | Err(_) => self.stream = None,
@@ -226,7 +258,8 @@ impl Subscription {
         let unavailable = |last: String| Error::Unavailable { attempts: 1, last };
         let address = node.ok_or_else(|| unavailable("no node is known".to_owned()))?.http.clone();
         let from = self.from.map(|from| format!("&from={from}")).unwrap_or_default();
-        let path = format!("/v1/pubsub/events{}{from}", self.query());
+        let prefetch = self.prefetch.map(|count| format!("&prefetch={count}")).unwrap_or_default();
+        let path = format!("/v1/pubsub/events{}{from}{prefetch}", self.query());
         let listening = self.core.shared.transport.listen(&address, &path);
         let (status, mut pieces) = listening.await.map_err(|error| unavailable(error.to_string()))?;
         if status != 200 {
