@@ -2,13 +2,15 @@
 
 use crate::NODE_PREFIX;
 use crate::caller::{CLUSTER, Caller, Holder};
+use crate::clock::TokenClock;
 use crate::grant::{Grant, Role};
 use crate::record::Record;
+use crate::redaction::redact_audit_entry;
 use crate::token::Token;
 use proto::{Code, Error};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 /// How many deeds may wait to be written down.
 const DEEDS_WAITING_MAX: usize = 1_024;
@@ -50,14 +52,30 @@ pub struct Authenticator {
     known: RwLock<Option<Known>>,
     /// Counts how often they were.
     changes: watch::Sender<u64>,
+    clock: TokenClock,
+    /// Apart from `changes`, which wakes every open connection.
+    clock_corrected: Notify,
     deeds: mpsc::Sender<Deed>,
     written: Mutex<Option<mpsc::Receiver<Deed>>>,
 }
 
-/// By the tokens' names, what is good of each.
-type Known = HashMap<Box<str>, Vec<Good>>;
+/// The secrets of all tokens, and the time at which they were last judged.
+#[derive(Debug)]
+struct Known {
+    /// By the tokens' names. Expired ones stay: they are valid again if `now_ms` came from a clock that was ahead.
+    secrets: HashMap<Box<str>, Vec<Good>>,
+    now_ms: u64,
+}
 
-/// A secret that is good.
+impl Known {
+    /// The holders of the valid secrets of the token `name`.
+    fn holders(&self, name: &str) -> impl Iterator<Item = &Arc<Holder>> {
+        let is_valid = |secret: &&Good| secret.until_ms.is_none_or(|until_ms| self.now_ms < until_ms);
+        self.secrets.get(name).into_iter().flatten().filter(is_valid).map(|secret| &secret.holder)
+    }
+}
+
+/// A secret that is good until it expires.
 #[derive(Debug)]
 struct Good {
     holder: Arc<Holder>,
@@ -86,6 +104,8 @@ impl Authenticator {
             own: own.map(|own| (own.clone(), holder(&own))),
             known: RwLock::default(),
             changes: watch::Sender::new(0),
+            clock: TokenClock::default(),
+            clock_corrected: Notify::new(),
             deeds,
             written: Mutex::new(Some(written)),
         }
@@ -144,8 +164,7 @@ impl Authenticator {
             return Ok(own.clone());
         }
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        let secrets = known.as_ref().ok_or_else(not_yet)?.get(token.name());
-        let mut holders = secrets.into_iter().flatten().map(|secret| &secret.holder);
+        let mut holders = known.as_ref().ok_or_else(not_yet)?.holders(token.name());
         holders.find(|holder| holder.digest.is(&digest)).cloned().ok_or_else(|| unknown(token.name()))
     }
 
@@ -171,44 +190,59 @@ impl Authenticator {
     /// [`Code::Unavailable`] where this node does not know yet.
     pub fn knows_admin(&self) -> Result<bool, Error> {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        let mut secrets = known.as_ref().ok_or_else(not_yet)?.values().flatten();
-        Ok(secrets.any(|secret| secret.holder.grant.role == Role::Admin))
+        let known = known.as_ref().ok_or_else(not_yet)?;
+        let mut holders = known.secrets.keys().flat_map(|name| known.holders(name));
+        Ok(holders.any(|holder| holder.grant.role == Role::Admin))
     }
 
     /// Takes in all records, by the tokens' names, as they hold at `now_ms`.
     pub fn learn(&self, records: impl IntoIterator<Item = (String, Record)>, now_ms: u64) {
         let entry = |(name, record): (String, Record)| {
             let name: Box<str> = name.into();
-            let good = record.secrets.iter().filter(|secret| secret.is_good(now_ms));
+            let good = record.secrets.iter();
             let holder = |digest| Holder { token: name.clone(), grant: record.grant.clone(), digest };
             let good = good
                 .map(|secret| Good { holder: Arc::new(holder(secret.sha256)), until_ms: secret.until_ms });
             let good = good.collect();
             (name, good)
         };
-        let known = records.into_iter().map(entry).collect();
+        let known = Known { secrets: records.into_iter().map(entry).collect(), now_ms };
         *self.known.write().unwrap_or_else(PoisonError::into_inner) = Some(known);
         self.changes.send_modify(|changes| *changes += 1);
     }
 
-    /// Forgets the secrets that are good no more at `now_ms`; when the next one ends. It needs no word from the cluster.
+    /// Judges all secrets at `now_ms`, which may be earlier than the last time; returns when the next one expires. It needs no
+    /// word from the cluster.
     pub fn expire(&self, now_ms: u64) -> Option<u64> {
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
-        let (mut next, mut has_expired) = (None, false);
-        for secrets in known.iter_mut().flat_map(HashMap::values_mut) {
-            secrets.retain(|secret| {
-                let is_good = secret.until_ms.is_none_or(|until_ms| now_ms < until_ms);
-                has_expired |= !is_good;
-                is_good
-            });
-            let ends = secrets.iter().filter_map(|secret| secret.until_ms);
-            next = ends.chain(next).min();
-        }
-        drop(known);
-        if has_expired {
+        let mut guard = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        let known = guard.as_mut()?;
+        let before_ms = std::mem::replace(&mut known.now_ms, now_ms);
+        let ends = || known.secrets.values().flatten().filter_map(|secret| secret.until_ms);
+        let has_changed = ends().any(|until_ms| (before_ms < until_ms) != (now_ms < until_ms));
+        let next = ends().filter(|until_ms| now_ms < *until_ms).min();
+        drop(guard);
+        if has_changed {
             self.changes.send_modify(|changes| *changes += 1);
         }
         next
+    }
+
+    /// Sets what to add to this machine's wall clock to get the time that most nodes agree on. Call it after every measurement,
+    /// also with an unchanged offset: for 30 s after a call, steps of the wall clock do not affect tokens.
+    pub fn correct_clock(&self, offset_ms: i64) {
+        self.clock.correct(offset_ms);
+        self.clock_corrected.notify_one();
+    }
+
+    /// Ends after the next [`correct_clock`](Self::correct_clock), or at once if there was one since it last ended. For the one
+    /// task that calls [`expire`](Self::expire).
+    pub async fn clock_corrected(&self) {
+        self.clock_corrected.notified().await;
+    }
+
+    /// The time for tokens and audit entries in milliseconds since 1970, given that this machine's wall clock shows `local_ms`.
+    pub fn corrected_time_ms(&self, local_ms: u64) -> u64 {
+        self.clock.now_ms(local_ms)
     }
 
     /// Changes whenever what is known of tokens does.
@@ -219,7 +253,7 @@ impl Authenticator {
     /// Whether some secret is good for the token of that name.
     pub fn knows(&self, name: &str) -> bool {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        known.as_ref().and_then(|known| known.get(name)).is_some_and(|secrets| !secrets.is_empty())
+        known.as_ref().is_some_and(|known| known.holders(name).next().is_some())
     }
 
     /// Waits until `holds` does, which is asked again whenever tokens have changed.
@@ -240,8 +274,7 @@ impl Authenticator {
             return true;
         }
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        let secrets = known.as_ref().and_then(|known| known.get(&holder.token));
-        secrets.is_some_and(|secrets| secrets.iter().any(|secret| secret.holder == *holder))
+        known.as_ref().is_some_and(|known| known.holders(&holder.token).any(|valid| valid == holder))
     }
 
     /// Ends once what `caller` has was revoked or changed: for what goes on after a caller was let in.
@@ -256,12 +289,12 @@ impl Authenticator {
         }
     }
 
-    /// Has what an admin did written down. Where too much waits, the log has it alone.
+    /// Has what an admin did written down, without any secret in `what`. Where too much waits, the log has it alone.
     pub fn note(&self, caller: &Caller, what: String, status: u16) {
         if self.mode == Mode::Off {
             return;
         }
-        let who = caller.name().to_owned();
+        let (who, what) = (caller.name().to_owned(), redact_audit_entry(&what).into_owned());
         tracing::info!(who, what, status, "admin");
         if self.deeds.try_send(Deed { who, what, status }).is_err() {
             tracing::warn!("the audit log lacks what was just logged: too much waits to be written there");
@@ -406,6 +439,19 @@ mod tests {
         );
         assert!(revoked.as_mut().now_or_never().is_some());
         assert_eq!((authenticator.expire(20), authenticator.knows("app")), (None, false));
+    }
+
+    /// A secret that expired by a clock that was ahead is valid again once the time is right, without a new read of the records.
+    #[test]
+    fn a_wrong_clock_expires_nothing_for_good() {
+        let (app, authenticator) = (token("app", 1), Authenticator::new(Mode::Required, None));
+        authenticator.learn([("app".to_owned(), record(Role::Admin, &[(&app, Some(10))]))], 7_200_000);
+        assert_eq!(
+            (said(&authenticator, &app), authenticator.knows_admin()),
+            (Err(Code::Unauthorized), Ok(false))
+        );
+        assert_eq!(authenticator.expire(5), Some(10));
+        assert_eq!((said(&authenticator, &app), authenticator.knows_admin()), (Ok("app".into()), Ok(true)));
     }
 
     /// A node that has just started is told to ask again, for others are about to hear of its token.

@@ -1,8 +1,8 @@
 //! Who asks, and whether they may.
 
-use crate::SPACE;
 use crate::grant::Grant;
 use crate::token::Digest;
+use crate::{NODE_PREFIX, SPACE, is_protected_space};
 use proto::{Code, Error, Right};
 use std::sync::Arc;
 
@@ -66,9 +66,14 @@ impl Caller {
         }
     }
 
-    /// Whether every key of every space but the cluster's own may be written.
+    /// Whether every key may be written, apart from those of [protected spaces](is_protected_space).
     pub fn may_write_all_keys(&self) -> bool {
         self.may(Right::Write, What::AllKeys).is_ok()
+    }
+
+    /// Whether the caller has a node's own token.
+    pub fn is_node(&self) -> bool {
+        matches!(self, Self::Holder(holder) if holder.is_node())
     }
 
     /// What they are called in logs.
@@ -86,11 +91,20 @@ fn missing() -> Error {
 }
 
 impl Holder {
+    fn is_node(&self) -> bool {
+        self.token.starts_with(NODE_PREFIX)
+    }
+
+    /// The right that `needs` becomes in a protected space.
+    fn required_right(&self, needs: Right, what: What<'_>) -> Right {
+        let (What::Key(space, _) | What::Keys(space, _) | What::SomeKeys(space)) = what else { return needs };
+        let changes_configuration = needs == Right::Write && is_protected_space(space) && !self.is_node();
+        if space == SPACE || changes_configuration { Right::Admin } else { needs }
+    }
+
     fn may(&self, needs: Right, what: What<'_>) -> Result<(), Error> {
         let Self { token, grant, .. } = self;
-        // Who may do what is decided by what stands there.
-        let is_own = matches!(what, What::Key(SPACE, _) | What::Keys(SPACE, _) | What::SomeKeys(SPACE));
-        let needs = if is_own { Right::Admin } else { needs };
+        let needs = self.required_right(needs, what);
         if needs > Right::from(grant.role) {
             let needs = match needs {
                 Right::Read => "read",
@@ -181,6 +195,26 @@ mod tests {
         let monitoring = holder(Role::Read, &[], &["cluster"]);
         assert_eq!(refused(&monitoring, Right::Read, What::Cluster), None);
         assert_eq!(refused(&monitoring, Right::Read, What::SomeKeys("default")), Some(Code::Forbidden));
+    }
+
+    /// Only admins and nodes write to the spaces that configure the cluster; readers still read them.
+    #[test]
+    fn configuration_is_written_by_admins_and_nodes() {
+        let digest = Token::new("node-1", [0; SECRET_BYTES]).digest();
+        let grant = Grant::everything(Role::Write);
+        let node = Caller::Holder(Arc::new(Holder { token: "node-1".into(), grant, digest }));
+        for space in ["balancer", "flotilla-clock"] {
+            for what in [What::Key(space, b"k"), What::Keys(space, b""), What::SomeKeys(space)] {
+                for keys in [&[][..], &["*"], &[space]] {
+                    let writer = holder(Role::Write, keys, &[]);
+                    assert_eq!(refused(&writer, Right::Write, what), Some(Code::Forbidden), "{what:?}");
+                    assert_eq!(refused(&writer, Right::Read, what), None, "{what:?}");
+                }
+                assert_eq!(refused(&holder(Role::Admin, &[], &[]), Right::Write, what), None);
+                assert_eq!(refused(&node, Right::Write, what), None);
+            }
+        }
+        assert_eq!(refused(&node, Right::Read, What::SomeKeys(SPACE)), Some(Code::Forbidden));
     }
 
     /// What decides who may do what is for admins alone, whatever else a token covers.

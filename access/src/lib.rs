@@ -18,9 +18,12 @@
 
 mod authenticator;
 mod caller;
+mod clock;
 mod grant;
 mod presented;
+mod quota;
 mod record;
+mod redaction;
 mod token;
 mod witness;
 
@@ -28,7 +31,9 @@ pub use authenticator::{Authenticator, Deed, Mode};
 pub use caller::{Caller, Holder, What};
 pub use grant::{Grant, Keys, Role};
 pub use presented::{COOKIE, token_in};
+pub use quota::{StreamOwner, StreamPermit, StreamQuota};
 pub use record::{Record, Secret, is_last_admin};
+pub use redaction::{redact_audit_entry, redact_secrets};
 pub use token::{Digest, SECRET_BYTES, Token, is_token_name};
 pub use witness::{UNANSWERED, Witness};
 
@@ -38,3 +43,14 @@ pub const SPACE: &str = "access";
 
 /// How the names of nodes' own tokens begin; no other may.
 pub const NODE_PREFIX: &str = "node-";
+
+/// The spaces whose keys configure the cluster: the load balancer's routes, and the record of the cluster's clock.
+const CONFIGURATION_SPACES: [&str; 2] = ["balancer", "flotilla-clock"];
+
+/// Whether a write to `space` needs an admin and leaves an audit entry: it holds tokens or configures the cluster.
+///
+/// Nodes write to the configuration spaces with their own tokens. A service that writes where its caller says must therefore
+/// check the caller itself, or refuse these spaces.
+pub fn is_protected_space(space: &str) -> bool {
+    space == SPACE || CONFIGURATION_SPACES.contains(&space)
+}

@@ -9,9 +9,9 @@ use subtle::ConstantTimeEq;
 pub const SECRET_BYTES: usize = 32;
 
 /// How long a name may be, in bytes.
-const NAME_BYTES_MAX: usize = 40;
+pub(crate) const NAME_BYTES_MAX: usize = 40;
 
-const PREFIX: &str = "fl_";
+pub(crate) const PREFIX: &str = "fl_";
 
 /// A token. Shown by `{:?}`, in logs say, it keeps its secret.
 #[derive(Clone)]

@@ -2,6 +2,7 @@
 
 use crate::authenticator::Authenticator;
 use crate::caller::Caller;
+use crate::redaction::redact_audit_entry;
 use std::sync::{Mutex, PoisonError};
 
 /// Stands for the status of what was asked by somebody who went away before the answer: it may have been done.
@@ -41,7 +42,8 @@ impl Drop for Witness<'_> {
         let what = self.what.get_mut().unwrap_or_else(PoisonError::into_inner);
         // Terminals do what control characters say.
         let shown = |character: char| if character.is_control() { '?' } else { character };
-        let what = what.chars().take(WHAT_LENGTH_MAX).map(shown).collect();
+        // Before the cut, which could leave too little of a secret to recognise.
+        let what = redact_audit_entry(what).chars().take(WHAT_LENGTH_MAX).map(shown).collect();
         self.authenticator.note(&self.caller, what, self.status);
     }
 }

@@ -1,0 +1,175 @@
+//! Shares a fixed number of streams (watches, server-sent events, WebSockets, long polls) among callers.
+//!
+//! The limit of a caller is a dynamic threshold: a multiple of the streams that are still free. One heavy caller gets most of an
+//! idle node, each further one gets the same fraction of the rest, and a caller without streams gets one while any is free.
+
+use crate::caller::Caller;
+use proto::{Code, Error};
+use std::collections::HashMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// How much higher the threshold of a node's services is than that of a user. They watch on behalf of users, and must still
+/// find room when those users are refused.
+const NODE_WEIGHT: usize = 4;
+
+/// The caller that a stream is counted against.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct StreamOwner {
+    identity: Identity,
+    is_node: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Identity {
+    Token(Box<str>),
+    /// `None` on a network whose peers have no IP addresses.
+    Address(Option<IpAddr>),
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct StreamQuota {
+    streams_max: usize,
+    ratio: usize,
+    usage: Mutex<Usage>,
+}
+
+#[derive(Debug, Default)]
+struct Usage {
+    /// The sum of `by_owner`; at most `streams_max`.
+    total: usize,
+    /// No entry is 0, so there are at most `streams_max` entries.
+    by_owner: HashMap<StreamOwner, usize>,
+}
+
+/// One stream of a [`StreamQuota`]; dropping it frees the stream.
+#[derive(Debug)]
+pub struct StreamPermit {
+    quota: Arc<StreamQuota>,
+    owner: StreamOwner,
+}
+
+impl StreamOwner {
+    /// The caller's token, or its IP address where it has none. `claims_to_be_node` keeps a node's services apart from users on
+    /// the same machine; it counts only for callers who may do everything without a token.
+    pub fn new(caller: &Caller, address: Option<IpAddr>, claims_to_be_node: bool) -> Self {
+        let address = Identity::Address(address.map(|address| address.to_canonical()));
+        match caller {
+            Caller::Holder(holder) => {
+                Self { identity: Identity::Token(holder.token.clone()), is_node: caller.is_node() }
+            }
+            Caller::Anybody => Self { identity: address, is_node: claims_to_be_node },
+            Caller::Nobody => Self { identity: address, is_node: false },
+        }
+    }
+}
+
+impl fmt::Display for StreamOwner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.identity {
+            Identity::Token(name) => write!(f, "the token {name}"),
+            Identity::Address(Some(address)) => write!(f, "the address {address}"),
+            Identity::Address(None) => f.write_str("this caller"),
+        }
+    }
+}
+
+impl StreamQuota {
+    /// A quota of `streams_max` streams. It refuses a caller that holds `ratio` times as many as are free, so a single caller
+    /// gets at most `ratio / (ratio + 1)` of all.
+    pub fn new(streams_max: usize, ratio: usize) -> Arc<Self> {
+        Arc::new(Self { streams_max, ratio, usage: Mutex::default() })
+    }
+
+    /// Takes one stream for `owner`.
+    ///
+    /// # Errors
+    /// [`Code::Overloaded`] where no stream is free, or `owner` holds its share.
+    pub fn acquire(self: &Arc<Self>, owner: StreamOwner) -> Result<StreamPermit, Error> {
+        let mut usage = self.usage();
+        let free = self.streams_max - usage.total;
+        if free == 0 {
+            let message = format!("streams have reached their limit of {}", self.streams_max);
+            return Err(Error::new(Code::Overloaded, message));
+        }
+        let held = usage.by_owner.get(&owner).copied().unwrap_or(0);
+        let weight = if owner.is_node { NODE_WEIGHT } else { 1 };
+        if held >= free.saturating_mul(self.ratio * weight) {
+            let message = format!(
+                "{owner} has reached its limit of watches and other streams on this node; close some, or watch a prefix \
+                 instead of many keys: {held} are open"
+            );
+            return Err(Error::new(Code::Overloaded, message));
+        }
+        usage.total += 1;
+        usage.by_owner.insert(owner.clone(), held + 1);
+        Ok(StreamPermit { quota: Arc::clone(self), owner })
+    }
+
+    /// How many streams all callers hold.
+    pub fn held(&self) -> usize {
+        self.usage().total
+    }
+
+    fn usage(&self) -> MutexGuard<'_, Usage> {
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for StreamPermit {
+    fn drop(&mut self) {
+        let mut usage = self.quota.usage();
+        usage.total -= 1;
+        match usage.by_owner.get_mut(&self.owner) {
+            Some(held @ 2..) => *held -= 1,
+            _ => drop(usage.by_owner.remove(&self.owner)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn owner(host: u8, is_node: bool) -> StreamOwner {
+        StreamOwner::new(&Caller::Anybody, Some(IpAddr::from([10, 0, 0, host])), is_node)
+    }
+
+    fn exhaust(quota: &Arc<StreamQuota>, owner: &StreamOwner) -> Vec<StreamPermit> {
+        std::iter::from_fn(|| quota.acquire(owner.clone()).ok()).collect()
+    }
+
+    /// Each greedy caller gets two thirds of what is left, and closed streams leave no trace.
+    #[test]
+    fn greedy_callers_leave_room() {
+        let quota = StreamQuota::new(3_072, 2);
+        let permits: Vec<_> = (1..=4).map(|host| exhaust(&quota, &owner(host, false))).collect();
+        assert_eq!(permits.iter().map(Vec::len).collect::<Vec<_>>(), [2_048, 683, 228, 76]);
+        let refusal = quota.acquire(owner(1, false)).expect_err("it holds its share");
+        assert!(refusal.code == Code::Overloaded && refusal.message.contains("10.0.0.1"), "{refusal}");
+        assert!(quota.acquire(owner(5, false)).is_ok());
+        drop(permits);
+        assert_eq!((quota.held(), quota.usage().by_owner.len()), (0, 0));
+    }
+
+    /// A user whose every stream costs the node a watch is refused while the node's services still have room.
+    #[test]
+    fn services_outlast_their_users() {
+        let (quota, user, node) = (StreamQuota::new(3_072, 2), owner(1, false), owner(1, true));
+        let mut permits = Vec::new();
+        while let Ok(stream) = quota.acquire(user.clone()) {
+            permits.extend([stream, quota.acquire(node.clone()).expect("the node has room")]);
+        }
+        assert!(exhaust(&quota, &node).len() > 400);
+    }
+
+    /// The total holds however many callers there are.
+    #[test]
+    fn the_total_is_a_limit() {
+        let quota = StreamQuota::new(3, 2);
+        let permits: Vec<_> = (1..=9).filter_map(|host| quota.acquire(owner(host, false)).ok()).collect();
+        assert_eq!((permits.len(), quota.held()), (3, 3));
+    }
+}
