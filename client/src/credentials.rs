@@ -14,6 +14,8 @@ pub struct Credentials {
     /// What the header says that carries the token.
     token: Option<HeaderValue>,
     encryption: Encryption,
+    /// Whether the client belongs to a node's services.
+    is_node: bool,
 }
 
 /// How connections are encrypted.
@@ -59,11 +61,19 @@ impl Credentials {
         Self { encryption: Encryption::OfNode(tls), ..self }
     }
 
+    /// Marks requests as those of a node's own services. Where callers have no tokens, nodes count the watches of such requests
+    /// apart from those of users at the same address. It grants no permission.
+    #[must_use]
+    pub fn for_node(self) -> Self {
+        Self { is_node: true, ..self }
+    }
+
     /// Makes clients of HTTP that show them with each request, and so are for nodes alone: they follow nobody elsewhere and
     /// use no proxy.
     pub fn http(&self) -> reqwest::ClientBuilder {
         let mut headers = HeaderMap::new();
-        headers.insert(HeaderName::from_static(proto::PROGRAM_HEADER), HeaderValue::from_static("1"));
+        let program = HeaderValue::from_static(if self.is_node { "node" } else { "1" });
+        headers.insert(HeaderName::from_static(proto::PROGRAM_HEADER), program);
         if let Some(token) = &self.token {
             headers.insert(AUTHORIZATION, token.clone());
         }

@@ -291,7 +291,8 @@ impl Node {
         let (address, http) = (&config.http_listen, config.http.clone());
         let frontend: Arc<dyn Service> = Arc::new(frontend.with_metrics(metrics));
         let mounted = mount.map(|mount| mount(frontend.clone()));
-        let store = Store { service: frontend.clone(), clock: clock.clone() };
+        let store =
+            Store { service: frontend.clone(), clock: clock.clone(), authenticator: authenticator.clone() };
         let beside = Beside { mounted, authenticator: authenticator.clone(), clock, tracer };
         let server = http::Server::bind_beside(&*clients, address, http, frontend, beside).await?;
         if authenticator.mode() != Mode::Off {

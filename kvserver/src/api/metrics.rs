@@ -53,7 +53,7 @@ async fn metrics(asked: Asked<'_>) -> Result<Response, Problem> {
         requests: front.requests.held(),
         body_bytes: front.bodies.held(),
         answer_bytes: front.answers.held(),
-        streams: front.streams_max - front.streams.available_permits(),
+        streams: front.streams.held(),
     };
     front.traffic.write(&mut page, held, &TOLD);
     let (name, help) = ("flotilla_http_connections_max", "Connections that are served at once.");

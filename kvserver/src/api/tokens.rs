@@ -12,7 +12,7 @@ use crate::http::problem::Problem;
 use crate::http::route::{Endpoint, Route};
 use crate::service::{AuditJson, DeedJson, MadeTokenJson, NewTokenJson, TokenJson, TokensJson};
 use crate::tokens::{Made, NAME_USED, NOBODY, Noted, Store};
-use access::{Authenticator, Grant, Mode, NODE_PREFIX, Record, Role, is_token_name};
+use access::{Authenticator, Grant, Mode, NODE_PREFIX, Record, Role, is_token_name, redact_audit_entry};
 use hyper::StatusCode;
 use proto::{Code, Error, NodeId, Right};
 use serde_json::json;
@@ -236,8 +236,7 @@ async fn audit(asked: Asked<'_>) -> Result<Response, Problem> {
 
 fn store(asked: &Asked<'_>) -> Result<(Store, Instant), Problem> {
     let front = asked.front;
-    let store = Store { service: front.service.clone(), clock: front.clock.clone() };
-    Ok((store, front.deadline(&asked.query()?)?))
+    Ok((front.tokens(), front.deadline(&asked.query()?)?))
 }
 
 /// The same for who wants to change who has which token.
@@ -251,9 +250,8 @@ pub(super) async fn forget_node(front: &Front, node: NodeId) {
     if front.authenticator.mode() == Mode::Off {
         return;
     }
-    let store = Store { service: front.service.clone(), clock: front.clock.clone() };
     let name = format!("{NODE_PREFIX}{}", node.0);
-    match store.revoke(&name, Instant::now() + FORGETTING_TIME_MAX).await {
+    match front.tokens().revoke(&name, Instant::now() + FORGETTING_TIME_MAX).await {
         Err(error) if !matches!(error.code, Code::NotFound | Code::UnknownSpace) => {
             tracing::warn!(%error, "the token of a node that was removed is still known: revoke {name}");
         }
@@ -302,7 +300,8 @@ fn unknown(error: Error) -> Error {
 }
 
 fn told_deed(Noted { at_ms, who, what, status }: Noted) -> DeedJson {
-    DeedJson { at_ms, who, what, status }
+    // Nodes of an earlier release store entries as they came.
+    DeedJson { at_ms, who, what: redact_audit_entry(&what).into_owned(), status }
 }
 
 /// Tells of a new secret, once this node knows it.

@@ -190,7 +190,7 @@ async fn watch(asked: Asked<'_>) -> Result<Telling, Problem> {
     let tokens = [last_event(&asked.head.headers), query.bytes("from")];
     let token = tokens.into_iter().flatten().find(|token| !token.is_empty());
     let wanted = Wanted { watched: watched(&query)?, values, token };
-    let share = front.stream_share(Outcome::None)?;
+    let share = front.stream_share(&asked.caller, asked.source(), Outcome::None)?;
     let space = asked.space().unwrap_or(DEFAULT_SPACE);
     let began = Instant::now();
     let mut watch = front.keys(&asked.caller).watch(space, wanted, began + BEGIN_TIME).await?;

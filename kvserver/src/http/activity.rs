@@ -8,14 +8,13 @@
 //! it is told to end, and is cut off where it does not.
 
 use crate::http::config::Config;
-use access::Caller;
+use access::{Caller, StreamPermit};
 use futures_util::task::AtomicWaker;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 /// How fast an answer must be taken, in bytes a second, beside an idle timeout for it to start.
@@ -62,7 +61,7 @@ pub(crate) struct Activity {
     /// The socket was dropped.
     gone: AtomicBool,
     /// The connection's share of the streams that there may be at once.
-    share: Mutex<Option<OwnedSemaphorePermit>>,
+    share: Mutex<Option<StreamPermit>>,
     /// Who has the connection go on in another protocol.
     owner: OnceLock<Caller>,
     /// Wakes the task that watches the connection.
@@ -140,7 +139,7 @@ impl Activity {
 
     /// An answer begins that is made as it goes. A connection that was dismissed a moment ago gives its place to no other
     /// client any more.
-    pub(crate) fn stream(&self, share: OwnedSemaphorePermit) {
+    pub(crate) fn stream(&self, share: StreamPermit) {
         self.hold(share, STREAM);
     }
 
@@ -154,7 +153,7 @@ impl Activity {
     }
 
     /// The connection goes on in another protocol, for `owner`.
-    pub(crate) fn switch(&self, share: OwnedSemaphorePermit, owner: Caller) {
+    pub(crate) fn switch(&self, share: StreamPermit, owner: Caller) {
         self.owner.get_or_init(|| owner);
         self.hold(share, SWITCHED);
     }
@@ -164,13 +163,13 @@ impl Activity {
         self.owner.get().cloned().unwrap_or_default()
     }
 
-    fn hold(&self, share: OwnedSemaphorePermit, phase: u8) {
+    fn hold(&self, share: StreamPermit, phase: u8) {
         *self.share() = Some(share);
         self.dismissed.store(false, Ordering::Release);
         self.enter(phase);
     }
 
-    fn share(&self) -> std::sync::MutexGuard<'_, Option<OwnedSemaphorePermit>> {
+    fn share(&self) -> std::sync::MutexGuard<'_, Option<StreamPermit>> {
         self.share.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -335,11 +334,11 @@ impl Drop for OfSocket {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::sync::Semaphore;
+    use access::{StreamOwner, StreamQuota};
     use tokio::time::advance;
 
-    fn share() -> OwnedSemaphorePermit {
-        Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap()
+    fn share() -> StreamPermit {
+        StreamQuota::new(1, 1).acquire(StreamOwner::new(&Caller::Anybody, None, false)).unwrap()
     }
 
     /// A stream at rest has no deadline; one whose client takes nothing has an idle timeout, and each byte that is taken

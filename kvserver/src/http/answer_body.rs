@@ -2,6 +2,7 @@
 
 use crate::http::activity::Activity;
 use crate::http::permit::Share;
+use access::StreamPermit;
 use axum::body::Body;
 use bytes::Bytes;
 use http_body_util::Full;
@@ -9,7 +10,6 @@ use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use tokio::sync::OwnedSemaphorePermit;
 
 /// See the [module](self).
 pub(crate) enum AnswerBody {
@@ -32,7 +32,7 @@ impl AnswerBody {
     pub(crate) fn stream(
         body: Body,
         connection: &Arc<Activity>,
-        share: OwnedSemaphorePermit,
+        share: StreamPermit,
         is_events: bool,
     ) -> Self {
         connection.stream(share);

@@ -2,16 +2,21 @@
 //!
 //! A size that is declared is refused before a byte is asked for: hyper sends `100 Continue` only when the body is
 //! first read, so a caller that waits for it never sends what will not be taken.
+//!
+//! The caller's token is checked when the head arrives, and the body may take much longer. A body is therefore also refused if
+//! the token is revoked or expires before its last byte.
 
 use crate::http::permit::{Gate, Permit};
 use crate::http::problem::Problem;
 use crate::stages::{self, Stage};
+use access::{Authenticator, Caller};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::HeaderMap;
 use hyper::body::{Body as _, Incoming};
 use hyper::header::{CONTENT_ENCODING, EXPECT, HeaderValue};
 use proto::{Code, Error};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -47,6 +52,8 @@ pub(crate) struct RequestBody {
     ended: bool,
     /// Too slow or torn: what follows will not come either.
     given_up: bool,
+    /// The caller whose token must stay valid; `None` where it has no token, or sends no body.
+    sender: Option<(Arc<Authenticator>, Caller)>,
 }
 
 impl RequestBody {
@@ -57,7 +64,14 @@ impl RequestBody {
             true => (false, None),
             false => (headers.contains_key(EXPECT), headers.get(CONTENT_ENCODING).cloned()),
         };
-        Self { incoming, declared, waits, encoding, ended, given_up: false }
+        Self { incoming, declared, waits, encoding, ended, given_up: false, sender: None }
+    }
+
+    /// Makes [`read`](Self::read) fail once the token of `caller` is no longer valid.
+    pub(crate) fn require_valid_token(&mut self, authenticator: &Arc<Authenticator>, caller: &Caller) {
+        if !self.ended && matches!(caller, Caller::Holder(_)) {
+            self.sender = Some((Arc::clone(authenticator), caller.clone()));
+        }
     }
 
     /// The whole body, and the permit for its memory.
@@ -80,21 +94,10 @@ impl RequestBody {
             || Error::new(Code::Overloaded, "bodies in flight take up all memory set aside for them");
         let permit = limits.gate.enter(expected).ok_or_else(overloaded)?;
         let began = Instant::now();
-        let collected = timeout(limits.timeout, self.collect(bytes_max)).await;
+        let collected = self.collect_while_authorized(bytes_max, limits.timeout).await;
         stages::note(Stage::Body, began.elapsed());
-        match collected {
-            Ok(Ok(Some(bytes))) => Ok((bytes, permit)),
-            Ok(Ok(None)) => Err(too_large(&limits.too_large)),
-            Ok(Err(error)) => {
-                self.given_up = true;
-                Err(Problem::bad_request(format!("body did not arrive whole: {error}")))
-            }
-            Err(_) => {
-                self.given_up = true;
-                let waited = limits.timeout.as_millis();
-                Err(Problem::request_timeout(format!("body did not arrive within {waited} ms")))
-            }
-        }
+        let bytes = collected.inspect_err(|_| self.given_up = true)?;
+        Ok((bytes.ok_or_else(|| too_large(&limits.too_large))?, permit))
     }
 
     /// Readies the connection for the next request: whether it can be used for one.
@@ -107,6 +110,39 @@ impl RequestBody {
             return false;
         }
         matches!(timeout(DRAIN_TIMEOUT, self.drain()).await, Ok(Ok(())))
+    }
+
+    /// [`collect_within`](Self::collect_within), or 401 where the sender's token ends first.
+    async fn collect_while_authorized(
+        &mut self,
+        bytes_max: usize,
+        limit: Duration,
+    ) -> Result<Option<Bytes>, Problem> {
+        let sender = self.sender.take();
+        let collecting = self.collect_within(bytes_max, limit);
+        let Some((authenticator, caller)) = sender else { return collecting.await };
+        tokio::select! {
+            biased;
+            collected = collecting => if authenticator.still_knows(&caller) {
+                return collected;
+            },
+            // In a block, so that a body which has already arrived subscribes to nothing.
+            () = async { authenticator.revoked(caller.clone()).await } => {}
+        }
+        let message =
+            format!("the token {} was revoked or expired before the body had arrived", caller.name());
+        Err(Error::new(Code::Unauthorized, message).into())
+    }
+
+    /// [`collect`](Self::collect), or the problem with a body that is torn or takes longer than `limit`.
+    async fn collect_within(&mut self, bytes_max: usize, limit: Duration) -> Result<Option<Bytes>, Problem> {
+        match timeout(limit, self.collect(bytes_max)).await {
+            Ok(Ok(bytes)) => Ok(bytes),
+            Ok(Err(error)) => Err(Problem::bad_request(format!("body did not arrive whole: {error}"))),
+            Err(_) => {
+                Err(Problem::request_timeout(format!("body did not arrive within {} ms", limit.as_millis())))
+            }
+        }
     }
 
     /// The bytes up to the end; `None` where there are more than `bytes_max`. A body that came in one piece is

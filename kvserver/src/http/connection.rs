@@ -26,6 +26,7 @@ use proto::Right;
 use raftstore::Stream;
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -36,7 +37,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 /// request in flight is finished and no other taken. Where the process was suspended meanwhile, it ends at
 /// once, unless it is a stream.
 pub(crate) async fn serve(
-    stream: Box<dyn Stream>,
+    (stream, peer): (Box<dyn Stream>, Option<IpAddr>),
     activity: Arc<Activity>,
     front: Arc<Front>,
     routes: Routes,
@@ -45,7 +46,8 @@ pub(crate) async fn serve(
 ) {
     let _open = front.traffic.connection();
     let socket = Socket::new(stream, Arc::clone(&front), Arc::clone(&activity));
-    let requests = Requests { front: Arc::clone(&front), routes, mounted, activity: Arc::clone(&activity) };
+    let requests =
+        Requests { front: Arc::clone(&front), routes, mounted, activity: Arc::clone(&activity), peer };
     let mut connection = http1::Builder::new()
         .half_close(true)
         .header_read_timeout(None)
@@ -188,6 +190,8 @@ struct Requests {
     routes: Routes,
     mounted: Option<Router>,
     activity: Arc<Activity>,
+    /// The client's address.
+    peer: Option<IpAddr>,
 }
 
 impl HyperService<Request<Incoming>> for Requests {
@@ -196,14 +200,14 @@ impl HyperService<Request<Incoming>> for Requests {
     type Future = Answering;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        let (front, connection) = (Arc::clone(&self.front), Arc::clone(&self.activity));
+        let (front, connection, peer) = (Arc::clone(&self.front), Arc::clone(&self.activity), self.peer);
         connection.work();
         let (place, route) = route::find(self.routes, request.uri().path()).unzip();
         if route.is_none()
             && let Some(router) = self.mounted.clone()
         {
             return Box::pin(async move {
-                let response = mounted::answer(&front, router, request, &connection).await;
+                let response = mounted::answer(&front, router, request, &connection, peer).await;
                 if !connection.is_stream() {
                     connection.answered();
                 }
@@ -212,6 +216,6 @@ impl HyperService<Request<Incoming>> for Requests {
         }
         // Who has no token is not told either what is not served.
         let needs = Needs::Anything(Right::Read);
-        route::answer(route, Exchange { front, connection, request, place, takes: &[], needs })
+        route::answer(route, Exchange { front, connection, peer, request, place, takes: &[], needs })
     }
 }

@@ -7,14 +7,14 @@ use crate::http::about::{Parameter, Place};
 use crate::http::activity::Activity;
 use crate::http::answer_body::AnswerBody;
 use crate::http::body::RequestBody;
-use crate::http::front::{Front, Response};
+use crate::http::front::{Front, RequestSource, Response};
 use crate::http::needs::Needs;
 use crate::http::problem::Problem;
 use crate::http::request_id::{REQUEST_ID, RequestId};
 use crate::http::target::{self, Query};
 use crate::http::traced;
 use crate::stages::Stages;
-use access::{Caller, What, Witness};
+use access::{Caller, StreamPermit, What, Witness, redact_secrets};
 use axum::body::Body;
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
@@ -23,8 +23,8 @@ use hyper::http::request::Parts;
 use hyper::{Method, Request, StatusCode};
 use proto::{Code, DEFAULT_SPACE, Error, Right};
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -44,6 +44,8 @@ pub(crate) type Answering = BoxFuture<'static, Answered>;
 pub(crate) struct Exchange {
     pub(crate) front: Arc<Front>,
     pub(crate) connection: Arc<Activity>,
+    /// The client's address.
+    pub(crate) peer: Option<IpAddr>,
     pub(crate) request: Request<Incoming>,
     /// The place of its route among those that are counted; none where its path is not served.
     pub(crate) place: Option<usize>,
@@ -60,6 +62,7 @@ pub(crate) struct Asked<'a> {
     pub(crate) id: RequestId,
     pub(crate) body: &'a mut RequestBody,
     pub(crate) caller: Caller,
+    peer: Option<IpAddr>,
     /// Writes down what an admin does.
     witness: Option<&'a Witness<'a>>,
     /// The route's path, as documents write it.
@@ -83,6 +86,11 @@ impl<'a> Asked<'a> {
     pub(crate) fn space(&self) -> Option<&'a str> {
         let named = || Some(self.part("space")).filter(|name| *name != DEFAULT_SPACE);
         if self.path.starts_with(SPACES_PATH) { named() } else { None }
+    }
+
+    /// Where the request comes from.
+    pub(crate) fn source(&self) -> RequestSource {
+        RequestSource::new(self.peer, self.head)
     }
 
     /// Says more of what an admin does, for the audit log: no secret.
@@ -129,7 +137,7 @@ impl Exchange {
         H: AsyncFnOnce(Asked<'_>) -> Result<M, Problem>,
         M: Made,
     {
-        let Self { front, connection, request, place, takes, needs } = self;
+        let Self { front, connection, peer, request, place, takes, needs } = self;
         let began = Instant::now();
         let (head, incoming) = request.into_parts();
         let mut body = RequestBody::new(incoming, &head.headers);
@@ -138,7 +146,8 @@ impl Exchange {
         let answering = async {
             let caller = Caller::default();
             let body = &mut body;
-            let asked = Asked { front: &front, head: &head, id, body, caller, witness: None, path, takes };
+            let asked =
+                Asked { front: &front, head: &head, id, body, caller, peer, witness: None, path, takes };
             told(admitted(is_bounded, needs, asked, handler).await.map(|made| made.ready(&connection)), id)
         };
         let traced = traced::begin(&front.tracer, &head, id, began);
@@ -147,7 +156,9 @@ impl Exchange {
         front.traffic.answered(place, &head.method, response.status(), took);
         if let Some(unsaid) = front.slow_log.names(stages.work_in(took)) {
             let (status, took_ms) = (response.status().as_u16(), took.as_millis());
-            let target = head.uri.path().get(..TARGET_SAID_MAX).unwrap_or(head.uri.path());
+            // Before the cut, which could leave too little of a secret to recognise.
+            let target = redact_secrets(head.uri.path());
+            let target = &target[..target.floor_char_boundary(TARGET_SAID_MAX)];
             tracing::warn!(%id, method = %head.method, target, status, took_ms, %stages, unsaid, "request was slow");
         }
         if let Some(span) = stages.span() {
@@ -188,7 +199,7 @@ impl Made for Response {
 pub(crate) enum Telling {
     Whole(Response),
     /// Server-sent events, with their share of the streams.
-    Events(Body, OwnedSemaphorePermit),
+    Events(Body, StreamPermit),
 }
 
 impl Made for Telling {
@@ -223,6 +234,7 @@ where
 {
     asked.front.guard(asked.head).await?;
     asked.caller = let_in(&asked, needs)?;
+    asked.body.require_valid_token(&asked.front.authenticator, &asked.caller);
     let full = || Error::new(Code::Overloaded, "requests in flight have reached their limit");
     let _turn = match is_bounded {
         true => Some(asked.front.requests.enter(1).ok_or_else(full)?),

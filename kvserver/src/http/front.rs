@@ -11,8 +11,8 @@ use crate::http::target::Query;
 use crate::http::traffic::Traffic;
 use crate::service::{Answer, Answers, Call, Operation, ReadAfterWrite, Service};
 use crate::stages::SlowLog;
-use crate::tokens::Leases;
-use access::{Authenticator, Caller};
+use crate::tokens::{Leases, Store};
+use access::{Authenticator, Caller, StreamOwner, StreamPermit, StreamQuota};
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -20,11 +20,12 @@ use http_body_util::Full;
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::http::request::Parts;
-use proto::{Code, Consistency, Error, Limits, Outcome};
+use proto::{Code, Consistency, Error, Limits, Outcome, PROGRAM_HEADER};
 use raftstore::Clock;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 use traces::Tracer;
 
@@ -44,6 +45,12 @@ const ANSWER_BYTES_IN_FLIGHT_MAX: usize = 256 << 20;
 /// How many requests look at the node at once; further ones wait for their turn.
 const LOOKS_MAX: usize = 8;
 
+/// A caller may hold this many streams for each one that is free: two thirds of all streams, which is half of all connections.
+const STREAMS_PER_FREE_STREAM: usize = 2;
+
+/// The value of [`PROGRAM_HEADER`] in the requests of a node's services.
+const NODE_PROGRAM: &str = "node";
+
 /// What the service answers by the deadline; `unanswered` is what becomes of the question where it says nothing.
 pub(crate) async fn in_time<T>(
     deadline: Instant,
@@ -57,6 +64,20 @@ pub(crate) async fn in_time<T>(
     timeout_at(deadline + GRACE, answering).await.unwrap_or_else(|_| late())
 }
 
+/// Where a request comes from: it tells callers without a token apart.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RequestSource {
+    address: Option<IpAddr>,
+    claims_to_be_node: bool,
+}
+
+impl RequestSource {
+    pub(crate) fn new(address: Option<IpAddr>, head: &Parts) -> Self {
+        let claims_to_be_node = head.headers.get(PROGRAM_HEADER).is_some_and(|value| value == NODE_PROGRAM);
+        Self { address, claims_to_be_node }
+    }
+}
+
 /// What all connections share.
 pub(crate) struct Front {
     /// The node. Of keys and leases it is asked through [`keys`](Self::keys), which looks at who asks.
@@ -64,7 +85,7 @@ pub(crate) struct Front {
     pub(crate) authenticator: Arc<Authenticator>,
     leases: Leases,
     /// The time of day, for tokens.
-    pub(crate) clock: Arc<dyn Clock>,
+    clock: Arc<dyn Clock>,
     pub(crate) config: Config,
     pub(crate) limits: Limits,
     pub(crate) shards: u32,
@@ -83,8 +104,7 @@ pub(crate) struct Front {
     /// Looking takes a thread from those that may block, which are for others, too.
     pub(crate) looks: Arc<Semaphore>,
     /// Streams hold their connections for as long as they like, and must leave some to others.
-    pub(crate) streams: Arc<Semaphore>,
-    pub(crate) streams_max: usize,
+    pub(crate) streams: Arc<StreamQuota>,
 }
 
 impl Front {
@@ -96,7 +116,7 @@ impl Front {
         paths: impl Iterator<Item = &'static str>,
     ) -> Self {
         let cluster = service.cluster();
-        let streams_max = config.connections_max.div_ceil(2);
+        let streams_max = (config.connections_max * 3 / 4).max(1);
         Self {
             limits: service.limits(),
             leases: Leases::new(service.shards()),
@@ -112,8 +132,7 @@ impl Front {
             bodies: Gate::new(config.body_bytes_in_flight_max),
             answers: Arc::new(Gate::new(ANSWER_BYTES_IN_FLIGHT_MAX)),
             looks: Arc::new(Semaphore::new(LOOKS_MAX)),
-            streams: Arc::new(Semaphore::new(streams_max)),
-            streams_max,
+            streams: StreamQuota::new(streams_max, STREAMS_PER_FREE_STREAM),
             config,
             service,
             authenticator,
@@ -192,6 +211,12 @@ impl Front {
             authenticator: &self.authenticator,
             leases: &self.leases,
         }
+    }
+
+    /// The cluster's tokens and audit log.
+    pub(crate) fn tokens(&self) -> Store {
+        let (service, authenticator) = (self.service.clone(), self.authenticator.clone());
+        Store { service, clock: self.clock.clone(), authenticator }
     }
 
     async fn admit_again(&self, head: &Parts) -> Result<(), Problem> {
@@ -305,15 +330,18 @@ impl Front {
         Ok(Some(self.answers.share(bytes).ok_or_else(|| answers_full(outcome))?))
     }
 
-    /// A stream's share of the connections.
+    /// A stream's share of the connections, counted against `caller`.
     ///
     /// # Errors
-    /// `overloaded` where there are too many, with `outcome`.
-    pub(crate) fn stream_share(&self, outcome: Outcome) -> Result<OwnedSemaphorePermit, Problem> {
-        Arc::clone(&self.streams).try_acquire_owned().map_err(|_| {
-            let message = format!("streams have reached their limit of {}", self.streams_max);
-            Error { code: Code::Overloaded, outcome, message }.into()
-        })
+    /// `overloaded` where there are too many in all or of this caller, with `outcome`.
+    pub(crate) fn stream_share(
+        &self,
+        caller: &Caller,
+        source: RequestSource,
+        outcome: Outcome,
+    ) -> Result<StreamPermit, Problem> {
+        let owner = StreamOwner::new(caller, source.address, source.claims_to_be_node);
+        Ok(self.streams.acquire(owner).map_err(|error| Error { outcome, ..error })?)
     }
 
     /// When the answer is due: `timeout` of the query from now on.

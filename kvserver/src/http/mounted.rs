@@ -6,7 +6,7 @@
 
 use crate::http::activity::Activity;
 use crate::http::answer_body::{AnswerBody, Measured};
-use crate::http::front::Front;
+use crate::http::front::{Front, RequestSource};
 use crate::http::problem::Problem;
 use crate::http::request_id::{REQUEST_ID, RequestId};
 use crate::http::traced;
@@ -24,6 +24,7 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use proto::{Code, Error, Outcome};
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,10 +59,12 @@ pub(crate) async fn answer(
     router: Router,
     request: hyper::Request<Incoming>,
     connection: &Arc<Activity>,
+    peer: Option<IpAddr>,
 ) -> hyper::Response<AnswerBody> {
     let began = Instant::now();
     let (mut head, incoming) = request.into_parts();
     let (id, method) = (RequestId::of(&head.headers), head.method.clone());
+    let source = RequestSource::new(peer, &head);
     let upload = Upload::new(incoming, front.config.body_read_timeout());
     let has_ended = Arc::clone(&upload.has_ended);
     let span = tracing::debug_span!("request", %id, %method, path = head.uri.path());
@@ -76,7 +79,7 @@ pub(crate) async fn answer(
             let asked = front.as_long_as_known(&caller, outcome_unanswered(&method), asking).await;
             asked.and_then(|mut response| {
                 pattern = response.extensions_mut().remove::<MatchedPath>();
-                send(front, response, (&method, caller), connection)
+                send(front, response, (&method, caller, source), connection)
             })
         }
         Err(refused) => Err(refused),
@@ -141,7 +144,7 @@ async fn ask(
 fn send(
     front: &Front,
     response: Response,
-    (method, caller): (&Method, Caller),
+    (method, caller, source): (&Method, Caller, RequestSource),
     connection: &Arc<Activity>,
 ) -> Result<hyper::Response<AnswerBody>, Problem> {
     let is_switched = response.status() == StatusCode::SWITCHING_PROTOCOLS;
@@ -151,7 +154,7 @@ fn send(
         let share = front.answer_share(held, outcome_unanswered(method))?;
         return Ok(response.map(|body| AnswerBody::Mounted(Measured { body, _share: share })));
     }
-    let share = front.stream_share(outcome_unanswered(method))?;
+    let share = front.stream_share(&caller, source, outcome_unanswered(method))?;
     if is_switched {
         connection.switch(share, caller);
         return Ok(response.map(|body| AnswerBody::Mounted(Measured { body, _share: None })));

@@ -1,5 +1,5 @@
 //! Keys and leases as callers may use them: what their tokens are not for is refused before the node hears of it, and what they
-//! write where it stands who may do what is noted in the audit log.
+//! write to a protected space is noted in the audit log.
 //!
 //! Endpoints say what their callers must be allowed at least. Which keys a request is about may stand in its body, and is
 //! looked at here.
@@ -9,7 +9,7 @@ use crate::service::{
     Operation, ReadAfterWrite, Service, Transacted, Transaction, Wanted, Watch, Watched,
 };
 use crate::tokens::Leases;
-use access::{Authenticator, Caller, SPACE, What, Witness};
+use access::{Authenticator, Caller, Mode, SPACE, What, Witness, is_protected_space};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::{BatchReply, BatchRequest, Code, DEFAULT_SPACE, Error, LeaseId, LeaseWord, Right, Stay};
@@ -40,8 +40,27 @@ type Terms = (Instant, u128);
 struct Beside {
     /// The leases that it keeps alive or attaches keys to.
     leases: Vec<LeaseId>,
-    /// What it writes where it stands who may do what.
-    deed: Option<String>,
+    /// Those of them that it attaches keys of protected spaces to.
+    protected_leases: Vec<LeaseId>,
+    /// What it writes to protected spaces.
+    deed: Option<ProtectedWrites>,
+}
+
+impl Beside {
+    /// Of a write of one key of `space`, which stays as `stay` says.
+    fn of_write(space: &str, stay: Stay, deed: Option<ProtectedWrites>) -> Self {
+        let protected_leases = leased(stay).filter(|_| is_protected_space(space)).into_iter().collect();
+        Self { leases: leased(stay).into_iter().collect(), protected_leases, deed }
+    }
+}
+
+/// The writes of one request to protected spaces.
+#[derive(Debug, PartialEq, Eq)]
+struct ProtectedWrites {
+    /// What the audit log says of them.
+    description: String,
+    /// Whether one of them is in the space of tokens.
+    changes_tokens: bool,
 }
 
 /// What a caller wants with a lease whose number they know.
@@ -106,7 +125,7 @@ impl<'a> Permitted<'a> {
     /// What is no batch is left to the service, which says so.
     fn check_batch(&self, space: &str, request: &Bytes) -> Result<(Beside, Terms), Error> {
         let unlooked = (Beside::default(), (Instant::now(), 0));
-        if self.caller.may_write_all_keys() && space != SPACE {
+        if self.caller.may_write_all_keys() && !is_protected_space(space) {
             return Ok(unlooked);
         }
         let Ok(batch) = proto::decode::<BatchRequest<'_>>(request) else { return Ok(unlooked) };
@@ -116,7 +135,8 @@ impl<'a> Permitted<'a> {
             proto::Operation::Lease { word: LeaseWord::KeepAlive(lease), .. } => Some(*lease),
             _ => None,
         });
-        let beside = Beside { leases: kept.collect(), deed: deed(space, operations().filter_map(written)) };
+        let deed = deed(space, operations().filter_map(written));
+        let beside = Beside { leases: kept.collect(), deed, ..Beside::default() };
         let deadline = Instant::now() + Duration::from_millis(batch.deadline_ms.into());
         Ok((beside, (deadline, batch.request_id)))
     }
@@ -127,11 +147,8 @@ impl<'a> Permitted<'a> {
         space: &'a str,
         transaction: Transaction,
     ) -> BoxFuture<'a, Result<Transacted, Error>> {
-        let may = |needs, place: &KeyPlace| {
-            let space = place.space.as_deref().unwrap_or(space);
-            self.caller.may(needs, What::Key(space, &place.key))
-        };
-        let is_own = |place: &KeyPlace| place.space.as_deref().unwrap_or(space) == SPACE;
+        let may =
+            |needs, place: &KeyPlace| self.caller.may(needs, What::Key(space_of(place, space), &place.key));
         let of_action = |action: &KeyAction| match action {
             KeyAction::Get(place) => may(Right::Read, place),
             KeyAction::Put(place, ..) | KeyAction::Delete(place) => may(Right::Write, place),
@@ -143,15 +160,19 @@ impl<'a> Permitted<'a> {
             return refused(error);
         }
         let writes = actions().filter_map(|action| match action {
-            KeyAction::Put(place, ..) if is_own(place) => Some(("put", &*place.key)),
-            KeyAction::Delete(place) if is_own(place) => Some(("delete", &*place.key)),
-            _ => None,
+            KeyAction::Put(place, ..) => Some(("put", space_of(place, space), &*place.key)),
+            KeyAction::Delete(place) => Some(("delete", space_of(place, space), &*place.key)),
+            KeyAction::Get(_) => None,
         });
-        let attached = actions().filter_map(|action| match action {
-            KeyAction::Put(_, _, stay) => leased(*stay),
-            _ => None,
-        });
-        let beside = Beside { leases: attached.collect(), deed: deed(SPACE, writes) };
+        let mut beside = Beside { deed: protected_writes(writes), ..Beside::default() };
+        for action in actions() {
+            if let KeyAction::Put(place, _, Stay::WithLease(lease)) = action {
+                beside.leases.push(*lease);
+                if is_protected_space(space_of(place, space)) && !beside.protected_leases.contains(lease) {
+                    beside.protected_leases.push(*lease);
+                }
+            }
+        }
         let terms = (transaction.deadline, transaction.request_id);
         self.beside(beside, terms, |_| DONE, self.service.transact(space, transaction))
     }
@@ -171,7 +192,7 @@ impl<'a> Permitted<'a> {
             }
             LeaseAsk::Look(lease) => self.check_lease(*lease, Claim::Look, terms).await?,
             LeaseAsk::KeepAlive(lease) => self.check_lease(*lease, Claim::Use, terms).await?,
-            LeaseAsk::Revoke(lease) => self.check_lease(*lease, Claim::End, terms).await?,
+            LeaseAsk::Revoke(lease) => return self.revoke_lease(*lease, terms).await,
         }
         let is_new = matches!(ask, LeaseAsk::Grant { .. });
         let view = self.service.lease(ask, deadline, request_id).await?;
@@ -183,6 +204,40 @@ impl<'a> Permitted<'a> {
             self.leases.note(self.service, (view.lease, &holder.token), deadline, request_id).await?;
         }
         Ok(view)
+    }
+
+    /// Ends a lease. Where that deletes keys of a protected space, it needs an admin and leaves an audit entry.
+    async fn revoke_lease(&self, lease: LeaseId, terms: Terms) -> Result<LeaseView, Error> {
+        self.check_lease(lease, Claim::End, terms).await?;
+        let mut witness = None;
+        if self.is_protected_lease(lease, terms).await? {
+            self.caller.may(Right::Admin, What::Anything)?;
+            let description = format!("revoke the lease {lease}, which holds keys of a protected space");
+            witness = Some(Witness::new(self.authenticator, self.caller, description));
+        }
+        let answer = self.service.lease(LeaseAsk::Revoke(lease), terms.0, terms.1).await;
+        if let Some(witness) = witness {
+            witness.saw(answer.as_ref().map_or_else(|error| error.code.http_status(), |_| DONE));
+        }
+        answer
+    }
+
+    /// Whether the lease is marked as protected. `check_lease` has refused such a lease to tokens for some keys.
+    async fn is_protected_lease(&self, lease: LeaseId, (deadline, request_id): Terms) -> Result<bool, Error> {
+        if !self.is_audited() || !self.caller.may_write_all_keys() {
+            return Ok(false);
+        }
+        match self.leases.owner(self.service, lease, deadline, request_id).await {
+            // No node has created the space of tokens yet, so no lease is marked.
+            Err(error) if error.code == Code::UnknownSpace => Ok(false),
+            owner => Ok(owner?.as_deref() == Some(Leases::PROTECTED.as_bytes())),
+        }
+    }
+
+    /// Whether the caller's writes to protected spaces are audited. A node's are not: the service that received the request has
+    /// written the entry, and the cluster's clock would fill the log.
+    fn is_audited(&self) -> bool {
+        self.authenticator.mode() != Mode::Off && !self.caller.is_node()
     }
 
     /// See [`Service::write_leased`].
@@ -198,7 +253,7 @@ impl<'a> Permitted<'a> {
             return refused(error);
         }
         let deed = deed(space, written(&operation.wire()).into_iter());
-        let beside = Beside { leases: leased(terms.stay).into_iter().collect(), deed };
+        let beside = Beside::of_write(space, terms.stay, deed);
         let writing = self.service.write_leased(space, operation, terms, deadline, request_id);
         self.beside(beside, (deadline, request_id), |_| DONE, writing)
     }
@@ -216,7 +271,7 @@ impl<'a> Permitted<'a> {
             return refused(error);
         }
         let deed = deed(space, [("put next", &*written.0)].into_iter());
-        let beside = Beside { leases: leased(terms.stay).into_iter().collect(), deed };
+        let beside = Beside::of_write(space, terms.stay, deed);
         let writing = self.service.write_numbered(space, written, terms, deadline, request_id);
         self.beside(beside, (deadline, request_id), |_| DONE, writing)
     }
@@ -290,9 +345,14 @@ impl<'a> Permitted<'a> {
             for lease in beside.leases {
                 own.check_lease(lease, Claim::Use, terms).await?;
             }
-            let Some(deed) = beside.deed else { return answering.await };
-            own.authenticator.check_maker(own.caller)?;
-            let witness = Witness::new(own.authenticator, own.caller, deed);
+            let Some(deed) = beside.deed.filter(|_| own.is_audited()) else { return answering.await };
+            if deed.changes_tokens {
+                own.authenticator.check_maker(own.caller)?;
+            }
+            for lease in beside.protected_leases {
+                own.leases.note(own.service, (lease, Leases::PROTECTED), terms.0, terms.1).await?;
+            }
+            let witness = Witness::new(own.authenticator, own.caller, deed.description);
             let answer = answering.await;
             witness.saw(answer.as_ref().map_or_else(|error| error.code.http_status(), status));
             answer
@@ -380,18 +440,35 @@ fn written<'k>(operation: &proto::Operation<'k>) -> Option<(&'static str, &'k [u
     }
 }
 
-/// What the audit log says of writes; nothing where there are none, or they are in another space than the cluster's own.
-fn deed<'k>(space: &str, writes: impl Iterator<Item = (&'static str, &'k [u8])>) -> Option<String> {
-    if space != SPACE {
+/// The space of a key in a transaction that was sent to `default_space`.
+fn space_of<'s>(place: &'s KeyPlace, default_space: &'s str) -> &'s str {
+    place.space.as_deref().unwrap_or(default_space)
+}
+
+/// [`protected_writes`] for writes that are all in one space.
+fn deed<'k>(
+    space: &'k str,
+    writes: impl Iterator<Item = (&'static str, &'k [u8])>,
+) -> Option<ProtectedWrites> {
+    protected_writes(writes.map(|(verb, key)| (verb, space, key)))
+}
+
+/// Those of `writes` (verb, space, key) that go to protected spaces; `None` where there are none.
+fn protected_writes<'k>(
+    writes: impl Iterator<Item = (&'static str, &'k str, &'k [u8])>,
+) -> Option<ProtectedWrites> {
+    let writes: Vec<_> = writes.filter(|(_, space, _)| is_protected_space(space)).collect();
+    if writes.is_empty() {
         return None;
     }
-    let mut writes = writes.map(|(does, key)| format!("{does} {SPACE}/{}", key.escape_ascii()));
-    let said: Vec<String> = writes.by_ref().take(DEED_KEYS_MAX).collect();
-    let more = match writes.count() {
-        0 => String::new(),
-        more => format!(" and {more} more"),
+    let named = writes.iter().take(DEED_KEYS_MAX);
+    let named: Vec<_> =
+        named.map(|(verb, space, key)| format!("{verb} {space}/{}", key.escape_ascii())).collect();
+    let description = match writes.len() - named.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
     };
-    (!said.is_empty()).then(|| said.join(", ") + &more)
+    Some(ProtectedWrites { description, changes_tokens: writes.iter().any(|(_, space, _)| *space == SPACE) })
 }
 
 const DONE: u16 = 200;
@@ -443,7 +520,7 @@ mod tests {
         assert_eq!(deed("s", [put].into_iter()), None);
         assert_eq!(deed(SPACE, [].into_iter()), None);
         let (one, many) = (deed(SPACE, [put].into_iter()), deed(SPACE, [put; 12].into_iter()));
-        assert_eq!(one.as_deref(), Some("put access/{tokens}/a\\n"));
-        assert!(many.is_some_and(|said| said.ends_with(" and 2 more")));
+        assert_eq!(one.unwrap().description, "put access/{tokens}/a\\n");
+        assert!(many.is_some_and(|writes| writes.description.ends_with(" and 2 more")));
     }
 }

@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 use proto::{Code, Error};
 use raftstore::{Clock, Listener, Network, Stream, SystemClock, TcpNetwork};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
@@ -231,7 +231,8 @@ async fn accept(
         match accepted {
             Ok((stream, peer)) => {
                 tracing::trace!("accepted {peer}");
-                connections.spawn(visit.clone().receive(stream, room));
+                let peer = peer.parse().ok().map(|peer: SocketAddr| peer.ip());
+                connections.spawn(visit.clone().receive(stream, peer, room));
                 refused = false;
             }
             // Who came has left again.
@@ -258,14 +259,14 @@ struct Visit {
 
 impl Visit {
     /// Serves a connection once it has a place, or says that there is none.
-    async fn receive(self, stream: Box<dyn Stream>, room: OwnedSemaphorePermit) {
+    async fn receive(self, stream: Box<dyn Stream>, peer: Option<IpAddr>, room: OwnedSemaphorePermit) {
         let Self { places, front, mounted, stop } = self;
         let Some(place) = places.take().await else {
             front.traffic.connection_refused();
             return refuse(stream, front.config.connections_max).await;
         };
         drop(room);
-        connection::serve(stream, Arc::clone(&place.activity), front, ROUTES, mounted, stop).await;
+        connection::serve((stream, peer), Arc::clone(&place.activity), front, ROUTES, mounted, stop).await;
     }
 }
 

@@ -23,6 +23,9 @@ const REFRESH: Duration = Duration::from_secs(600);
 /// The same as long as this node's own token could not be written.
 const REFRESH_UNWRITTEN: Duration = Duration::from_secs(60);
 
+/// How often expiry is judged at least: the wall clock may step at any time.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+
 /// How long the controller may take to say which map is the latest.
 const CONFIRMING_TIME: Duration = Duration::from_secs(1);
 
@@ -77,11 +80,15 @@ impl Follower {
         let mut changes = self.authenticator.changes();
         loop {
             changes.borrow_and_update();
-            let now_ms = self.store.clock.now_ms();
+            let now_ms = self.store.now_ms();
             let next = self.authenticator.expire(now_ms);
-            let patience = next.map_or(REFRESH, |ends_ms| Duration::from_millis(ends_ms - now_ms));
-            // The sender is the authenticator's, and outlasts this. A clock that was set is looked at again.
-            drop(timeout(patience.min(REFRESH), changes.changed()).await);
+            let remaining = next.map_or(EXPIRY_INTERVAL, |ends_ms| Duration::from_millis(ends_ms - now_ms));
+            tokio::select! {
+                () = sleep(remaining.min(EXPIRY_INTERVAL)) => {}
+                () = self.authenticator.clock_corrected() => {}
+                // The sender is the authenticator's, and outlasts this.
+                _ = changes.changed() => {}
+            }
         }
     }
 
@@ -112,7 +119,7 @@ impl Follower {
                 );
                 is_written = false;
             }
-            self.authenticator.learn(records, self.store.clock.now_ms());
+            self.authenticator.learn(records, self.store.now_ms());
             if !is_written {
                 map.mark_unchanged();
                 is_written = self.write_own().await?;
@@ -189,7 +196,7 @@ impl Follower {
                 let own = self.authenticator.own().map(|own| (own, Role::Write));
                 let given = own.into_iter().chain(self.first.iter().map(|first| (first, Role::Admin)));
                 let records = given.map(|(token, role)| self.store.record(token, Grant::everything(role)));
-                self.authenticator.learn(records, self.store.clock.now_ms());
+                self.authenticator.learn(records, self.store.now_ms());
                 tracing::warn!(
                     "only the first token is known until the upgrade is finished, see `flotilla upgrade`"
                 );

@@ -3,6 +3,8 @@
 //! A lease that was granted to a token for some keys is that token's own: its name is noted in the space `access`, under a key of
 //! the lease's shard that is attached to the lease, and so goes with it. Nothing is noted of those who may write all keys, nor by
 //! nodes of an earlier build.
+//!
+//! A lease that holds a key of a protected space has the note [`Leases::PROTECTED`] instead: ending it deletes that key.
 
 use crate::service::{Call, KeyPlace, LeaseTerms, Operation, Reply, Service};
 use access::SPACE;
@@ -22,6 +24,9 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
+    /// The owner of a lease that only admins may end. No token can have this name.
+    pub(crate) const PROTECTED: &str = "*admins";
+
     /// Of a cluster with so many shards.
     pub(crate) fn new(shards: u32) -> Self {
         Self { shards, tags: OnceLock::new() }

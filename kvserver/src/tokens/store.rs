@@ -1,7 +1,9 @@
 //! Records of tokens and of what admins did, as the cluster keeps them.
 
 use crate::service::{Call, LeaseTerms, Operation, Reply, Service};
-use access::{Deed, Grant, NODE_PREFIX, Record, Role, SECRET_BYTES, SPACE, Secret, Token, is_last_admin};
+use access::{
+    Authenticator, Deed, Grant, NODE_PREFIX, Record, Role, SECRET_BYTES, SPACE, Secret, Token, is_last_admin,
+};
 use bytes::Bytes;
 use proto::{Code, Consistency, ControllerChange, Error, Expect, Space, Version};
 use raftstore::Clock;
@@ -40,7 +42,9 @@ const LAST_ADMIN: &str = "this is the last admin's token, and without it nobody 
 #[derive(Clone)]
 pub(crate) struct Store {
     pub(crate) service: Arc<dyn Service>,
+    /// This machine's wall clock. Read it through [`now_ms`](Self::now_ms).
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) authenticator: Arc<Authenticator>,
 }
 
 /// A new token, whose secret is told once.
@@ -59,6 +63,11 @@ pub(crate) struct Noted {
 }
 
 impl Store {
+    /// The time of day that most nodes agree on, in milliseconds since 1970.
+    pub(super) fn now_ms(&self) -> u64 {
+        self.authenticator.corrected_time_ms(self.clock.now_ms())
+    }
+
     /// Creates the space where it is not there yet.
     pub(super) async fn found(&self, deadline: Instant) -> Result<(), Error> {
         match self.service.space(SPACE, deadline).await {
@@ -132,7 +141,7 @@ impl Store {
     ) -> Result<Made, Error> {
         loop {
             let (mut record, version) = self.read(name, deadline).await?;
-            let (token, now_ms) = (fresh_token(name), self.clock.now_ms());
+            let (token, now_ms) = (fresh_token(name), self.now_ms());
             let lasts_ms = match lasts {
                 Some(lasts) => Some(millis(lasts)).filter(|lasts_ms| *lasts_ms > 0),
                 None => record.lifetime_ms(),
@@ -156,7 +165,7 @@ impl Store {
 
     /// Refuses where the token is the last by which others can be made.
     pub(crate) async fn check_not_last(&self, name: &str, deadline: Instant) -> Result<(), Error> {
-        match is_last_admin(name, &self.list(deadline).await?, self.clock.now_ms()) {
+        match is_last_admin(name, &self.list(deadline).await?, self.now_ms()) {
             true => Err(Error::new(Code::BadRequest, LAST_ADMIN)),
             false => Ok(()),
         }
@@ -180,7 +189,7 @@ impl Store {
     }
 
     fn fresh_record(&self, token: &Token, grant: Grant, lasts: Option<Duration>) -> Record {
-        let created_ms = self.clock.now_ms();
+        let created_ms = self.now_ms();
         Record { grant, secrets: vec![secret(token, created_ms, lasts.map(millis))], created_ms }
     }
 
@@ -230,7 +239,7 @@ impl Store {
     /// Writes down what an admin did, and forgets the oldest deed.
     pub(super) async fn note(&self, deed: Deed, deadline: Instant) -> Result<(), Error> {
         let Deed { who, what, status } = deed;
-        let noted = Noted { at_ms: self.clock.now_ms(), who, what, status };
+        let noted = Noted { at_ms: self.now_ms(), who, what, status };
         let value = serde_json::to_vec(&noted).expect("text and numbers are JSON").into();
         let written = (Bytes::from_static(AUDIT.as_bytes()), value);
         let id = request_id();

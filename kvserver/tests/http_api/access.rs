@@ -12,16 +12,18 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// Tokens by these names, of which each has its place for a secret.
-const TOKENS: [(&str, Role, &[&str], &[&str]); 6] = [
+const TOKENS: [(&str, Role, &[&str], &[&str]); 8] = [
     ("admin", Role::Admin, &[], &[]),
     ("reader", Role::Read, &[], &[]),
     ("app", Role::Write, &["default/app/", "s"], &[]),
     ("monitor", Role::Read, &[], &["cluster"]),
     ("other", Role::Write, &["other"], &["chat"]),
     ("narrow", Role::Write, &["default/app/"], &[]),
+    ("writer", Role::Write, &[], &[]),
+    ("node-1", Role::Write, &[], &[]),
 ];
 
-fn token(name: &str) -> Token {
+pub(crate) fn token(name: &str) -> Token {
     let place = TOKENS.iter().position(|(known, ..)| *known == name).unwrap_or(TOKENS.len());
     Token::new(name, [u8::try_from(place).unwrap(); SECRET_BYTES])
 }
@@ -30,13 +32,13 @@ pub(crate) fn authenticator() -> Arc<Authenticator> {
     in_mode(Mode::Required)
 }
 
-fn in_mode(mode: Mode) -> Arc<Authenticator> {
+pub(crate) fn in_mode(mode: Mode) -> Arc<Authenticator> {
     let authenticator = Authenticator::new(mode, None);
     authenticator.learn(records(), 0);
     Arc::new(authenticator)
 }
 
-fn records() -> Vec<(String, Record)> {
+pub(crate) fn records() -> Vec<(String, Record)> {
     let records = TOKENS.iter().map(|(name, role, keys, services)| {
         let grant = Grant {
             role: *role,
@@ -58,14 +60,14 @@ impl Stand {
     }
 
     /// Sends a binary batch with a token.
-    async fn send_as(&self, name: &str, path: &str, batch: &[u8]) -> Answer {
+    pub(crate) async fn send_as(&self, name: &str, path: &str, batch: &[u8]) -> Answer {
         let said = format!("Bearer {}", token(name).reveal());
         let headers = [("authorization", said.as_str()), ("content-type", "application/vnd.flotilla.batch")];
         self.ask(&format!("POST {path}"), &headers, batch).await
     }
 }
 
-fn batch(operation: Operation<'_>) -> Vec<u8> {
+pub(crate) fn batch(operation: Operation<'_>) -> Vec<u8> {
     let (items, consistency) = (vec![Item { stamp: None, operation }], Consistency::Linearizable);
     proto::encode(&BatchRequest { request_id: 1, deadline_ms: 1_000, consistency, items })
 }

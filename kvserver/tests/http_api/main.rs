@@ -5,6 +5,7 @@
 
 mod access;
 mod admin;
+mod audit;
 mod batches;
 mod browsers;
 mod conditions;
@@ -19,7 +20,9 @@ mod limits;
 mod listing;
 mod mounted;
 mod reads;
+mod revocation;
 mod stopping;
+mod stream_limits;
 mod wire;
 
 use ::access::Authenticator;

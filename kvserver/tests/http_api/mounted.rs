@@ -47,7 +47,7 @@ fn talker() -> (Router, Arc<Mutex<Vec<mpsc::Sender<Bytes>>>>) {
 }
 
 /// Goes on as an echo, for as long as there is something to hear.
-async fn echo(mut request: Request) -> Response {
+pub(crate) async fn echo(mut request: Request) -> Response {
     let switched = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
         let mut line = TokioIo::new(switched.await.unwrap());
@@ -60,9 +60,9 @@ async fn echo(mut request: Request) -> Response {
     response.body(Body::empty()).unwrap()
 }
 
-const SWITCH: &[(&str, &str)] = &[("connection", "upgrade"), ("upgrade", "echo")];
+pub(crate) const SWITCH: &[(&str, &str)] = &[("connection", "upgrade"), ("upgrade", "echo")];
 
-async fn open(stand: &Stand, line: &str, headers: &[(&str, &str)]) -> (Wire, String) {
+pub(crate) async fn open(stand: &Stand, line: &str, headers: &[(&str, &str)]) -> (Wire, String) {
     let mut wire = Wire::connect(stand.address).await;
     wire.send(Wire::request(line, headers, b"")).await;
     let head = wire.until("\r\n\r\n").await;
@@ -198,7 +198,7 @@ async fn streams_end_with_the_front_end() {
     }
 }
 
-/// Streams take half of the connections at most: there is always one for keys.
+/// The streams of a caller take half of the connections at most: there is always one for keys.
 #[tokio::test]
 async fn streams_leave_room() {
     let (router, said) = talker();
