@@ -15,7 +15,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::{Extension, Json};
 use bytes::Bytes;
 use maud::html;
-use proto::{NodeId, Right};
+use proto::{DEFAULT_SPACE, NodeId, Right};
 use service_host::{Action, Caller, Host, PageRequest, Problem, Routes, SIGN_IN};
 
 /// What the page of a node says can be done to it.
@@ -41,7 +41,9 @@ pub(crate) fn pages(desk: &Desk) -> Routes {
     let asked = desk.clone();
     let show = move |OriginalUri(uri): OriginalUri| show_key(asked.clone(), uri);
     let asked = desk.clone();
-    let change = move |OriginalUri(uri): OriginalUri, sent: Bytes| change_key(asked.clone(), uri, sent);
+    let change = move |OriginalUri(uri): OriginalUri, caller: Extension<Caller>, sent: Bytes| {
+        change_key(asked.clone(), uri, caller.0, sent)
+    };
     let asked = desk.clone();
     let download = move |RawQuery(query): RawQuery| download(asked.clone(), query);
     let asked = desk.clone();
@@ -135,9 +137,15 @@ async fn show_key(desk: Desk, uri: Uri) -> Response {
     })
 }
 
-async fn change_key(desk: Desk, uri: Uri, sent: Bytes) -> Response {
-    let (scene, fields) = (desk.scene().await, fields(&uri));
-    let answer = key::change(&desk.keys(&fields), &scene.fleet, &fields, &Fields::parse(sent)).await;
+/// The console writes with its node's client, so the host checks and audits the write for `caller`.
+async fn change_key(desk: Desk, uri: Uri, caller: Caller, sent: Bytes) -> Response {
+    let (scene, fields, sent) = (desk.scene().await, fields(&uri), Fields::parse(sent));
+    let verb = if sent.text("do") == "delete" { "delete" } else { "put" };
+    let space = Some(fields.text("space")).filter(|space| !space.is_empty()).unwrap_or(DEFAULT_SPACE);
+    let (target, client) = ((verb, space, fields.bytes("key").unwrap_or_default()), desk.keys(&fields));
+    let change = key::change(&client, &scene.fleet, &fields, &sent);
+    let answer = desk.host.write_for(&caller, target, change, Answer::status).await;
+    let answer = answer.unwrap_or_else(|refusal| key::forbidden(&refusal.message));
     answer_key(answer, |status, page| {
         desk.frame(&scene, "Key", &uri.to_string(), &fields).answer(status, page, &html! {})
     })

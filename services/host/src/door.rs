@@ -6,6 +6,7 @@ use crate::entrance::{Entrance, Pass};
 use crate::error::{Failure, Panicked};
 use crate::host::Host;
 use crate::settings::DoorSettings;
+use crate::sockets::{DatagramSocket, StreamListener, StreamSocket};
 use crate::status::Part;
 use crate::supervisor::caught;
 use access::Caller;
@@ -18,7 +19,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tls::{Accepted, Audience};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -48,6 +48,8 @@ pub struct Door {
     needs: Right,
     asking: Asking,
     protocol: Protocol,
+    /// The path patterns of a door that speaks HTTP.
+    pub(crate) http_paths: Vec<String>,
 }
 
 /// How who comes is asked for a token.
@@ -55,8 +57,10 @@ pub struct Door {
 enum Asking {
     /// The first line says it.
     Line,
-    /// The service asks, or the host for each request by HTTP.
+    /// The service asks.
     Itself,
+    /// The host checks each HTTP request, and closes the connection after refusing one.
+    EachRequest,
     /// Nobody can: all may come, or none.
     Never,
 }
@@ -76,7 +80,7 @@ pub struct Datagram {
     pub peer: SocketAddr,
     /// Who sent it.
     pub caller: Caller,
-    socket: Arc<UdpSocket>,
+    socket: Arc<dyn DatagramSocket>,
 }
 
 impl Datagram {
@@ -85,22 +89,22 @@ impl Datagram {
     /// # Errors
     /// The system's.
     pub async fn reply(&self, bytes: &[u8]) -> io::Result<()> {
-        self.socket.send_to(bytes, self.peer).await.map(drop)
+        self.socket.send(bytes, self.peer).await
     }
 }
 
 /// An open port.
 pub(crate) enum Socket {
-    Tcp(TcpListener),
-    Udp(UdpSocket),
+    Tcp(Box<dyn StreamListener>),
+    Udp(Box<dyn DatagramSocket>),
 }
 
 impl Socket {
     /// Where it listens, with the port that was taken for port 0.
     pub(crate) fn address(&self) -> io::Result<SocketAddr> {
         match self {
-            Self::Tcp(listener) => listener.local_addr(),
-            Self::Udp(socket) => socket.local_addr(),
+            Self::Tcp(listener) => listener.local_address(),
+            Self::Udp(socket) => socket.local_address(),
         }
     }
 }
@@ -113,14 +117,25 @@ impl Door {
         S: Future<Output = Result<(), Failure>> + Send + 'static,
     {
         let serve = move |host, connection| -> Served { Box::pin(serve(host, connection)) };
-        Self { name, needs, asking: Asking::Line, protocol: Protocol::Tcp(Arc::new(serve)) }
+        Self {
+            name,
+            needs,
+            asking: Asking::Line,
+            protocol: Protocol::Tcp(Arc::new(serve)),
+            http_paths: Vec::new(),
+        }
     }
 
     /// The same where the protocol has a word of its own for a token: nothing else may be done before
-    /// [`Pass::is_good`](crate::Pass::is_good).
+    /// [`Pass::is_good`](crate::Pass::is_good). The host closes a connection that has not authenticated within the message timeout.
     #[must_use]
     pub fn asking_itself(self) -> Self {
         Self { asking: Asking::Itself, ..self }
+    }
+
+    /// The same for HTTP, where a token belongs to a request and not to the connection.
+    pub(crate) fn asking_each_request(self, http_paths: Vec<String>) -> Self {
+        Self { asking: Asking::EachRequest, http_paths, ..self }
     }
 
     /// The same for a protocol of others in which there is no room for a token: the door opens only where an operator says
@@ -137,14 +152,20 @@ impl Door {
         S: Future<Output = Result<(), Failure>> + Send + 'static,
     {
         let serve = move |host, datagram| -> Served { Box::pin(serve(host, datagram)) };
-        Self { name, needs, asking: Asking::Never, protocol: Protocol::Udp(Arc::new(serve)) }
+        Self {
+            name,
+            needs,
+            asking: Asking::Never,
+            protocol: Protocol::Udp(Arc::new(serve)),
+            http_paths: Vec::new(),
+        }
     }
 
     /// Opens the port at `address`.
-    pub(crate) async fn open(&self, address: &str) -> io::Result<Socket> {
+    pub(crate) async fn open(&self, host: &Host, address: &str) -> io::Result<Socket> {
         let opened = match self.protocol {
-            Protocol::Tcp(_) => TcpListener::bind(address).await.map(Socket::Tcp),
-            Protocol::Udp(_) => UdpSocket::bind(address).await.map(Socket::Udp),
+            Protocol::Tcp(_) => host.sockets().listen(address).await.map(Socket::Tcp),
+            Protocol::Udp(_) => host.sockets().bind(address).await.map(Socket::Udp),
         };
         opened.map_err(|error| io::Error::new(error.kind(), format!("cannot listen on {address}: {error}")))
     }
@@ -180,12 +201,12 @@ impl Door {
             (Protocol::Tcp(serve), Socket::Tcp(listener)) => tokio::select! {
                 biased;
                 () = stopping => {}
-                () = visit.accept(&listener, serve, &mut visitors) => {}
+                () = visit.accept(listener, serve, &mut visitors) => {}
             },
             (Protocol::Udp(serve), Socket::Udp(socket)) => tokio::select! {
                 biased;
                 () = stopping => {}
-                () = visit.receive(Arc::new(socket), serve, &mut visitors) => {}
+                () = visit.receive(socket.into(), serve, &mut visitors) => {}
             },
             _ => unreachable!("a door opens a socket of its own protocol"),
         }
@@ -212,18 +233,13 @@ impl Visit {
     /// Accepts connections for ever.
     async fn accept(
         &self,
-        listener: &TcpListener,
+        mut listener: Box<dyn StreamListener>,
         serve: &Arc<Serve<Connection>>,
         visitors: &mut JoinSet<()>,
     ) {
         loop {
             match listener.accept().await {
                 Ok((stream, peer)) => {
-                    // What is written is meant to be sent: waiting for more would cost 40 ms here and there.
-                    if let Err(error) = stream.set_nodelay(true) {
-                        tracing::debug!(%error, "a connection was gone before it was served");
-                        continue;
-                    }
                     if let Some(place) = self.place() {
                         visitors.spawn(self.clone().attend(serve.clone(), stream, peer, place));
                     }
@@ -240,14 +256,14 @@ impl Visit {
     /// Receives datagrams for ever.
     async fn receive(
         &self,
-        socket: Arc<UdpSocket>,
+        socket: Arc<dyn DatagramSocket>,
         serve: &Arc<Serve<Datagram>>,
         visitors: &mut JoinSet<()>,
     ) {
         // One byte more shows that a datagram was longer.
         let mut buffer = vec![0; self.settings.message_bytes_max.min(DATAGRAM_BYTES_MAX) + 1];
         loop {
-            match socket.recv_from(&mut buffer).await {
+            match socket.receive(&mut buffer).await {
                 Ok((bytes, _)) if bytes == buffer.len() => self.part.refused(),
                 Ok((bytes, peer)) => {
                     if let Some(place) = self.place() {
@@ -278,7 +294,7 @@ impl Visit {
     async fn attend(
         self,
         serve: Arc<Serve<Connection>>,
-        stream: TcpStream,
+        stream: Box<dyn StreamSocket>,
         peer: SocketAddr,
         _place: OwnedSemaphorePermit,
     ) {
@@ -293,12 +309,30 @@ impl Visit {
             serve(self.host.clone(), connection).await
         });
         tokio::select! {
-            served = serving => self.note(served),
+            // Revocation first: input that arrived with it must not be served.
+            biased;
             () = pass.revoked() => tracing::debug!(?pass, "a visitor's token is good no more"),
+            served = serving => self.note(served),
+            () = self.authentication_timeout(&pass) => {
+                self.part.refused();
+                tracing::debug!(%peer, "closing a connection that did not authenticate within the message timeout");
+            }
         }
         if let Ok(stream) = returned.await {
             part_from(stream).await;
         }
+    }
+
+    /// Ends if the connection is still unauthenticated one message timeout after it was accepted. Traffic does not extend
+    /// this deadline: otherwise clients without a token could hold every connection slot.
+    async fn authentication_timeout(&self, pass: &Pass) {
+        if matches!(self.asking, Asking::Line | Asking::Itself) && !pass.is_good() {
+            sleep(Duration::from_millis(self.settings.message_timeout_ms)).await;
+            if !pass.is_good() {
+                return;
+            }
+        }
+        std::future::pending().await
     }
 
     /// The connection, once who comes has said a token where one is needed.

@@ -12,9 +12,10 @@ use crate::log_tail::LogTail;
 use crate::pause::{PauseDetector, Paused};
 use crate::playground::Playground;
 use crate::settings::{DoorSettings, Settings};
+use crate::sockets::Sockets;
 use access::Caller;
 use bytes::Bytes;
-use client::{Client, ClusterTime};
+use client::{Client, ClusterTime, Transport};
 use futures_util::future::BoxFuture;
 use proto::{NodeId, Right};
 use std::any::{Any, TypeId};
@@ -162,6 +163,12 @@ impl Host {
         &self.node.context.http
     }
 
+    /// Carries requests and streams to other nodes, in this node's name. Unlike [`http`](Self::http), it also works on a
+    /// simulated network.
+    pub fn transport(&self) -> Arc<dyn Transport> {
+        self.node.environment.transport.clone().unwrap_or_else(|| Arc::new(self.http().clone()))
+    }
+
     /// What the node at `address` answers to a `GET` of `path`, as in `/v1/status`.
     ///
     /// # Errors
@@ -255,6 +262,10 @@ impl Host {
         &self.node.environment.tracer
     }
 
+    pub(crate) fn sockets(&self) -> &dyn Sockets {
+        &*self.node.environment.sockets
+    }
+
     pub(crate) fn tls(&self) -> &Tls {
         &self.node.context.tls
     }
@@ -281,10 +292,12 @@ impl Node {
 
     /// Detects pauses and compares the nodes' clocks, until it is dropped.
     pub(crate) async fn watch_clocks(self: Arc<Self>) {
+        let authenticator = &self.context.access.authenticator;
+        let correct_tokens = |skew_ms: i64| authenticator.correct_clock(skew_ms.saturating_neg());
         tokio::select! {
             biased;
             never = self.pauses.run() => match never {},
-            never = self.clock.run(|_skew_ms| ()) => match never {},
+            never = self.clock.run(correct_tokens) => match never {},
         }
     }
 

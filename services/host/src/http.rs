@@ -6,15 +6,18 @@ use crate::entrance::Pass;
 use crate::error::Failure;
 use crate::host::Host;
 use crate::problem::status_of;
+use crate::route_table::paths_of;
 use crate::routes::BODY_BYTES_MAX;
 use crate::supervisor::caught;
-use access::Caller;
+use access::{Caller, StreamOwner, StreamPermit, StreamQuota};
 use axum::Router;
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use axum::extract::{DefaultBodyLimit, Request};
+use axum::http::header::CONNECTION;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use futures_util::StreamExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -22,12 +25,16 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use proto::{Error, Right};
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 use tower_service::Service as _;
 
 /// The longest head of a request, in bytes.
 const HEAD_BYTES_MAX: usize = 64 << 10;
+
+/// A token may have this many requests in flight for each further one that fits: seven eighths of the door's connections.
+const REQUESTS_PER_FREE_CONNECTION: usize = 7;
 
 /// Who asks at a door that speaks HTTP: in each request's extensions.
 #[derive(Clone, Debug)]
@@ -44,21 +51,42 @@ impl Door {
     /// A TCP port called `name` that answers HTTP by `router`. The same browsers are refused as at the node's own port, and
     /// bodies over [`BODY_BYTES_MAX`], unless the router says otherwise by a `DefaultBodyLimit`.
     pub fn http(name: &'static str, needs: Right, router: Router) -> Self {
+        let paths = paths_of(&router);
         let router = router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX));
-        Self::tcp(name, needs, move |host, connection| serve(host, connection, router.clone()))
-            .asking_itself()
+        let door = Arc::new(HttpDoor { router, requests: OnceLock::new() });
+        Self::tcp(name, needs, move |host, connection| serve(host, connection, door.clone()))
+            .asking_each_request(paths)
     }
 }
 
-async fn serve(host: Host, connection: Connection, router: Router) -> Result<(), Failure> {
+/// What the connections of one door share.
+struct HttpDoor {
+    router: Router,
+    /// Created by the first request, whose host knows the door's settings.
+    requests: OnceLock<Arc<StreamQuota>>,
+}
+
+impl HttpDoor {
+    /// Counts a request against its caller's token, so that the long polls of one token leave connections to others. Callers
+    /// without a token are not counted.
+    fn count_request(&self, host: &Host, caller: &Caller) -> Result<Option<StreamPermit>, Error> {
+        let (Caller::Holder(_), Some(settings)) = (caller, host.doors()) else { return Ok(None) };
+        let quota = self
+            .requests
+            .get_or_init(|| StreamQuota::new(settings.connections_max, REQUESTS_PER_FREE_CONNECTION));
+        quota.acquire(StreamOwner::new(caller, None, false)).map(Some)
+    }
+}
+
+async fn serve(host: Host, connection: Connection, door: Arc<HttpDoor>) -> Result<(), Failure> {
     let pass = connection.pass();
     let visitor =
         Visitor { peer: connection.peer(), local: connection.local()?, caller: connection.caller() };
     let patience =
         host.doors().map_or(Duration::MAX, |doors| Duration::from_millis(doors.message_timeout_ms));
     let answer = service_fn(|request: Request<Incoming>| {
-        let (host, router, visitor, pass) = (host.clone(), router.clone(), visitor.clone(), pass.clone());
-        async move { Ok::<Response, Infallible>(traced(&host, router, (visitor, pass), request).await) }
+        let (host, door, visitor, pass) = (host.clone(), door.clone(), visitor.clone(), pass.clone());
+        async move { Ok::<Response, Infallible>(traced(&host, &door, (visitor, pass), request).await) }
     });
     let mut server = http1::Builder::new();
     // A service that is to stop reads no more, and finishes what it was asked.
@@ -71,19 +99,19 @@ async fn serve(host: Host, connection: Connection, router: Router) -> Result<(),
 }
 
 /// Answers a request, in its caller's trace where it has one.
-async fn traced(host: &Host, router: Router, who: (Visitor, Pass), request: Request<Incoming>) -> Response {
+async fn traced(host: &Host, door: &HttpDoor, who: (Visitor, Pass), request: Request<Incoming>) -> Response {
     let header = |name| request.headers().get_all(name).iter().map(HeaderValue::as_bytes);
     let span = host.tracer().request(request.method().as_str(), Instant::now, header);
-    let Some(mut span) = span else { return answer(host, router, who, request).await };
+    let Some(mut span) = span else { return answer(host, door, who, request).await };
     span.set("flotilla.service", host.name());
-    let response = traces::within(span.context(), answer(host, router, who, request)).await;
+    let response = traces::within(span.context(), answer(host, door, who, request)).await;
     span.answered(None::<&str>, response.status().as_u16());
     response
 }
 
 async fn answer(
     host: &Host,
-    mut router: Router,
+    door: &HttpDoor,
     (mut visitor, pass): (Visitor, Pass),
     request: Request<Incoming>,
 ) -> Response {
@@ -91,28 +119,42 @@ async fn answer(
     if let Some(guard) = host.guard()
         && let Err(why) = guard(&head).await
     {
-        return (StatusCode::FORBIDDEN, why).into_response();
+        return closing((StatusCode::FORBIDDEN, why));
     }
     visitor.caller = match identify(&pass, &head) {
         Ok(caller) => caller,
-        Err(error) => return (status_of(&error.code), error.message).into_response(),
+        Err(error) => return closing((status_of(&error.code), error.message)),
     };
-    let revoked = pass.ends_for(visitor.caller.clone());
+    let _permit = match door.count_request(host, &visitor.caller) {
+        Ok(permit) => permit,
+        Err(error) => return closing((status_of(&error.code), error.message)),
+    };
+    let caller = visitor.caller.clone();
     head.extensions.insert(visitor);
     let request = Request::from_parts(head, Body::new(body));
-    let answering = caught(async { Ok(router.call(request).await) });
+    let answering = caught(async { Ok(door.router.clone().call(request).await) });
     let answered = tokio::select! {
+        // Revocation first: the rest of a body that arrived with it must not reach the handler.
+        biased;
+        () = pass.ends_for(caller.clone()) => return closing((StatusCode::UNAUTHORIZED, "the token is good no more")),
         answered = answering => answered,
-        () = revoked => return (StatusCode::UNAUTHORIZED, "the token is good no more").into_response(),
     };
     match answered {
-        Ok(Ok(response)) => response,
+        Ok(Ok(response)) if response.body().size_hint().exact().is_some() => response,
+        Ok(Ok(stream)) => {
+            stream.map(|body| Body::from_stream(body.into_data_stream().take_until(pass.ends_for(caller))))
+        }
         Err(panic) => {
             let (node, service) = (host.node(), host.name());
             tracing::error!(%node, service, "request failed: {panic}");
             (StatusCode::INTERNAL_SERVER_ERROR, "the service failed over this request").into_response()
         }
     }
+}
+
+/// A refusal that also closes the connection, so that a client without a token cannot hold a slot by repeating requests.
+fn closing(refusal: impl IntoResponse) -> Response {
+    ([(CONNECTION, "close")], refusal).into_response()
 }
 
 /// Who sends a request with this head, by the ways in which Consul's callers say it as well.

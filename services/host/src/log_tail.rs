@@ -42,8 +42,9 @@ impl LogTail {
         Self { lines: Mutex::default(), lines_max: lines_max.max(1), last: watch::Sender::new(0) }
     }
 
-    /// Adds `line` under the next number. Logs nothing itself: the log calls this.
+    /// Adds `line` under the next number, without any token's secret. Logs nothing itself: the log calls this.
     pub fn push(&self, mut line: LogLine) {
+        line.text = access::redact_secrets(&line.text).into_owned();
         line.text.truncate(line.text.floor_char_boundary(LINE_BYTES_MAX));
         let mut lines = self.lock();
         // No process logs a line each microsecond for long, so the next one begins beyond where this one ends.

@@ -3,8 +3,9 @@
 use crate::entrance::Entrance;
 use crate::host::Host;
 use crate::problem::Problem;
+use crate::route_table::RouteTable;
 use crate::supervisor::caught;
-use access::Caller;
+use access::{Caller, Witness};
 use axum::Router;
 use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::{DefaultBodyLimit, Request, State};
@@ -32,6 +33,7 @@ pub struct Routes(Vec<Route>);
 
 struct Route {
     path: String,
+    filter: MethodFilter,
     needs: Right,
     body_bytes_max: usize,
     is_open: bool,
@@ -76,7 +78,7 @@ impl Routes {
         T: 'static,
     {
         let (path, handler) = (path.to_owned(), on(filter, handler));
-        self.0.push(Route { path, needs, body_bytes_max: BODY_BYTES_MAX, is_open: false, handler });
+        self.0.push(Route { path, filter, needs, body_bytes_max: BODY_BYTES_MAX, is_open: false, handler });
         self
     }
 
@@ -103,11 +105,12 @@ impl Routes {
     /// The routes below `prefix`, which is empty or starts with a slash.
     pub(crate) fn mount(self, prefix: &str, host: &Host) -> Router {
         let mut paths: BTreeMap<String, MethodRouter> = BTreeMap::new();
-        for Route { path, needs, body_bytes_max, is_open, handler } in self.0 {
+        for Route { path, filter, needs, body_bytes_max, is_open, handler } in self.0 {
             let path = match path.as_str() {
                 "/" if !prefix.is_empty() => prefix.to_owned(),
                 path => format!("{prefix}{path}"),
             };
+            host.shared::<RouteTable>().add_route(host.name(), &path, filter);
             let gate = Gate { host: host.clone(), entrance: host.entrance(needs), is_open, body_bytes_max };
             let handler = handler.route_layer(from_fn_with_state(gate, pass)).with_state(host.clone());
             let others = paths.remove(&path).unwrap_or_default();
@@ -157,11 +160,17 @@ async fn pass(State(gate): State<Gate>, mut request: Request, next: Next) -> Res
             Problem::from(error).into_response()
         };
     }
-    let deed = (gate.entrance.needs == Right::Admin && !request.method().is_safe())
-        .then(|| (caller.clone(), format!("{} {}", request.method(), request.uri().path())));
+    // The witness also writes its entry if this future is dropped, as by a timeout or a revocation.
+    let witness = (gate.entrance.needs == Right::Admin && !request.method().is_safe()).then(|| {
+        let what = format!("{} {}", request.method(), request.uri().path());
+        Witness::new(&gate.entrance.access.authenticator, &caller, what)
+    });
     request.extensions_mut().insert(caller);
     let (bytes, bytes_max) = (request.body().size_hint().lower(), gate.body_bytes_max);
     if bytes > bytes_max as u64 {
+        if let Some(witness) = witness {
+            witness.saw(StatusCode::PAYLOAD_TOO_LARGE.as_u16());
+        }
         let why = format!("body of {bytes} bytes exceeds the limit of {bytes_max}");
         return Problem::new(StatusCode::PAYLOAD_TOO_LARGE, why).into_response();
     }
@@ -169,9 +178,9 @@ async fn pass(State(gate): State<Gate>, mut request: Request, next: Next) -> Res
     let mut request = request.map(|body| Body::new(Limited::new(body, bytes_max)));
     DefaultBodyLimit::disable().apply(&mut request);
     let answered = caught(async { Ok(next.run(request).await) }).await;
-    if let Some((caller, what)) = deed {
+    if let Some(witness) = witness {
         let status = answered.as_ref().map_or(StatusCode::INTERNAL_SERVER_ERROR, Response::status);
-        gate.entrance.access.authenticator.note(&caller, what, status.as_u16());
+        witness.saw(status.as_u16());
     }
     match answered {
         Ok(response) => explained(response).await,

@@ -6,6 +6,7 @@ use crate::environment::Environment;
 use crate::guard::Guard;
 use crate::host::{Host, Node, NodeContext};
 use crate::problem::Problem;
+use crate::route_table::{self, RouteTable};
 use crate::routes::{Routes, answering_all, switched_off};
 use crate::service::{Parts, Service};
 use crate::settings::{DoorSettings, Settings};
@@ -165,6 +166,9 @@ impl Assembled {
             let (node, service) = (host.node(), host.name());
             tracing::warn!(%node, service, door = stranger, "service has no door of this name, see its setting listen");
         }
+        for door in &doors {
+            host.shared::<RouteTable>().add_door(host.name(), door.name, &door.http_paths);
+        }
         let part = |kind, name, listen| Arc::new(Part::new(host.name(), kind, name, listen));
         let address = |door: &Door| host.doors()?.address(door.name).map(str::to_owned);
         let doors = doors.into_iter().map(|door| (part("door", door.name, address(&door)), door)).collect();
@@ -181,7 +185,7 @@ impl Assembled {
         for (part, door) in std::mem::take(&mut self.doors) {
             let Some(address) = part.status().listen else { continue };
             // Where that fails, the first round tries again and says why.
-            let opened = Mutex::new(door.open(&address).await.ok());
+            let opened = Mutex::new(door.open(&self.host, &address).await.ok());
             let host = self.host.clone();
             self.running.spawn(async move {
                 let settings = host.doors().expect("a door with an address has settings");
@@ -189,7 +193,7 @@ impl Assembled {
                     let opened = opened.lock().unwrap_or_else(PoisonError::into_inner).take();
                     let socket = match opened {
                         Some(socket) => socket,
-                        None => door.open(&address).await?,
+                        None => door.open(&host, &address).await?,
                     };
                     door.serve(socket, settings, &host, &part).await
                 };
@@ -231,6 +235,7 @@ fn views(parts: Arc<[Arc<Part>]>, node: Arc<Node>) -> Routes {
         .get("/metrics", Right::Read, async move || {
             ([(CONTENT_TYPE, METRICS_TYPE)], metrics(&statuses(&counted)))
         })
+        .get("/routes", Right::Read, route_table::list)
         .get("/clock", Right::Read, async move || Json(node.clock().own_clock()))
         .get("/time", Right::Read, cluster_time)
         .open()

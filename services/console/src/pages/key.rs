@@ -28,6 +28,16 @@ pub(crate) enum Answer {
     Elsewhere(String),
 }
 
+impl Answer {
+    /// How the request ended, as the audit log has it: a redirect follows a change that succeeded.
+    pub(crate) fn status(&self) -> StatusCode {
+        match self {
+            Self::Page(status, _) => *status,
+            Self::Elsewhere(_) => StatusCode::OK,
+        }
+    }
+}
+
 /// A key's page: what there is, and what the reader wants to make of it.
 struct Sheet<'a> {
     /// The space that the key is in; empty for `default`.
@@ -178,6 +188,12 @@ async fn overtaken(
     let (notation, written) = typed.unwrap_or_else(|| editable(holds.content(), None));
     let sheet = Sheet { space, key, holds, base: holds.base(), notation, written, word, is_overtaken };
     Answer::Page(StatusCode::CONFLICT, sheet.view(fleet))
+}
+
+/// The page for a change that the reader's token does not allow.
+pub(crate) fn forbidden(why: &str) -> Answer {
+    let page = html! { section.opening { h1 { "Not allowed" } p.below role="alert" { (why) } } };
+    Answer::Page(StatusCode::FORBIDDEN, page)
 }
 
 fn refused(why: &str) -> Answer {

@@ -7,7 +7,9 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use axum::routing::get;
+use futures_util::{FutureExt, stream};
 use service_host::{Access, Caller, Connection, Door, Failure, Host, Parts, Right, Routes, Settings};
+use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -148,6 +150,94 @@ async fn requests_at_doors_say_a_token() {
     assert_eq!(ask(&format!("/?a&token={good}"), "").await, "200");
     assert_eq!(ask(&format!("/?token={other}"), "").await, "403");
     assert_eq!(ask("/?token=anonymous", "").await, "401");
+}
+
+/// An HTTP door closes the connection after it refuses a request, and keeps it open after it admits one.
+#[tokio::test]
+async fn refused_requests_close_the_connection() {
+    let door = || Door::http("door", Right::Write, Router::new().route("/", get("in")));
+    let node = node(door, access(&[])).await;
+    let refused = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
+    let admitted = format!("GET /?token={} HTTP/1.1\r\nhost: a\r\n\r\n", token("good").reveal());
+    let responses = told(&address(&node).await, &format!("{admitted}{admitted}{refused}{admitted}")).await;
+    let statuses: Vec<&str> = responses.split("HTTP/1.1 ").skip(1).map(|response| &response[..3]).collect();
+    assert_eq!(statuses, ["200", "200", "401"]);
+}
+
+/// A door with a route that takes a body, and one whose answer never ends.
+fn waiting_door() -> Door {
+    let silent = async || Body::from_stream(stream::pending::<Result<String, Infallible>>());
+    Door::http("door", Right::Read, Router::new().route("/", get(silent).put(async |body: String| body)))
+}
+
+/// Sends the head of a request whose body is one byte, and reads the head of the first answer.
+async fn begin(address: &str, method: &str, name: &str) -> (TcpStream, String) {
+    let mut stream = TcpStream::connect(address).await.expect("the door takes connections");
+    let body = if method == "PUT" { "expect: 100-continue\r\ncontent-length: 1\r\n" } else { "" };
+    let token = token(name).reveal();
+    let head = format!("{method} / HTTP/1.1\r\nhost: a\r\nx-consul-token: {token}\r\n{body}\r\n");
+    stream.write_all(head.as_bytes()).await.expect("done");
+    let answer = read_until(&mut stream, "\r\n\r\n").await;
+    (stream, answer)
+}
+
+async fn read_until(stream: &mut TcpStream, end: &str) -> String {
+    let mut text = String::new();
+    while !text.ends_with(end) {
+        text.push(stream.read_u8().await.expect("an answer").into());
+    }
+    text
+}
+
+/// At an HTTP door, a revocation refuses a request whose body arrives with it, and ends a streamed answer.
+#[tokio::test]
+async fn requests_at_doors_end_with_their_token() {
+    let access = access(&[]);
+    let node = node(waiting_door, access.clone()).await;
+    let address = address(&node).await;
+    // Several times: a race between the revocation and the body would be lost half of the time.
+    for _ in 0..8 {
+        access.authenticator.learn(records(&NAMES), 0);
+        let (mut events, _) = begin(&address, "GET", "good").await;
+        let (mut upload, answer) = begin(&address, "PUT", "good").await;
+        assert!(answer.starts_with("HTTP/1.1 100"), "{answer}");
+        upload.write_all(b"v").await.expect("done");
+        access.authenticator.learn([], 0);
+        let answer = read_until(&mut upload, "\r\n\r\n").await;
+        assert!(answer.starts_with("HTTP/1.1 401"), "{answer}");
+        assert_eq!(read_until(&mut events, "\r\n\r\n").await, "0\r\n\r\n");
+    }
+}
+
+/// The waiting requests of one token leave connections of an HTTP door to other tokens.
+#[tokio::test]
+async fn one_token_leaves_a_door_to_others() {
+    let mut settings = Settings { is_enabled: true, ..Settings::listening("127.0.0.1:0") };
+    settings.doors.as_mut().expect("it listens").connections_max = 16;
+    let parts = |_: &Host| Parts::new().door(waiting_door());
+    let node = Node::asking(&Network::calm(), 1, settings, access(&[]), parts).await;
+    node.services.start().await;
+    let (address, mut requests) = (address(&node).await, Vec::new());
+    for name in ["good"; 15].into_iter().chain(["reader"]) {
+        requests.push(begin(&address, "PUT", name).await);
+    }
+    let statuses: Vec<&str> = requests.iter().map(|(_, answer)| &answer[9..12]).collect();
+    assert_eq!(statuses, [&["100"; 14][..], &["429", "100"]].concat());
+}
+
+/// An admin's change leaves an audit entry also if its request is dropped before the answer.
+#[tokio::test]
+async fn dropped_changes_are_audited() {
+    let access = access(&[]);
+    let mut entries = access.authenticator.deeds().expect("nothing else reads them");
+    let parts =
+        |_: &Host| Parts::new().routes(Routes::new().put("/", Right::Admin, std::future::pending::<()>));
+    let mut node = Node::asking(&Network::calm(), 1, Settings::default(), access, parts).await;
+    let request =
+        Request::put("/v1/madeup").extension(Caller::Anybody).body(Body::empty()).expect("a request");
+    assert!(node.router.call(request).now_or_never().is_none());
+    let entry = entries.try_recv().expect("it was audited");
+    assert_eq!((entry.what.as_str(), entry.status), ("PUT /v1/madeup", access::UNANSWERED));
 }
 
 /// Routes need what they say, and a browser is shown where to sign in.
