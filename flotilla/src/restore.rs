@@ -4,6 +4,7 @@
 //! says how far it had come, and which command may go on. Must not write anything before every file was found
 //! to be what was written, and must leave no space open that was closed.
 
+mod clock;
 mod note;
 mod numbers;
 mod own;
@@ -172,6 +173,7 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<Spaces>) -> Result<Stri
         return Err(full);
     }
     spaces.open(&wanted).await?;
+    clock::restore(&chain, &client, is_new).await?;
     numbers::raise(&chain, &client, &wanted).await?;
     // What clients of a new cluster have written meanwhile stays. So do the tokens that it has: one of them
     // may be that by which this is done.

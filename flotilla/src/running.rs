@@ -6,12 +6,12 @@ use crate::exporting::Exporting;
 use crate::secured;
 use crate::services::{self, Surroundings};
 use futures_util::FutureExt;
-use kvserver::service::MoreMetrics;
+use kvserver::service::{MetricKind, MoreMetrics};
 use kvserver::{Failure, Node, NodeConfig, Parts, StartError};
 use proto::{Level, NodeId};
 use raftstore::{Fatal, SledDisk};
 use rustix::fs::Mode;
-use service_host::Services;
+use service_host::{ClockSkew, Services};
 use std::convert::Infallible;
 use std::net::TcpListener;
 use std::ops::Deref;
@@ -98,12 +98,17 @@ pub(crate) async fn start(
     let node = config.node;
     let (authenticator, tls) = (surroundings.access.authenticator.clone(), surroundings.tls.clone());
     let (tracer, exporting) = Exporting::start(surroundings.traces.clone(), &config)?;
-    let (mount, services) = services::mount(&config, surroundings, tracer.clone())?;
+    let clock_skew = ClockSkew::default();
+    let (mount, services) = services::mount(&config, surroundings, tracer.clone(), clock_skew.clone())?;
     // The directory that it was started from may be gone from memory when an operator looks for its data.
     let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
     let NodeConfig { cluster, http_listen, peer_listen, .. } = &config;
     tracing::info!(%node, cluster, data = %data.display(), clients = http_listen, nodes = peer_listen, "node starts");
-    let metrics: MoreMetrics = Box::new(move |into| secured::metrics(&tls, into));
+    let metrics: MoreMetrics = Box::new(move |into| {
+        secured::metrics(&tls, into);
+        let help = "By how much the node's clock is at least ahead of most nodes', in seconds; negative if it is behind.";
+        into.single("flotilla_clock_skew_seconds", MetricKind::Gauge, help, clock_skew.ms() as f64 / 1e3);
+    });
     let parts = Parts { mount: Some(mount), authenticator, metrics: Some(metrics), tracer, ..parts };
     let started = Node::start_from(config, parts).await;
     let node = started.map_err(|error| match error {

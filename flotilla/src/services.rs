@@ -12,7 +12,7 @@ use client::Credentials;
 use inside::Inside;
 use kvserver::{Mount, NodeConfig};
 use service_console::Console;
-use service_host::{Access, LogTail, NodeContext, Playground, Service, Services, Settings};
+use service_host::{Access, ClockSkew, Environment, LogTail, NodeContext, Playground, Service, Services, Settings};
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use tls::Tls;
@@ -62,7 +62,8 @@ pub(crate) struct Surroundings {
 }
 
 /// What has the services' routes served by the node of `config`; the services come through the receiver, once the node
-/// has started, and begin where they are told to. What they ask of the node is traced by `tracer`.
+/// has started, and begin where they are told to. What they ask of the node is traced by `tracer`, and
+/// `clock_skew` tells how far the node's clock is off.
 ///
 /// # Errors
 /// Where this process cannot ask other nodes by HTTP.
@@ -70,6 +71,7 @@ pub(crate) fn mount(
     config: &NodeConfig,
     surroundings: Surroundings,
     tracer: Tracer,
+    clock_skew: ClockSkew,
 ) -> Result<(Mount, oneshot::Receiver<Services>), Error> {
     let Surroundings { mut settings, log, playground, access, tls, .. } = surroundings;
     let node = config.node;
@@ -79,7 +81,7 @@ pub(crate) fn mount(
         None => Credentials::default(),
     };
     // Whether it is off now or not: SIGHUP may change that.
-    let credentials = credentials.with_tls(tls.clone());
+    let credentials = credentials.with_tls(tls.clone()).for_node();
     let client = client::Config { seeds: own_addresses(config), credentials, ..client::Config::default() };
     let http = client::Http::new(&client).map_err(refused)?;
     let http_config = config.http.clone();
@@ -88,7 +90,7 @@ pub(crate) fn mount(
         let guard = Arc::new(kvserver::Guard::new(&http_config, service.clone()));
         let of_node = |founds| {
             let inside = (service.clone(), tracer.clone());
-            Inside::client(node, inside, http.clone(), client.clone(), founds)
+            Inside::client(node, inside, Arc::new(http.clone()), client.clone(), founds)
         };
         let (client, founder) = (of_node(false), of_node(true));
         let context = NodeContext { node, client, founder, log, playground, http: http.clone(), access, tls };
@@ -100,7 +102,9 @@ pub(crate) fn mount(
             let guard = guard.clone();
             Box::pin(async move { guard.admit(head).await })
         });
-        let (services, router) = Services::assemble_traced(tracer, Some(guard), context, wanted);
+        let environment =
+            Environment::default().with_tracer(tracer).with_guard(guard).with_clock_skew(clock_skew);
+        let (services, router) = Services::assemble_with(environment, context, wanted);
         // A start that was given up needs no services.
         drop(tell.send(services));
         router

@@ -9,9 +9,11 @@ use crate::credentials;
 use crate::error::Error;
 use crate::output::OutputFormat;
 use crate::terminal::say;
+use futures_util::future::join_all;
 use kvserver::service::{ClusterView, NodeStatus, SpaceJson, SpacesJson};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use service_host::{CLOCK_PATH, NodeClock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -89,8 +91,8 @@ impl Asker {
 pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Error> {
     let asker = Asker::new(args.nodes.as_deref(), args.timeout)?;
     let (cluster, reports) = asker.look().await?;
-    let spaces = spaces(&asker.http, &reports).await;
-    let summary = Summary::of(reports, &cluster.groups).with_spaces(spaces);
+    let (spaces, skews) = tokio::join!(spaces(&asker.http, &reports), clock_skews(&asker.http, &reports));
+    let summary = Summary::of(reports, &cluster.groups).with_spaces(spaces).with_clock_skews(skews);
     say(&match args.output {
         OutputFormat::Text => summary.to_text(),
         OutputFormat::Json => {
@@ -166,6 +168,15 @@ async fn spaces(http: &reqwest::Client, reports: &[Report]) -> Vec<SpaceJson> {
     let Some(report) = reports.iter().find(|report| report.status.is_some()) else { return Vec::new() };
     let told = get::<SpacesJson>(http, &report.address, "/v1/spaces").await;
     told.map(|told| told.spaces).unwrap_or_default()
+}
+
+/// How far each node that answered finds its clock ahead of most nodes', in milliseconds. Earlier builds do not tell.
+async fn clock_skews(http: &reqwest::Client, reports: &[Report]) -> BTreeMap<u64, i64> {
+    let skews = reports.iter().map(async |report| {
+        let node = report.status.as_ref()?.id;
+        Some((node, get::<NodeClock>(http, &report.address, CLOCK_PATH).await.ok()?.skew_ms))
+    });
+    join_all(skews).await.into_iter().flatten().collect()
 }
 
 /// One report for each node, by id; those whose id is not known last, by address. Of several the one that has an answer,

@@ -76,7 +76,10 @@ impl Cluster {
     }
 
     /// The nodes, not started yet.
-    fn prepare(shape: &Shape) -> Self {
+    ///
+    /// # Panics
+    /// If there is no temporary directory.
+    pub fn prepare(shape: &Shape) -> Self {
         let directory =
             tempfile::Builder::new().prefix("flotilla-test-").tempdir().expect("a temporary directory");
         let ports = Ports::take(2 * shape.nodes);

@@ -16,6 +16,7 @@ mod node;
 mod operator;
 mod ports;
 mod wait;
+mod wall_clock;
 
 pub use binary::{binary, build};
 pub use cluster::{Cluster, Shape};
@@ -25,3 +26,4 @@ pub use node::{Node, Program, Run, run};
 pub use operator::{ShardView, ShardView as Place, owner_and_target};
 pub use ports::Ports;
 pub use wait::{PATIENCE, eventually};
+pub use wall_clock::WallClock;

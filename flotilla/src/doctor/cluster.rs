@@ -7,11 +7,9 @@ use crate::figures::Figures;
 use crate::status::{Report, Summary};
 use crate::terminal::human_bytes;
 use kvserver::service::{ClusterGroup, ClusterLimits, MapJson, NodeStatus};
+use service_host::{CLOCK_SKEW_MS_MAX, ClockSkew};
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// Clocks that are further apart, in milliseconds, mislead whoever reads logs, and what is scheduled comes at another time.
-const APART_MS_MAX: i64 = 1_000;
 
 /// A sync that takes longer holds up every write that waits for it.
 const SYNC_TIME_MAX: Duration = Duration::from_millis(100);
@@ -115,7 +113,17 @@ fn serving(summary: &Summary) -> Vec<Finding> {
     vec![Finding::ok("groups", "all are served, and no replica is behind")]
 }
 
+/// Names the nodes that find their own clocks wrong; failing that, compares the clocks from here.
 fn clocks(answers: &BTreeMap<u64, Answers>) -> Finding {
+    let advice = "have chrony or systemd-timesyncd set the clocks; data is safe, and so are schedules while most clocks are right";
+    let skewed = answers.iter().filter_map(|(node, answers)| {
+        let skew_ms = answers.figures.sum("flotilla_clock_skew_seconds")? * 1e3;
+        Some(format!("n{node}'s clock is {}", ClockSkew::describe(skew_ms as i64)?))
+    });
+    let skewed: Vec<String> = skewed.collect();
+    if !skewed.is_empty() {
+        return Finding::warning("clocks", skewed.join("; "), advice);
+    }
     let clocks = answers.iter().filter_map(|(node, answers)| Some((*node, answers.clock?)));
     let clocks: Vec<(u64, Ahead)> = clocks.collect();
     let slowest = clocks.iter().min_by_key(|(_, clock)| clock.ms);
@@ -124,10 +132,8 @@ fn clocks(answers: &BTreeMap<u64, Answers>) -> Finding {
         return Finding::ok("clocks", "no node tells the time");
     };
     let (apart, within) = (ahead.ms - behind.ms, ahead.within_ms + behind.within_ms);
-    if apart - within > APART_MS_MAX {
+    if apart - within > CLOCK_SKEW_MS_MAX.cast_signed() {
         let saw = format!("n{fast} is {apart} ms ahead of n{slow}");
-        let advice =
-            "have chrony or systemd-timesyncd set the clocks; keys are safe, schedules and logs are off";
         return Finding::warning("clocks", saw, advice);
     }
     Finding::ok("clocks", format!("{} nodes within {} ms of each other", clocks.len(), apart + within))

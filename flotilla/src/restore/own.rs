@@ -5,6 +5,7 @@ use crate::kv::Failure;
 use crate::services;
 use client::{Client, Range};
 use proto::Consistency;
+use service_host::CLOCK_SPACE;
 use std::collections::BTreeSet;
 
 /// How the keys begin.
@@ -25,6 +26,8 @@ impl Own {
     pub(super) fn has(&self, space: &str, key: &[u8]) -> bool {
         match space {
             access::SPACE => kvserver::is_node_token(key),
+            // Its key is restored apart from the others.
+            CLOCK_SPACE => true,
             _ => self.0.contains(space) && OWN.iter().any(|own| key.starts_with(own)),
         }
     }

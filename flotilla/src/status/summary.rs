@@ -4,6 +4,7 @@ use crate::cause::Cause;
 use crate::terminal::{columns, human_bytes, human_time};
 use kvserver::service::{ClusterGroup, GroupStatus, MoveStatus, NodeStatus, Role, SpaceJson};
 use serde::Serialize;
+use service_host::ClockSkew;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long ago a replica may have heard from a leader that is believed to lead without a word of its own: several
@@ -36,6 +37,8 @@ pub(crate) struct Summary {
     moves: Vec<MoveStatus>,
     /// `default` first; none where no node told them.
     spaces: Vec<SpaceJson>,
+    /// By node, how far its clock is at least ahead of most nodes'; negative if it is behind.
+    clock_skew_ms: BTreeMap<u64, i64>,
 }
 
 /// One group, as the replica with the best knowledge sees it.
@@ -99,12 +102,17 @@ impl Summary {
         let groups = views.into_iter().map(|(id, views)| Group::of(id, &views, members(id))).collect();
         let mut moves: Vec<MoveStatus> = statuses().flat_map(|status| status.moves.clone()).collect();
         moves.sort_by_key(|of| (of.shard, of.id));
-        Self { cluster, groups, moves, nodes: reports, spaces: Vec::new() }
+        Self { cluster, groups, moves, nodes: reports, spaces: Vec::new(), clock_skew_ms: BTreeMap::new() }
     }
 
     /// The same with what a node told of the spaces.
     pub(super) fn with_spaces(self, spaces: Vec<SpaceJson>) -> Self {
         Self { spaces, ..self }
+    }
+
+    /// The same with what the nodes told of their clocks.
+    pub(super) fn with_clock_skews(self, clock_skew_ms: BTreeMap<u64, i64>) -> Self {
+        Self { clock_skew_ms, ..self }
     }
 
     /// Whether every group serves, the controller's own among them where a node that answers holds it, and there is one
@@ -120,8 +128,11 @@ impl Summary {
         let mut nodes =
             vec![row(["NODE", "ADDRESS", "VERSION", "UPTIME", "DISK", "MEMORY", "REPLICAS", "LEADS"])];
         nodes.extend(self.nodes.iter().map(Report::row));
-        let words: String =
+        let mut words: String =
             self.nodes.iter().filter_map(|report| report.status.as_ref()).map(shortages).collect();
+        words.extend(self.clock_skew_ms.iter().filter_map(|(node, skew_ms)| {
+            Some(format!("n{node}: clock is {}\n", ClockSkew::describe(*skew_ms)?))
+        }));
         let mut text =
             format!("cluster {}\n\n{}{words}\n{}", self.cluster, columns(&nodes), self.groups_table());
         if self.spaces.len() > 1 {

@@ -1,0 +1,35 @@
+//! A restored cluster goes on with the backup's cluster time.
+//!
+//! Services store deadlines in cluster time, which lags the time of day by as long as their cluster was down. The clock must
+//! therefore come before any other key: by a new cluster's own time those deadlines would pass early.
+
+use crate::backup::{self, Backup, Entries, Entry, Thing};
+use crate::kv::Failure;
+use client::{Client, Error, Expect};
+use service_host::{CLOCK_KEY, CLOCK_SPACE};
+use tokio::task::coop::consume_budget;
+
+/// Writes the backup's clock, where it has one. A cluster that is not new keeps its own: its keys go by that.
+///
+/// # Errors
+/// What cannot be read or written.
+pub(super) async fn restore(chain: &[Backup], client: &Client, is_new: bool) -> Result<(), Failure> {
+    let Some(space) = chain[0].manifest.spaces.iter().find(|space| space.name == CLOCK_SPACE) else {
+        return Ok(());
+    };
+    let mut entries = backup::merged(chain)?;
+    while let Some(Entry { place, held }) = entries.next()? {
+        consume_budget().await;
+        if let Some(Thing::Key { value, .. }) = held
+            && place.space == space.id
+            && place.key == CLOCK_KEY.as_bytes()
+        {
+            let expect = if is_new { Expect::Any } else { Expect::Absent };
+            return match client.space(CLOCK_SPACE).put_if(CLOCK_KEY, value, expect).await {
+                Ok(_) | Err(Error::VersionMismatch { .. }) => Ok(()),
+                Err(error) => Err(error.into()),
+            };
+        }
+    }
+    Ok(())
+}
