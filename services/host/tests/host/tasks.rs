@@ -134,3 +134,48 @@ async fn done_is_done() {
     states.sort_unstable();
     assert_eq!(states, ["done", "waiting"]);
 }
+
+/// After a pause no task goes on with what it knew before: each starts anew, on its own node, unless it has opted out or is done.
+#[tokio::test(start_paused = true)]
+async fn tasks_start_anew_after_a_pause() {
+    let events = Arc::new(Mutex::new(Vec::new()));
+    let noted = events.clone();
+    let work = move |name: &'static str, seconds: u64| {
+        let noted = noted.clone();
+        move |_: Host| {
+            let noted = noted.clone();
+            async move {
+                noted.lock().unwrap().push(format!("{name} reads"));
+                sleep(Duration::from_secs(seconds)).await;
+                noted.lock().unwrap().push(format!("{name} writes"));
+                Ok(())
+            }
+        }
+    };
+    let parts = move |_: &Host| {
+        Parts::new()
+            .task(Task::on_every_node("every", work("every", 3)))
+            .task(Task::on_one_node("one", work("one", 3)))
+            .task(Task::on_one_node("done", work("done", 0)))
+            .task(Task::on_every_node("survivor", work("survivor", 3)).surviving_pauses())
+    };
+    let network = Network::calm();
+    let node = Node::new(&network, 1, Settings::default(), parts).await;
+    node.services.start().await;
+    let take = async |count: usize| {
+        let taken = || {
+            Some(events.lock().unwrap())
+                .filter(|events| events.len() >= count)
+                .map(|mut events| events.split_off(0))
+        };
+        let mut taken = eventually("the tasks run", taken).await;
+        taken.sort();
+        taken
+    };
+    assert_eq!(take(5).await, ["done reads", "done writes", "every reads", "one reads", "survivor reads"]);
+    // All timers are due at once, as after SIGCONT; the turn of "one" is not over yet.
+    tokio::time::advance(Duration::from_secs(4)).await;
+    assert_eq!(take(3).await, ["every reads", "one reads", "survivor writes"]);
+    assert_eq!(take(2).await, ["every writes", "one writes"]);
+    assert_eq!((node.part("one").failures, node.part("done").state), (0, "done"));
+}

@@ -1,0 +1,171 @@
+//! The cluster clock of a node whose cluster's replicated time the test moves.
+
+use crate::network::Network;
+use crate::rig::MadeUp;
+use client::{Client, Config, Http, Request, Response, Transport, TransportError};
+use futures_util::future::BoxFuture;
+use serde_json::json;
+use service_host::{
+    Access, Environment, Host, LogTail, NodeContext, NodeId, Parts, Service, Services, Settings,
+};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const START_MS: u64 = 1_800_000_000_000;
+const DAY_MS: u64 = 86_400_000;
+
+/// Leases and wall clocks in front of the client tests' cluster, which has neither.
+#[derive(Debug)]
+struct FakeCluster {
+    keys: Network,
+    started: Instant,
+    state: Mutex<FakeState>,
+}
+
+#[derive(Debug, Default)]
+struct FakeState {
+    /// Time that has passed for the cluster, and not for the node.
+    skipped_ms: u64,
+    /// TTL and end of each lease; its number is its position.
+    leases: Vec<(u64, u64)>,
+    lookups: usize,
+    has_no_quorum: bool,
+}
+
+impl FakeCluster {
+    fn node_ms(&self) -> u64 {
+        START_MS + u64::try_from(self.started.elapsed().as_millis()).unwrap()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.node_ms() + self.state.lock().unwrap().skipped_ms
+    }
+
+    fn answer(&self, path: &str) -> Option<Result<serde_json::Value, TransportError>> {
+        let (now_ms, mut state) = (self.now_ms(), self.state.lock().unwrap());
+        if path == "/v1/services/clock" {
+            return Some(Ok(json!({"clock_ms": now_ms})));
+        }
+        let lease = path.strip_prefix("/v1/leases")?;
+        if state.has_no_quorum {
+            return Some(Err(TransportError::NoAnswer("no quorum".into())));
+        }
+        let number = |text: &str| text.split(['&', '?']).next().unwrap().parse::<u64>().unwrap();
+        if let Some(ttl_ms) = lease.strip_prefix("?ttl=").map(number) {
+            state.leases.push((ttl_ms, now_ms + ttl_ms));
+            return Some(Ok(json!({"lease": state.leases.len() - 1, "ttl_ms": ttl_ms})));
+        }
+        state.lookups += 1;
+        let (ttl_ms, end_ms) = state.leases[usize::try_from(number(&lease[1..])).unwrap()];
+        Some(Ok(json!({"ttl_ms": ttl_ms, "left_ms": end_ms.saturating_sub(now_ms)})))
+    }
+}
+
+impl Transport for FakeCluster {
+    fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Response, TransportError>> {
+        let Some(answer) = self.answer(request.path) else { return self.keys.send(request) };
+        let response = |json: serde_json::Value| Response {
+            status: 200,
+            body: json.to_string().into(),
+            ..Response::default()
+        };
+        Box::pin(std::future::ready(answer.map(response)))
+    }
+}
+
+/// A node whose two clocks show nothing of the time that is skipped.
+async fn start() -> (Arc<FakeCluster>, Host, Services) {
+    let cluster =
+        Arc::new(FakeCluster { keys: Network::calm(), started: Instant::now(), state: Mutex::default() });
+    let config = Config { seed: Some(1), seeds: vec!["n1:1".into()], ..Config::default() };
+    let http = Http::new(&config).unwrap();
+    let client = Client::builder().config(config).transport(cluster.clone()).connect().await.unwrap();
+    let (node, founder, log) = (NodeId(1), client.clone(), Arc::new(LogTail::new(1)));
+    let (access, tls) = (Access::default(), Arc::default());
+    let context = NodeContext { node, founder, client, log, playground: None, http, access, tls };
+    let host = Arc::new(OnceLock::new());
+    let (seen, wall) = (host.clone(), cluster.clone());
+    let service: Box<dyn Service> = Box::new(MadeUp(move |host: &Host| {
+        seen.get_or_init(|| host.clone());
+        Parts::new()
+    }));
+    let environment = Environment::default().with_wall_clock(Arc::new(move || wall.node_ms()));
+    let (services, _) = Services::assemble_with(environment, context, [(service, Settings::default())]);
+    services.start().await;
+    (cluster, host.get().unwrap().clone(), services)
+}
+
+/// Asserts that the node's time is never ahead of the cluster's, and less than a second behind.
+async fn assert_current(cluster: &FakeCluster, host: &Host) {
+    let time = host.time().await.unwrap();
+    let now_ms = cluster.now_ms();
+    assert!((now_ms - 1_000..=now_ms).contains(&time.earliest_ms()), "{time:?} at {now_ms}");
+    assert!((now_ms - 1_000..=now_ms).contains(&time.wall_ms()), "{time:?} at {now_ms}");
+}
+
+/// A clock that no service asks for is not created; any number of callers cost two readings a second.
+#[tokio::test(start_paused = true)]
+async fn the_clock_is_read_on_demand() {
+    let (cluster, host, _services) = start().await;
+    sleep(Duration::from_secs(60)).await;
+    assert!(cluster.state.lock().unwrap().leases.is_empty());
+    for _ in 0..1_000 {
+        tokio::join!(assert_current(&cluster, &host), assert_current(&cluster, &host));
+        sleep(Duration::from_millis(10)).await;
+    }
+    let state = cluster.state.lock().unwrap();
+    assert!(state.leases.len() == 1 && state.lookups <= 21, "{state:?}");
+}
+
+/// A pause that neither of the machine's clocks shows is found by the next reading.
+#[tokio::test(start_paused = true)]
+async fn the_cluster_reveals_a_hidden_pause() {
+    let (cluster, host, _services) = start().await;
+    assert_current(&cluster, &host).await;
+    cluster.state.lock().unwrap().skipped_ms += 20_000;
+    let work = async {
+        for _ in 0..100 {
+            host.time().await.unwrap();
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    assert!(host.unless_paused(work).await.is_err());
+    assert_current(&cluster, &host).await;
+    assert_eq!(host.pause_count(), 1);
+}
+
+/// The clock goes on for years, lease after lease, and is not turned back by a caller who keeps its lease alive.
+#[tokio::test(start_paused = true)]
+async fn the_clock_outlasts_its_leases() {
+    let (cluster, host, _services) = start().await;
+    let skip_days = async |days: u64| {
+        cluster.state.lock().unwrap().skipped_ms += days * DAY_MS;
+        sleep(Duration::from_secs(20)).await;
+        assert_current(&cluster, &host).await;
+    };
+    for days in [0, 200, 200, 200, 200, 10] {
+        skip_days(days).await;
+    }
+    let now_ms = cluster.now_ms();
+    {
+        let leases = &mut cluster.state.lock().unwrap().leases;
+        assert_eq!(leases.len(), 5);
+        leases[4].1 = now_ms + leases[4].0;
+    }
+    skip_days(0).await;
+}
+
+/// Without a quorum the node goes by its last reading for some seconds, then fails rather than guesses.
+#[tokio::test(start_paused = true)]
+async fn an_old_reading_is_not_used() {
+    let (cluster, host, _services) = start().await;
+    assert_current(&cluster, &host).await;
+    cluster.state.lock().unwrap().has_no_quorum = true;
+    sleep(Duration::from_secs(4)).await;
+    assert_current(&cluster, &host).await;
+    sleep(Duration::from_secs(2)).await;
+    assert!(host.time().await.unwrap_err().retryable());
+    cluster.state.lock().unwrap().has_no_quorum = false;
+    assert_current(&cluster, &host).await;
+}
