@@ -4,11 +4,12 @@ use crate::caller::Caller;
 use crate::keys::DATABASES;
 use crate::reply::Reply;
 use crate::request::{integer, is};
+use crate::scan::check_pattern;
 use crate::stop::{Done, Stop, refused, syntax};
+use crate::store::error_text;
 use crate::table::{COMMANDS, Effect, Entry, find};
 use bytes::Bytes;
 use service_bus::matches;
-use service_recipes::now_ms;
 use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -121,13 +122,15 @@ pub(crate) async fn answer(caller: &mut Caller, name: &str, command: &[Bytes]) -
         ("config", [_, ..]) => config(caller, arguments),
         ("info", _) => Ok(Reply::Text(info(caller, arguments).await)),
         ("time", []) => {
-            let now = now_ms();
+            let now = wall_ms(caller).await?;
             Ok(Reply::Array(vec![
                 Reply::text((now / 1_000).to_string()),
                 Reply::text((now % 1_000 * 1_000).to_string()),
             ]))
         }
-        ("lastsave", []) => Ok(Reply::Integer(i64::try_from(now_ms() / 1_000).unwrap_or(i64::MAX))),
+        ("lastsave", []) => {
+            Ok(Reply::Integer(i64::try_from(wall_ms(caller).await? / 1_000).unwrap_or(i64::MAX)))
+        }
         // What was answered is on the disks of a majority already.
         ("save", []) => Ok(Reply::OK),
         ("bgsave", _) => Ok(Reply::Simple("Background saving started".into())),
@@ -145,6 +148,14 @@ pub(crate) async fn answer(caller: &mut Caller, name: &str, command: &[Bytes]) -
         ("lolwut", _) => Ok(Reply::Text(format!("flotilla, for callers of Redis ver. {VERSION}\n"))),
         _ if is_known(name.as_bytes()) => Ok(wrong_count(name.as_bytes())),
         _ => Ok(unknown(command)),
+    }
+}
+
+/// The time of day that the cluster agrees on.
+async fn wall_ms(caller: &Caller) -> Result<u64, Stop> {
+    match caller.node.host.time().await {
+        Ok(time) => Ok(time.wall_ms()),
+        Err(error) => refused(error_text(&error)),
     }
 }
 
@@ -367,6 +378,7 @@ fn commands(arguments: &[Bytes]) -> Done {
 fn config(caller: &Caller, arguments: &[Bytes]) -> Done {
     match arguments {
         [what, patterns @ ..] if is(what, "GET") && !patterns.is_empty() => {
+            patterns.iter().try_for_each(|pattern| check_pattern(pattern))?;
             let wanted = |name: &str| {
                 patterns.iter().any(|pattern| matches(&pattern.to_ascii_lowercase(), name.as_bytes()))
             };

@@ -4,7 +4,7 @@ use crate::engine::{Asked, Engine};
 use crate::place::place;
 use crate::reply::Reply;
 use crate::store::Store;
-use crate::sweep::sweep;
+use crate::sweep;
 use crate::table::{find, takes};
 use crate::waiting::{Key, Waiting};
 use bytes::Bytes;
@@ -24,7 +24,7 @@ pub struct Collections {
 #[derive(Debug)]
 pub struct Changes {
     _key: Arc<Key>,
-    changes: watch::Receiver<u64>,
+    changes: watch::Receiver<()>,
 }
 
 /// A command, word by word.
@@ -51,17 +51,13 @@ impl Changes {
 impl Collections {
     /// Those of the host's service.
     pub fn new(host: &Host) -> Self {
-        Self { engine: Arc::new(Engine::new(Store::new(host, 1))), waiting: Arc::default() }
+        let store = Store::new(host, 1);
+        Self { waiting: Arc::new(Waiting::new(host, &store)), engine: Arc::new(Engine::new(store)) }
     }
 
     /// What the service has to run for them on every node, and on one.
     pub fn tasks(&self) -> [Task; 2] {
-        let engine = self.engine.clone();
-        let writes = move |_| {
-            let engine = engine.clone();
-            async move { engine.run().await }
-        };
-        [Task::on_every_node("writes", writes), Task::on_one_node("sweep", |host| sweep(host, 1))]
+        [self.engine.task(), sweep::task(1)]
     }
 
     fn asked(words: Vec<Bytes>) -> Asked {
@@ -110,9 +106,10 @@ impl Collections {
         Ok(found.into_iter().map(Bytes::from).collect())
     }
 
-    /// Hears when a key may have changed, also by other nodes.
+    /// Hears when a key may have changed, also by other nodes. Call this first, then read the key, then wait: no change
+    /// is missed that way. All keys share one watch.
     pub fn changes(&self, key: &[u8]) -> Changes {
-        let key = self.waiting.key(&self.engine.store, (0, place(key)));
+        let key = self.waiting.key((0, place(key)));
         let changes = key.changes();
         Changes { _key: key, changes }
     }

@@ -1,11 +1,12 @@
 //! The port: commands come in, answers go out in their order.
 
+use crate::clients::Client;
 use crate::engine::Asked;
 use crate::node::Node;
 use crate::place::place;
 use crate::reply::Reply;
 use crate::request::{Broken, Reader};
-use crate::session::{Session, Step};
+use crate::session::{FLUSH_BYTES, Session, Step};
 use crate::streams::from_now;
 use crate::table::Entry;
 use bytes::Bytes;
@@ -15,14 +16,18 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, sleep_until};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
 
-/// So many commands are taken at once; and what has been answered is sent once it is so long.
+/// So many commands are taken at once.
 const COMMANDS_MAX: usize = 1_024;
 
-/// So much is read at a time, in bytes.
-const READ_BYTES: usize = 16 << 10;
+/// The connection closes when the client has not read a byte of a pending reply for so long.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The most reply bytes before `AUTH`. Unread, they would fill the kernel's socket buffers.
+const UNAUTHENTICATED_REPLY_BYTES_MAX: usize = 64 << 10;
 
 /// While a caller waits, it may send so many bytes more.
 const AHEAD_BYTES_MAX: usize = 1 << 20;
@@ -33,6 +38,7 @@ pub(crate) async fn serve(node: Arc<Node>, mut connection: Connection) -> Result
     let mut session = Session::new(node, registered, connection.pass());
     let mut reader = Reader::new(connection.message_bytes_max());
     let (mut commands, mut out) = (VecDeque::new(), Vec::new());
+    let mut unauthenticated_bytes = 0;
     loop {
         let mut broken = None;
         // Whether more may follow is known once a stranger's command is answered: it may be the one that says who they are.
@@ -48,7 +54,6 @@ pub(crate) async fn serve(node: Arc<Node>, mut connection: Connection) -> Result
             }
         }
         if commands.is_empty() && broken.is_none() {
-            reader.arrived.reserve(READ_BYTES);
             let heard = async {
                 match &session.listening {
                     Some(listening) => listening.next(session.caller.is_modern, &mut out).await,
@@ -56,10 +61,9 @@ pub(crate) async fn serve(node: Arc<Node>, mut connection: Connection) -> Result
                 }
             };
             tokio::select! {
-                read = connection.read_buf(&mut reader.arrived) => if read? == 0 { return Ok(()) },
+                read = connection.read_buf(reader.buffer(is_known)) => if read? == 0 { return Ok(()) },
                 is_whole = heard => {
-                    connection.write_all(&out).await?;
-                    out.clear();
+                    flush(&mut connection, &client, &mut out).await?;
                     if !is_whole {
                         return Err("a subscriber reads too slowly".into());
                     }
@@ -71,13 +75,13 @@ pub(crate) async fn serve(node: Arc<Node>, mut connection: Connection) -> Result
         loop {
             match session.answer(&mut commands, &mut out).await {
                 Step::Done => break,
+                Step::Flush => flush(&mut connection, &client, &mut out).await?,
                 Step::Ends => {
-                    connection.write_all(&out).await?;
+                    flush(&mut connection, &client, &mut out).await?;
                     return Ok(());
                 }
                 Step::Waits(asked, ms) => {
-                    connection.write_all(&out).await?;
-                    out.clear();
+                    flush(&mut connection, &client, &mut out).await?;
                     let waits = wait(&session.caller.node, asked, ms);
                     let reply = tokio::select! {
                         reply = waits => reply,
@@ -92,19 +96,44 @@ pub(crate) async fn serve(node: Arc<Node>, mut connection: Connection) -> Result
         if let Some(why) = broken {
             Reply::Error(format!("ERR Protocol error: {why}").into())
                 .write(session.caller.is_modern, &mut out);
-            connection.write_all(&out).await?;
+            flush(&mut connection, &client, &mut out).await?;
             return Ok(());
         }
-        connection.write_all(&out).await?;
-        out.clear();
+        if !session.caller.pass.is_good() {
+            unauthenticated_bytes += out.len();
+            if unauthenticated_bytes > UNAUTHENTICATED_REPLY_BYTES_MAX {
+                return Err("a client sends too many commands before AUTH".into());
+            }
+        }
+        flush(&mut connection, &client, &mut out).await?;
     }
+}
+
+/// Writes `out` and empties it, unless `CLIENT KILL` ends the connection first. No command is read or executed meanwhile.
+async fn flush(connection: &mut Connection, client: &Client, out: &mut Vec<u8>) -> io::Result<()> {
+    tokio::select! {
+        biased;
+        written = write_with_timeout(connection, out) => written?,
+        () = client.ending.notified() => return Err(io::ErrorKind::ConnectionAborted.into()),
+    }
+    out.clear();
+    out.shrink_to(2 * FLUSH_BYTES);
+    Ok(())
+}
+
+async fn write_with_timeout(stream: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        if timeout(WRITE_TIMEOUT, stream.write_buf(&mut bytes)).await?? == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+    }
+    Ok(())
 }
 
 /// Ends when the caller has gone; what it sends meanwhile is kept.
 async fn gone(connection: &mut Connection, reader: &mut Reader) -> io::Result<()> {
     loop {
-        reader.arrived.reserve(READ_BYTES);
-        if connection.read_buf(&mut reader.arrived).await? == 0 {
+        if connection.read_buf(reader.buffer(true)).await? == 0 {
             return Ok(());
         }
         if reader.arrived.len() > AHEAD_BYTES_MAX {
@@ -139,8 +168,7 @@ async fn wait(node: &Node, asked: Asked, ms: u64) -> Reply {
     let keys = asked.entry.keys_of(asked.arguments());
     // Of two keys, the second is where something goes to.
     let keys = if asked.entry.keys == (1, 2, 1) { &keys[..1] } else { &keys[..] };
-    let keys: Vec<_> =
-        keys.iter().map(|key| node.waiting.key(&node.engine.store, (asked.db, place(key)))).collect();
+    let keys: Vec<_> = keys.iter().map(|key| node.waiting.key((asked.db, place(key)))).collect();
     let late = async {
         match until {
             Some(until) => sleep_until(until).await,
@@ -158,7 +186,7 @@ async fn wait(node: &Node, asked: Asked, ms: u64) -> Reply {
     }
     let mut changes: Vec<_> = keys.iter().map(|key| key.changes()).collect();
     let reply = loop {
-        changes.iter_mut().for_each(|changes| drop(changes.borrow_and_update()));
+        changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
         // However late it is, this comes to its end: what it takes away would be lost else.
         let mut told = node.engine.write(vec![asked.clone()], Vec::new()).await.unwrap_or_default();
         match told.pop() {
@@ -177,4 +205,26 @@ async fn wait(node: &Node, asked: Asked, ms: u64) -> Reply {
     };
     drop(turn);
     reply
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::sleep;
+
+    /// A client that reads slowly keeps its connection, and one that stops reading loses it after the write timeout.
+    #[tokio::test(start_paused = true)]
+    async fn unread_replies_time_out() {
+        let (mut server, mut client) = tokio::io::duplex(1);
+        let (begun, interval) = (Instant::now(), WRITE_TIMEOUT / 2);
+        let read_four_bytes = async {
+            for _ in 0..4 {
+                sleep(interval).await;
+                client.read_u8().await.unwrap();
+            }
+        };
+        let (written, ()) = tokio::join!(write_with_timeout(&mut server, &[0; 10]), read_four_bytes);
+        assert_eq!(written.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert_eq!(begun.elapsed(), 4 * interval + WRITE_TIMEOUT);
+    }
 }

@@ -150,11 +150,12 @@ fn see(
     let place = of_group(group, checked(consumer)?);
     let before = view.item(stream, CONSUMERS, &place)?;
     let seen_ms = before.as_ref().map_or(0, |bytes| number(bytes, 0));
-    if !is_given && view.now_ms < seen_ms.saturating_add(SEEN_MS) {
+    if !is_given && !view.time.has_passed(seen_ms.saturating_add(SEEN_MS)) {
         return Ok(false);
     }
-    let active_ms = if is_given { view.now_ms } else { before.as_ref().map_or(0, |bytes| number(bytes, 1)) };
-    view.put(stream, CONSUMERS, &place, numbers([view.now_ms, active_ms]));
+    let active_ms =
+        if is_given { view.time.latest_ms() } else { before.as_ref().map_or(0, |bytes| number(bytes, 1)) };
+    view.put(stream, CONSUMERS, &place, numbers([view.time.latest_ms(), active_ms]));
     Ok(true)
 }
 
@@ -215,7 +216,7 @@ pub(crate) fn xgroup(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
             let place = of_group(name, checked(consumer)?);
             let is_new = view.item(&stream, CONSUMERS, &place)?.is_none();
             if is_new {
-                view.put(&stream, CONSUMERS, &place, numbers([view.now_ms, 0]));
+                view.put(&stream, CONSUMERS, &place, numbers([view.time.latest_ms(), 0]));
             }
             Reply::Integer(is_new.into())
         }
@@ -265,8 +266,11 @@ pub(crate) fn xreadgroup(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
             }
             for (place, bytes) in new {
                 if !read.needs_no_answer {
-                    let pending =
-                        Pending { delivered_ms: view.now_ms, deliveries: 1, consumer: consumer.clone() };
+                    let pending = Pending {
+                        delivered_ms: view.time.latest_ms(),
+                        deliveries: 1,
+                        consumer: consumer.clone(),
+                    };
                     view.put(&stream, PENDING, &of_group(name, &place), pending.write());
                 }
                 given.push(entry(&place, bytes));
@@ -348,7 +352,7 @@ pub(crate) fn xpending(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     };
     let (from, to) = (bound(from, true)?, bound(to, false)?);
     let count = usize::try_from(integer(count)?).unwrap_or_default();
-    let now = view.now_ms;
+    let now = view.time.earliest_ms();
     let all = pending(view, &stream, name, from, usize::MAX)?;
     let wanted = all.into_iter().filter(|(id, pending)| {
         let is_own = consumer.is_none_or(|consumer| pending.consumer == *consumer);
@@ -391,16 +395,17 @@ pub(crate) fn xclaim(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let (stream, mut group) = open(view, &arguments[0], name, "")?;
     let count = arguments[4..].iter().take_while(|argument| Id::read(argument, 0).is_ok()).count();
     let (ids, mut options) = arguments[4..].split_at(count);
-    let (mut delivered_ms, mut deliveries, mut forces, mut ids_alone) = (view.now_ms, None, false, false);
+    let (mut delivered_ms, mut deliveries, mut forces, mut ids_alone) =
+        (view.time.latest_ms(), None, false, false);
     loop {
         options = match options {
             [] => break,
             [word, idle, rest @ ..] if is(word, "IDLE") => {
-                delivered_ms = view.now_ms.saturating_sub(count_of(idle)? as u64);
+                delivered_ms = view.time.earliest_ms().saturating_sub(count_of(idle)? as u64);
                 rest
             }
             [word, time, rest @ ..] if is(word, "TIME") => {
-                delivered_ms = count_of(time)? as u64;
+                delivered_ms = view.time.to_cluster_ms(count_of(time)? as u64);
                 rest
             }
             [word, count, rest @ ..] if is(word, "RETRYCOUNT") => {
@@ -432,7 +437,8 @@ pub(crate) fn xclaim(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
         let id = Id::read(id, 0)?;
         let before = view.item(&stream, PENDING, &of_group(name, &id.place()))?;
         let before = before.map(|bytes| Pending::read_from(&bytes));
-        let is_idle = |pending: &Pending| view.now_ms.saturating_sub(pending.delivered_ms) >= idle_ms;
+        let is_idle =
+            |pending: &Pending| view.time.earliest_ms().saturating_sub(pending.delivered_ms) >= idle_ms;
         if before.as_ref().map_or(!forces, |before| !is_idle(before)) {
             continue;
         }
@@ -481,11 +487,11 @@ pub(crate) fn xautoclaim(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
             break;
         }
         looked_at += 1;
-        if view.now_ms.saturating_sub(before.delivered_ms) < idle_ms {
+        if view.time.earliest_ms().saturating_sub(before.delivered_ms) < idle_ms {
             continue;
         }
         let deliveries = before.deliveries + u64::from(!ids_alone);
-        let claimed = Pending { delivered_ms: view.now_ms, deliveries, consumer: consumer.clone() };
+        let claimed = Pending { delivered_ms: view.time.latest_ms(), deliveries, consumer: consumer.clone() };
         match claim(view, (&stream, name), id, claimed)? {
             Some(bytes) => told.push(if ids_alone { id.reply() } else { entry(&id.place(), bytes) }),
             None => gone.push(id.reply()),
@@ -520,7 +526,7 @@ pub(crate) fn xinfo(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
                 return refused(format!("NOGROUP No such consumer group '{name}' for key name '{key}'"));
             }
             let all = pending(view, &stream, name, Id::default(), usize::MAX)?;
-            let now = view.now_ms;
+            let now = view.time.earliest_ms();
             let rows = consumers(view, &stream, name)?.into_iter().map(|(consumer, known)| {
                 let own = all.iter().filter(|(_, pending)| pending.consumer == consumer).count();
                 Reply::Map(vec![

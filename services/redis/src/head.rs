@@ -1,9 +1,10 @@
 //! What the head of a key holds: a string, or what kind of collection stands there. Its layout is on disks: it never changes.
 //!
-//! A letter says the kind, in capitals where eight bytes follow with the time, in ms since 1970, from which on the key is gone. Then
+//! A letter says the kind, in capitals where eight bytes follow with the cluster time, in ms, from which on the key is gone. Then
 //! come a string's own bytes, or numbers of eight bytes each: the collection's id, how much is in it, and what its kind needs.
 
 use bytes::Bytes;
+use client::ClusterTime;
 
 /// The kinds of collections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +57,11 @@ pub(crate) struct Many {
 }
 
 impl Head {
+    /// Whether the key may not have expired yet.
+    pub(crate) fn is_live(&self, time: ClusterTime) -> bool {
+        self.until == 0 || !time.has_passed(self.until)
+    }
+
     pub(crate) fn write(&self) -> Bytes {
         let letter = match &self.what {
             What::Text(_) => b's',

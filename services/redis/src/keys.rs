@@ -1,11 +1,13 @@
 //! What can be done with any key, whatever it holds.
 
+use crate::deadline;
 use crate::head::{Head, Kind, What};
 use crate::reply::Reply;
 use crate::request::{integer, is};
 use crate::stop::{Done, Stop, refused, syntax};
 use crate::view::View;
 use bytes::Bytes;
+use client::ClusterTime;
 
 /// As many databases as Redis has unless told otherwise.
 pub(crate) const DATABASES: u16 = 16;
@@ -39,8 +41,9 @@ pub(crate) fn kind_of(head: &Head) -> &'static str {
 }
 
 fn expire_at(view: &mut View<'_>, arguments: &[Bytes], (unit, is_span): (i64, bool), command: &str) -> Done {
-    let from = if is_span { i64::try_from(view.now_ms).unwrap_or_default() } else { 0 };
-    let until = integer(&arguments[1])?.checked_mul(unit).and_then(|time| time.checked_add(from));
+    let until = integer(&arguments[1])?
+        .checked_mul(unit)
+        .and_then(|ms| deadline::from_client(view.time, ms, is_span));
     let Some(until) = until else {
         return refused(format!("ERR invalid expire time in '{command}' command"));
     };
@@ -61,7 +64,6 @@ fn expire_at(view: &mut View<'_>, arguments: &[Bytes], (unit, is_span): (i64, bo
         return refused("ERR GT and LT options at the same time are not compatible");
     }
     let Some(head) = view.head(&arguments[0])? else { return Ok(Reply::Integer(0)) };
-    let until = u64::try_from(until).unwrap_or_default().max(1);
     let before = if head.until == 0 { u64::MAX } else { head.until };
     let is_refused = (new && head.until != 0)
         || (old && head.until == 0)
@@ -70,7 +72,7 @@ fn expire_at(view: &mut View<'_>, arguments: &[Bytes], (unit, is_span): (i64, bo
     if is_refused {
         return Ok(Reply::Integer(0));
     }
-    match until <= view.now_ms {
+    match view.time.has_passed(until) {
         true => drop(view.remove(&arguments[0])?),
         false => view.set_until(&arguments[0], head, until),
     }
@@ -94,28 +96,28 @@ pub(crate) fn pexpireat(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
 }
 
 /// The time until which a key is there, as `tell` says it: -2 without the key, -1 without an end.
-fn until(view: &mut View<'_>, arguments: &[Bytes], tell: impl Fn(u64, u64) -> u64) -> Done {
+fn until(view: &mut View<'_>, arguments: &[Bytes], tell: impl Fn(u64, ClusterTime) -> u64) -> Done {
     Ok(Reply::Integer(match view.head(&arguments[0])? {
         None => -2,
         Some(Head { until: 0, .. }) => -1,
-        Some(Head { until, .. }) => i64::try_from(tell(until, view.now_ms)).unwrap_or(i64::MAX),
+        Some(Head { until, .. }) => i64::try_from(tell(until, view.time)).unwrap_or(i64::MAX),
     }))
 }
 
 pub(crate) fn ttl(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    until(view, arguments, |until, now| (until - now + 500) / 1_000)
+    until(view, arguments, |until, time| (deadline::remaining_ms(time, until) + 500) / 1_000)
 }
 
 pub(crate) fn pttl(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    until(view, arguments, |until, now| until - now)
+    until(view, arguments, |until, time| deadline::remaining_ms(time, until))
 }
 
 pub(crate) fn expiretime(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    until(view, arguments, |until, _| (until + 500) / 1_000)
+    until(view, arguments, |until, time| (time.to_wall_ms(until) + 500) / 1_000)
 }
 
 pub(crate) fn pexpiretime(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    until(view, arguments, |until, _| until)
+    until(view, arguments, |until, time| time.to_wall_ms(until))
 }
 
 pub(crate) fn persist(view: &mut View<'_>, arguments: &[Bytes]) -> Done {

@@ -9,8 +9,10 @@
 
 mod about;
 mod caller;
+mod change_feed;
 mod clients;
 mod collections;
+mod deadline;
 mod door;
 mod engine;
 mod groups;
@@ -18,9 +20,11 @@ mod hashes;
 mod head;
 mod keys;
 mod known;
+mod lane;
 mod listening;
 mod lists;
 mod marker;
+mod multi;
 mod names;
 mod node;
 mod place;
@@ -52,7 +56,7 @@ pub use service_recipes::now_ms;
 use maud::html;
 use node::Node;
 use service_host::{
-    Door, DoorSettings, Failure, Host, Markup, Page, PageRequest, Parts, Right, Service, Settings, Task,
+    Door, DoorSettings, Failure, Host, Markup, Page, PageRequest, Parts, Right, Service, Settings,
 };
 use std::sync::Arc;
 
@@ -79,18 +83,11 @@ impl Service for Redis {
 
     fn parts(&self, host: &Host) -> Parts {
         let node = Arc::new(Node::new(host));
-        let lane = node.clone();
+        let writes = node.engine.task();
         let door =
             Door::tcp("redis", Right::Write, move |_, connection| door::serve(node.clone(), connection))
                 .asking_itself();
-        Parts::new()
-            .door(door)
-            .task(Task::on_every_node("writes", move |_| {
-                let lane = lane.clone();
-                async move { lane.engine.run().await }
-            }))
-            .task(Task::on_one_node("sweep", |host| sweep::sweep(host, keys::DATABASES)))
-            .page(Page::new("Redis", page))
+        Parts::new().door(door).task(writes).task(sweep::task(keys::DATABASES)).page(Page::new("Redis", page))
     }
 }
 

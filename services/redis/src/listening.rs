@@ -3,7 +3,8 @@
 use crate::caller::Caller;
 use crate::reply::Reply;
 use crate::request::is;
-use crate::stop::{Done, refused};
+use crate::scan::check_pattern;
+use crate::stop::{Done, Stop, refused};
 use bytes::Bytes;
 use service_bus::{Bounds, Bus, Ear, Heard, Interest, Message, Policy, is_closed, is_own, matches};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,9 @@ use std::sync::Arc;
 
 /// As much may wait for a connection, in bytes, before it is closed for reading too slowly: Redis' own bound.
 const WAITING_BYTES_MAX: usize = 32 << 20;
+
+/// The longest channel name, in bytes: each is matched against all patterns.
+const CHANNEL_BYTES_MAX: usize = 4_096;
 
 /// Messages are sent once they are so many bytes together.
 const TOGETHER_BYTES: usize = 64 << 10;
@@ -38,6 +42,14 @@ const REFUSED: &str = "NOPERM this user has no permissions to access one of the 
 
 /// Why a caller may not hear these channels, or say something there.
 pub(crate) fn refusal(name: &str, channels: &[Bytes]) -> Option<Reply> {
+    let longest = channels.iter().max_by_key(|channel| channel.len())?;
+    if let ("psubscribe", Err(Stop::Refused(why))) = (name, check_pattern(longest)) {
+        return Some(Reply::Error(why));
+    }
+    if longest.len() > CHANNEL_BYTES_MAX {
+        let why = format!("ERR a channel name is {} bytes long, limit is {CHANNEL_BYTES_MAX}", longest.len());
+        return Some(Reply::Error(why.into()));
+    }
     let is_refused = matches!(name, "subscribe" | "psubscribe" | "publish")
         && channels.iter().any(|channel| is_closed(channel));
     is_refused.then(|| Reply::Error(REFUSED.into()))
@@ -152,6 +164,7 @@ pub(crate) fn about(caller: &Caller, arguments: &[Bytes]) -> Done {
     let topics: BTreeMap<Bytes, usize> = own.collect();
     match arguments {
         [what, pattern @ ..] if is_about(what, "CHANNELS") && pattern.len() < 2 => {
+            pattern.iter().try_for_each(|pattern| check_pattern(pattern))?;
             let is_wanted = |topic: &Bytes| pattern.first().is_none_or(|pattern| matches(pattern, topic));
             Ok(Reply::bulks(topics.into_keys().filter(is_wanted)))
         }

@@ -1,12 +1,15 @@
 //! Markers: what a collection leaves behind is to be removed.
 
 use bytes::Bytes;
-use client::Record;
+use client::{Expect, Record, Version};
 
 /// Markers' keys begin so: behind all heads.
 pub(crate) const MARKERS: &str = "x";
 
-/// The key that says from when on a collection is to be removed, in ms since 1970, and what stands there.
+/// Holds of a marker until the sweep claims it, which it does by writing it again.
+pub(crate) const UNCLAIMED: Expect = Expect::Version(Version(1));
+
+/// The key that says from when on a collection is to be removed, in ms of cluster time, and what stands there.
 pub(crate) fn marker(place: &[u8], id: u64, due_ms: u64) -> (Vec<u8>, Bytes) {
     let braces = place.iter().position(|byte| *byte == b'{').unwrap_or_default();
     let key =
@@ -24,7 +27,7 @@ pub(crate) fn marked(record: &Record) -> Option<(u64, Vec<u8>, u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use client::{Revision, Version};
+    use client::Revision;
 
     #[test]
     fn markers_come_back() {

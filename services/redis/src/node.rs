@@ -15,7 +15,7 @@ use tokio::time::Instant;
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) host: Host,
-    pub(crate) engine: Engine,
+    pub(crate) engine: Arc<Engine>,
     pub(crate) waiting: Waiting,
     pub(crate) scripts: Scripts,
     pub(crate) clients: Arc<Clients>,
@@ -26,10 +26,11 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn new(host: &Host) -> Self {
+        let store = Store::new(host, DATABASES);
         Self {
             host: host.clone(),
-            engine: Engine::new(Store::new(host, DATABASES)),
-            waiting: Waiting::default(),
+            waiting: Waiting::new(host, &store),
+            engine: Arc::new(Engine::new(store)),
             scripts: Scripts::default(),
             clients: Arc::default(),
             bus: Bus::of(host),

@@ -3,6 +3,12 @@
 use bytes::Bytes;
 use std::borrow::Cow;
 
+/// The most that the replies to one command, one transaction or one batch of pipelined writes take together, by [`Reply::size`].
+pub(crate) const REPLY_BYTES_MAX: usize = 256 << 20;
+
+/// What each value of a reply counts beside its text, in bytes.
+const VALUE_BYTES: usize = 32;
+
 /// An answer.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
@@ -38,6 +44,26 @@ pub enum Reply {
 
 impl Reply {
     pub(crate) const OK: Self = Self::Simple(Cow::Borrowed("OK"));
+
+    /// In place of a reply beyond [`REPLY_BYTES_MAX`].
+    pub(crate) const TOO_LARGE: Self = Self::Error(Cow::Borrowed(
+        "ERR the command was executed, but its reply exceeds the limit of 256 MiB",
+    ));
+
+    /// About how many bytes the reply takes, in memory or written out.
+    pub(crate) fn size(&self) -> usize {
+        let content = match self {
+            Self::Simple(text) | Self::Error(text) => text.len(),
+            Self::Text(text) => text.len(),
+            Self::Bulk(bytes) => bytes.len(),
+            Self::Array(all) | Self::Set(all) | Self::Push(all) => all.iter().map(Self::size).sum(),
+            Self::Map(pairs) | Self::Named(pairs) | Self::Pairs(pairs) => {
+                pairs.iter().map(|(one, other)| one.size() + other.size()).sum()
+            }
+            Self::Integer(_) | Self::Double(_) | Self::Nothing | Self::NoArray => 0,
+        };
+        VALUE_BYTES + content
+    }
 
     pub(crate) fn text(text: impl AsRef<[u8]>) -> Self {
         Self::Bulk(Bytes::copy_from_slice(text.as_ref()))

@@ -16,6 +16,10 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 const STRANGERS_ARGUMENTS_MAX: i64 = 10;
 const STRANGERS_BYTES_MAX: usize = 16 << 10;
 
+/// So much room is made for a read, in bytes: after `AUTH`, and before.
+const READ_BYTES: usize = 16 << 10;
+const UNAUTHENTICATED_READ_BYTES: usize = 1 << 10;
+
 /// The commands of one connection, from its bytes.
 #[derive(Debug)]
 pub(crate) struct Reader {
@@ -39,6 +43,15 @@ impl Reader {
     pub(crate) fn new(bytes_max: usize) -> Self {
         let arrived = BytesMut::new();
         Self { arrived, arguments: Vec::new(), left: 0, length: None, bytes: 0, bytes_max }
+    }
+
+    /// The buffer, with room for a read. Arguments keep their buffer alive, so one is filled before the next is allocated.
+    pub(crate) fn buffer(&mut self, is_authenticated: bool) -> &mut BytesMut {
+        let read_bytes = if is_authenticated { READ_BYTES } else { UNAUTHENTICATED_READ_BYTES };
+        if self.arrived.capacity() - self.arrived.len() < read_bytes / 4 {
+            self.arrived.reserve(read_bytes);
+        }
+        &mut self.arrived
     }
 
     /// The next command, its name first; `None` where more has to arrive. Of a caller that `is_known` more is heard than of others.
@@ -86,7 +99,8 @@ impl Reader {
             if self.arrived.len() < length + 2 {
                 return Ok(None);
             }
-            self.arguments.push(self.arrived.split_to(length).freeze());
+            let argument = self.arrived.split_to(length).freeze();
+            self.arguments.push(if is_known { argument } else { Bytes::copy_from_slice(&argument) });
             self.arrived.advance(2);
             (self.length, self.left) = (None, self.left - 1);
             if self.left == 0 {
@@ -219,6 +233,7 @@ mod tests {
             (&b"*x\r\n"[..], "invalid multibulk length"),
             (b"*9999999\r\n", "invalid multibulk length"),
             (b"*1\r\n:1\r\n", "expected '$', got ':'"),
+            (b"*1\r\n*1\r\n*1\r\n", "expected '$', got '*'"),
             (b"*1\r\n$-1\r\n", "invalid bulk length"),
             (b"*2\r\n$600\r\n", "expected"),
             (b"get \"a\r\n", "unbalanced quotes in request"),

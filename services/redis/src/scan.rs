@@ -11,6 +11,17 @@ use crate::view::{Collection, View};
 use bytes::Bytes;
 use service_bus::matches;
 
+/// The longest glob pattern, in bytes. A match takes time in proportion to the pattern's length times the name's.
+const PATTERN_BYTES_MAX: usize = 1_024;
+
+/// Refuses a glob pattern that is too long.
+pub(crate) fn check_pattern(pattern: &[u8]) -> Result<(), Stop> {
+    match pattern.len() {
+        ..=PATTERN_BYTES_MAX => Ok(()),
+        length => refused(format!("ERR a pattern is {length} bytes long, limit is {PATTERN_BYTES_MAX}")),
+    }
+}
+
 /// What a caller wants of a piece.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Scan {
@@ -35,7 +46,10 @@ impl Scan {
             }
             let Some(value) = options.next() else { return syntax() };
             match () {
-                () if is(option, "MATCH") => scan.pattern = Some(value.clone()),
+                () if is(option, "MATCH") => {
+                    check_pattern(value)?;
+                    scan.pattern = Some(value.clone());
+                }
                 () if is(option, "TYPE") => scan.kind = Some(value.clone()),
                 () if is(option, "COUNT") => match usize::try_from(integer(value)?) {
                     Ok(count @ 1..) => scan.count = count,

@@ -3,28 +3,35 @@
 //! A script sees the data as any command does. Where it comes upon something that was not read yet it is given up, and run again from
 //! its beginning once it was: it has no way to notice. So it must come to the same each time, which Redis wants of scripts, too: there is no
 //! clock in here, and chance begins anew with the same numbers.
+//!
+//! A script must not crash the node or run without end. The [`meter`] bounds Lua code, `sandbox.lua` and [`pattern`] bound Lua's C
+//! functions, and [`values`] bounds what leaves Lua. A script that exceeds a limit changes nothing.
 
-use crate::reply::{Reply, shown};
+mod meter;
+mod pattern;
+mod values;
+
+use crate::reply::Reply;
 use crate::request::integer;
 use crate::stop::{Done, Stop, refused};
 use crate::view::View;
 use bytes::Bytes;
-use mlua::{HookTriggers, Lua, LuaOptions, MultiValue, StdLib, Table, Value, VmState};
+use meter::{Abort, Meter};
+use mlua::{Function, Lua, LuaOptions, MultiValue, StdLib, Value};
 use std::cell::RefCell;
-
-/// So many instructions are a script's, in steps of so many: others wait meanwhile.
-const STEP: u32 = 100_000;
-const STEPS_MAX: u32 = 100;
+use std::rc::Rc;
+use values::{ValueReader, sequence, to_lua};
 
 /// So much memory, in bytes.
 const MEMORY_MAX: usize = 64 << 20;
 
-/// What a script has come to that ended before its end.
-#[derive(Debug, Default)]
-struct Ended {
-    /// Something has to be read first.
-    is_missing: bool,
-}
+/// The most bytes that a script's commands write, those that it overwrites again included. They are held outside of Lua's memory.
+const WRITTEN_BYTES_MAX: usize = 256 << 20;
+
+/// An error message is cut after so many characters.
+const ERROR_CHARS_MAX: usize = 4_096;
+
+const SANDBOX: &str = include_str!("script/sandbox.lua");
 
 pub(crate) fn eval(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let count = integer(&arguments[1]).ok().and_then(|count| usize::try_from(count).ok());
@@ -32,15 +39,17 @@ pub(crate) fn eval(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     if count > arguments.len() - 2 {
         return refused("ERR Number of keys can't be greater than number of args");
     }
-    let (keys, rest) = arguments[2..].split_at(count);
-    let ended = RefCell::new(Ended::default());
-    match run(&RefCell::new(view), &ended, &arguments[0], (keys, rest)) {
-        _ if ended.borrow().is_missing => Err(Stop::Missing),
-        Ok(reply) => Ok(reply),
-        Err(error) => {
+    let meter = Meter::new(view.script_time_left);
+    let result = run(view, &meter, &arguments[0], arguments[2..].split_at(count));
+    view.script_time_left = meter.time_left();
+    match (meter.abort_reason(), result) {
+        (Some(Abort::MissingData), _) => Err(Stop::Missing),
+        (Some(Abort::Limit(why)), _) => refused(why),
+        (None, Ok(reply)) => Ok(reply),
+        (None, Err(error)) => {
             let text = error.to_string();
             let text =
-                text.lines().next().unwrap_or_default().trim_start_matches("runtime error: ").to_owned();
+                shortened(text.lines().next().unwrap_or_default().trim_start_matches("runtime error: "));
             // What a command has refused keeps its word.
             let has_word = text
                 .split(' ')
@@ -51,28 +60,58 @@ pub(crate) fn eval(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     }
 }
 
+fn shortened(message: &str) -> String {
+    message.chars().take(ERROR_CHARS_MAX).collect()
+}
+
 fn run(
-    view: &RefCell<&mut View<'_>>,
-    ended: &RefCell<Ended>,
+    view: &mut View<'_>,
+    meter: &Rc<Meter>,
     script: &[u8],
     (keys, arguments): (&[Bytes], &[Bytes]),
 ) -> mlua::Result<Reply> {
+    // A transaction's earlier scripts may have used up the time.
+    meter.charge(0)?;
     let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
-    lua.set_memory_limit(MEMORY_MAX)?;
-    let steps = std::cell::Cell::new(0);
-    lua.set_hook(HookTriggers::new().every_nth_instruction(STEP), move |_, _| {
-        steps.set(steps.get() + 1);
-        match steps.get() {
-            ..=STEPS_MAX => Ok(VmState::Continue),
-            _ => Err(mlua::Error::runtime("ERR this script takes too long")),
-        }
-    })?;
+    let compile: Function = lua.load(SANDBOX).set_name("=sandbox").call(pattern::checks(&lua, meter)?)?;
     let globals = lua.globals();
     for (name, values) in [("KEYS", keys), ("ARGV", arguments)] {
-        let strings =
-            values.iter().map(|value| lua.create_string(value)).collect::<mlua::Result<Vec<_>>>()?;
-        globals.set(name, lua.create_sequence_from(strings)?)?;
+        globals.set(name, sequence(&lua, values.iter().cloned().map(Reply::Bulk))?)?;
     }
+    let (redis, script) = (redis_table(&lua)?, lua.create_string(script)?);
+    let written_bytes_max = view.written_bytes + WRITTEN_BYTES_MAX;
+    let view = RefCell::new(view);
+    let execute = |lua: &Lua, words: MultiValue| -> mlua::Result<Result<Value, String>> {
+        let words = ValueReader::new(meter).command(words)?;
+        let mut view = view.borrow_mut();
+        match view.call(&words) {
+            _ if view.written_bytes > written_bytes_max => {
+                Err(meter.abort(Abort::Limit("ERR this script writes too much")))
+            }
+            Ok(Reply::Error(why)) | Err(Stop::Refused(why)) => Ok(Err(shortened(&why))),
+            Ok(reply) => Ok(Ok(to_lua(lua, reply)?)),
+            Err(Stop::Missing) => Err(meter.abort(Abort::MissingData)),
+        }
+    };
+    lua.scope(|scope| {
+        let call = scope.create_function(|lua, words| execute(lua, words)?.map_err(mlua::Error::runtime))?;
+        let pcall = scope.create_function(|lua, words| match execute(lua, words)? {
+            Ok(value) => Ok(value),
+            Err(why) => lua.create_table_from([("err", why)]).map(Value::Table),
+        })?;
+        redis.set("call", call)?;
+        redis.set("pcall", pcall)?;
+        globals.set("redis", &redis)?;
+        lua.set_memory_limit(MEMORY_MAX)?;
+        meter.attach(&lua)?;
+        let result = compile.call::<Function>(script).and_then(|script| script.call(()));
+        lua.remove_global_hook();
+        ValueReader::new(meter).reply(result?, 0)
+    })
+}
+
+/// The global `redis`, still without the functions that execute commands.
+fn redis_table(lua: &Lua) -> mlua::Result<mlua::Table> {
     let redis = lua.create_table()?;
     let word = |name: &'static str| {
         lua.create_function(move |lua, text: mlua::LuaString| {
@@ -87,144 +126,8 @@ fn run(
     for (level, name) in ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"].into_iter().enumerate() {
         redis.set(name, level)?;
     }
-    lua.scope(|scope| {
-        let ask = |lua: &Lua, words: MultiValue| -> mlua::Result<Result<Value, String>> {
-            if ended.borrow().is_missing {
-                return Err(mlua::Error::runtime("this has to be read first"));
-            }
-            let words = words.into_iter().map(|word| match word {
-                Value::String(text) => Ok(Bytes::copy_from_slice(&text.as_bytes())),
-                Value::Integer(number) => Ok(number.to_string().into()),
-                Value::Number(number) => Ok(shown(number).into()),
-                _ => Err(mlua::Error::runtime(
-                    "ERR Lua redis lib command arguments must be strings or integers",
-                )),
-            });
-            let words = words.collect::<mlua::Result<Vec<Bytes>>>()?;
-            match view.borrow_mut().call(&words) {
-                Ok(Reply::Error(why)) | Err(Stop::Refused(why)) => Ok(Err(why.into_owned())),
-                Ok(reply) => Ok(Ok(to_lua(lua, reply)?)),
-                Err(Stop::Missing) => {
-                    ended.borrow_mut().is_missing = true;
-                    Err(mlua::Error::runtime("this has to be read first"))
-                }
-            }
-        };
-        let call = scope.create_function(move |lua, words| ask(lua, words)?.map_err(mlua::Error::runtime))?;
-        let pcall = scope.create_function(move |lua, words| match ask(lua, words)? {
-            Ok(value) => Ok(value),
-            Err(why) => {
-                let table = lua.create_table()?;
-                table.set("err", why)?;
-                Ok(Value::Table(table))
-            }
-        })?;
-        redis.set("call", call)?;
-        redis.set("pcall", pcall)?;
-        globals.set("redis", &redis)?;
-        from_lua(lua.load(script).set_name("@user_script").eval()?)
-    })
-}
-
-fn to_lua(lua: &Lua, reply: Reply) -> mlua::Result<Value> {
-    let all = |all: Vec<Reply>| {
-        let values = all.into_iter().map(|reply| to_lua(lua, reply)).collect::<mlua::Result<Vec<_>>>()?;
-        lua.create_sequence_from(values).map(Value::Table)
-    };
-    let flat =
-        |pairs: Vec<(Reply, Reply)>| all(pairs.into_iter().flat_map(|(one, other)| [one, other]).collect());
-    match reply {
-        Reply::Integer(number) => Ok(Value::Integer(number)),
-        Reply::Bulk(bytes) => lua.create_string(&bytes).map(Value::String),
-        Reply::Text(text) => lua.create_string(text).map(Value::String),
-        Reply::Double(number) => lua.create_string(shown(number)).map(Value::String),
-        Reply::Nothing | Reply::NoArray => Ok(Value::Boolean(false)),
-        Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => all(replies),
-        Reply::Map(pairs) | Reply::Pairs(pairs) => flat(pairs),
-        Reply::Named(pairs) => {
-            all(pairs.into_iter().map(|(one, other)| Reply::Array(vec![one, other])).collect())
-        }
-        Reply::Simple(text) | Reply::Error(text) => {
-            let table = lua.create_table()?;
-            table.set("ok", text.as_ref())?;
-            Ok(Value::Table(table))
-        }
-    }
-}
-
-fn from_lua(value: Value) -> mlua::Result<Reply> {
-    let word = |table: &Table, name| table.raw_get::<Option<mlua::LuaString>>(name).ok().flatten();
-    Ok(match value {
-        Value::Integer(number) => Reply::Integer(number),
-        // What stands behind the point is lost, as in Redis.
-        Value::Number(number) => Reply::Integer(number as i64),
-        Value::String(text) => Reply::Bulk(Bytes::copy_from_slice(&text.as_bytes())),
-        Value::Boolean(true) => Reply::Integer(1),
-        Value::Table(table) => match (word(&table, "err"), word(&table, "ok")) {
-            (Some(why), _) => Reply::Error(why.to_string_lossy().into()),
-            (None, Some(text)) => Reply::Simple(text.to_string_lossy().into()),
-            (None, None) => {
-                let values = table.sequence_values::<Value>();
-                Reply::Array(values.map(|value| from_lua(value?)).collect::<mlua::Result<_>>()?)
-            }
-        },
-        _ => Reply::Nothing,
-    })
+    Ok(redis)
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::known::{Known, Need};
-
-    fn run(script: &str, arguments: &[&str]) -> Done {
-        let mut known = Known::default();
-        let words = [&[script], arguments].concat();
-        let words: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-        loop {
-            let mut view = View::new(&known, 1);
-            view.commands = crate::table::call;
-            match eval(&mut view, &words) {
-                Err(Stop::Missing) => {
-                    let needs = view.end().needs;
-                    assert!(!needs.is_empty());
-                    // There is nothing yet.
-                    for need in needs {
-                        if let Need::Key(at) = need {
-                            known.learn(at, None);
-                        }
-                    }
-                }
-                done => return done,
-            }
-        }
-    }
-
-    /// Scripts read what they need, change data, and tell what came of it.
-    #[test]
-    fn scripts_run() {
-        let text = |text: &str| Ok(Reply::text(text));
-        assert_eq!(
-            run("redis.call('set', KEYS[1], ARGV[1]) return redis.call('get', KEYS[1])", &["1", "k", "v"]),
-            text("v")
-        );
-        assert_eq!(
-            run("return {1, 2.9, 'a', false, {ok='fine'}}", &["0"]).map(|reply| match reply {
-                Reply::Array(all) => all.len(),
-                _ => 0,
-            }),
-            Ok(5)
-        );
-        assert_eq!(
-            run("return redis.pcall('incr', KEYS[1], 'x')", &["1", "k"]),
-            Ok(Reply::Error("ERR Wrong number of args calling Redis command from script".into()))
-        );
-        assert!(
-            matches!(run("redis.call('lpush', 'k', 1) redis.call('get', 'k')", &["0"]), Err(Stop::Refused(why)) if why.starts_with("WRONGTYPE"))
-        );
-        assert!(
-            matches!(run("while true do end", &["0"]), Err(Stop::Refused(why)) if why.contains("too long"))
-        );
-        assert!(run("return os", &["0"]) == Ok(Reply::Nothing) && run("x(", &["0"]).is_err());
-    }
-}
+mod tests;

@@ -7,11 +7,12 @@ use crate::engine::{Asked, Engine};
 use crate::keys::database;
 use crate::known::At;
 use crate::listening::{self, Listening, publish};
+use crate::multi::{CommandQueue, WatchedKeys};
 use crate::node::Node;
 use crate::place::place;
-use crate::reply::Reply;
+use crate::reply::{REPLY_BYTES_MAX, Reply};
 use crate::request::is;
-use crate::scan::Scan;
+use crate::scan::{Scan, check_pattern};
 use crate::stop::{Done, Stop, refused};
 use crate::store::failed;
 use crate::table::{Effect, Entry, find, takes};
@@ -23,10 +24,22 @@ use service_host::Pass;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// So many commands that came in a row are carried out together.
 const TOGETHER_MAX: usize = 128;
+
+/// How many are carried out together before the size of their replies is known.
+const FIRST_BATCH_COMMANDS: usize = 16;
+
+/// Replies are sent before the next command runs once they are so many bytes, or so old. The second notices a client that has
+/// left a pipeline of slow commands behind.
+pub(crate) const FLUSH_BYTES: usize = 256 << 10;
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// `CLIENT LIST` shows so many bytes of a command's name.
+const SHOWN_NAME_BYTES_MAX: usize = 64;
 
 /// No key is longer, in bytes.
 const KEY_BYTES_MAX: usize = 1_000;
@@ -34,9 +47,11 @@ const KEY_BYTES_MAX: usize = 1_000;
 /// See the module.
 pub(crate) struct Session {
     pub(crate) caller: Caller,
-    /// The commands since `MULTI`, and whether one of them was wrong.
-    queued: Option<(Vec<Vec<Bytes>>, bool)>,
-    watched: Vec<(At, Expect)>,
+    /// `Some` between `MULTI` and `EXEC`.
+    queued: Option<CommandQueue>,
+    watched: WatchedKeys,
+    /// How many pipelined commands are carried out together next: fewer while replies are large.
+    batch_commands: usize,
     /// The channels that it hears, once it has asked for one.
     pub(crate) listening: Option<Listening>,
 }
@@ -51,6 +66,8 @@ struct Row {
 pub(crate) enum Step {
     /// All commands are answered.
     Done,
+    /// The replies so far have to be sent before more commands run.
+    Flush,
     /// This one waits until there is something, at most for so many ms; 0 is for ever.
     Waits(Asked, u64),
     Ends,
@@ -59,7 +76,13 @@ pub(crate) enum Step {
 impl Session {
     pub(crate) fn new(node: Arc<Node>, registered: Registered, pass: Pass) -> Self {
         let caller = Caller { node, registered, pass, db: 0, is_modern: false };
-        Self { caller, queued: None, watched: Vec::new(), listening: None }
+        Self {
+            caller,
+            queued: None,
+            watched: WatchedKeys::default(),
+            batch_commands: FIRST_BATCH_COMMANDS,
+            listening: None,
+        }
     }
 
     fn engine(&self) -> &Engine {
@@ -68,13 +91,29 @@ impl Session {
 
     /// Answers commands in their order, until none is left or one has to wait.
     pub(crate) async fn answer(&mut self, commands: &mut VecDeque<Vec<Bytes>>, out: &mut Vec<u8>) -> Step {
-        self.caller.registered.clients.commands.fetch_add(commands.len() as u64, Relaxed);
+        let (begun, count) = (Instant::now(), commands.len());
         if let Some(last) = commands.back() {
             let mut known = self.caller.registered.client.known();
-            known.last = Some(Instant::now());
-            known.command = String::from_utf8_lossy(&last[0]).to_lowercase();
+            known.last = Some(begun);
+            let name = &last[0][..last[0].len().min(SHOWN_NAME_BYTES_MAX)];
+            known.command = String::from_utf8_lossy(name).to_lowercase();
         }
+        let step = self.execute(commands, out, begun + FLUSH_INTERVAL).await;
+        self.caller.registered.clients.commands.fetch_add((count - commands.len()) as u64, Relaxed);
+        step
+    }
+
+    async fn execute(
+        &mut self,
+        commands: &mut VecDeque<Vec<Bytes>>,
+        out: &mut Vec<u8>,
+        flush_at: Instant,
+    ) -> Step {
         while let Some(command) = commands.pop_front() {
+            if !out.is_empty() && (out.len() >= FLUSH_BYTES || Instant::now() >= flush_at) {
+                commands.push_front(command);
+                return Step::Flush;
+            }
             if is(&command[0], "quit") {
                 Reply::OK.write(self.caller.is_modern, out);
                 return Step::Ends;
@@ -104,18 +143,48 @@ impl Session {
                         Err(Stop::Missing) => Reply::Nothing,
                     },
                     Ok(asked) => {
-                        let asked = self.in_a_row(asked, commands);
-                        let replies = self.carry_out_alike(asked).await;
-                        replies.iter().for_each(|reply| reply.write(self.caller.is_modern, out));
+                        self.execute_batch(asked, commands, out).await;
                         continue;
                     }
                     Err(Ok(command)) => self.about(command).await,
                     Err(Err(refusal)) => refusal,
                 }
             };
-            reply.write(self.caller.is_modern, out);
+            self.write_reply(&reply, out);
         }
         Step::Done
+    }
+
+    /// Executes `first` with the commands of its kind that follow it.
+    async fn execute_batch(&mut self, first: Asked, commands: &mut VecDeque<Vec<Bytes>>, out: &mut Vec<u8>) {
+        let (mut batch, before) = (self.in_a_row(first, commands), out.len());
+        let (name, host) = (batch[0].entry.name, &self.caller.node.host);
+        let mut written = 0;
+        if batch[0].reads() {
+            for reply in host.traced(name, self.read(&batch)).await {
+                self.write_reply(&reply, out);
+                written += 1;
+                if out.len() - before >= FLUSH_BYTES {
+                    break;
+                }
+            }
+            // The other reads run again once the client has taken these replies, so theirs are not held meanwhile.
+            batch.drain(written..).rev().for_each(|asked| commands.push_front(asked.words));
+        } else {
+            for reply in host.traced(name, self.write(batch)).await {
+                self.write_reply(&reply, out);
+                written += 1;
+            }
+        }
+        let fitting = written * FLUSH_BYTES / (out.len() - before).max(1);
+        self.batch_commands = fitting.min(2 * self.batch_commands).clamp(1, TOGETHER_MAX);
+    }
+
+    fn write_reply(&self, reply: &Reply, out: &mut Vec<u8>) {
+        match reply.size() {
+            ..=REPLY_BYTES_MAX => reply.write(self.caller.is_modern, out),
+            _ => Reply::TOO_LARGE.write(self.caller.is_modern, out),
+        }
     }
 
     /// Puts a script in the place of its sum, and remembers one that is told.
@@ -192,7 +261,7 @@ impl Session {
     fn in_a_row(&self, first: Asked, commands: &mut VecDeque<Vec<Bytes>>) -> Vec<Asked> {
         let (db, effect) = (self.caller.db, first.entry.effect);
         let mut row = vec![first];
-        while row.len() < TOGETHER_MAX {
+        while row.len() < self.batch_commands {
             // What is wrong is refused in its turn, and a script remembered.
             let next = commands.front().and_then(|next| {
                 let entry = find(&next[0])?;
@@ -205,16 +274,8 @@ impl Session {
         row
     }
 
-    /// Answers commands of one kind, as one request where that is traced.
-    async fn carry_out_alike(&self, asked: Vec<Asked>) -> Vec<Reply> {
-        let name = asked[0].entry.name;
-        let answering =
-            async { if asked[0].reads() { self.read(asked).await } else { self.write(asked).await } };
-        self.caller.node.host.traced(name, answering).await
-    }
-
-    async fn read(&self, asked: Vec<Asked>) -> Vec<Reply> {
-        match asked.as_slice() {
+    async fn read(&self, asked: &[Asked]) -> Vec<Reply> {
+        match asked {
             [one] => vec![self.engine().read(one).await],
             all => join_all(all.iter().map(|asked| self.engine().read(asked))).await,
         }
@@ -250,30 +311,28 @@ impl Session {
             Err(Ok(command)) => Err(about::unknown(&command)),
             Err(Err(refusal)) => Err(refusal),
         };
-        let Some((queued, is_wrong)) = &mut self.queued else { return Reply::Nothing };
-        match refusal {
-            Ok(command) => {
-                queued.push(command);
-                self.caller.registered.client.known().queued = Some(queued.len());
-                Reply::Simple("QUEUED".into())
-            }
+        let Some(queued) = &mut self.queued else { return Reply::Nothing };
+        let reply = match refusal {
+            Ok(command) => queued.push(&command),
             Err(refusal) => {
-                *is_wrong = true;
+                queued.abort();
                 refusal
             }
-        }
+        };
+        self.caller.registered.client.known().queued = Some(queued.len());
+        reply
     }
 
     fn forget(&mut self) {
-        (self.queued, self.watched) = (None, Vec::new());
+        (self.queued, self.watched) = (None, WatchedKeys::default());
         self.caller.registered.client.known().queued = None;
     }
 
     async fn exec(&mut self) -> Reply {
-        let queued = self.queued.take();
-        let watched = std::mem::take(&mut self.watched);
+        let queued = self.queued.take().and_then(CommandQueue::into_commands);
+        let watched = std::mem::take(&mut self.watched).into_conditions();
         self.forget();
-        let Some((queued, false)) = queued else {
+        let Some((queued, watched)) = queued.zip(watched) else {
             return Reply::Error("EXECABORT Transaction discarded because of previous errors.".into());
         };
         let db = self.caller.db;
@@ -325,9 +384,15 @@ impl Session {
     async fn watch(&mut self, keys: &[Bytes]) -> Done {
         for key in keys {
             let place = place(key);
-            match self.engine().store.database(self.caller.db).get(&place).await {
-                Ok(found) => self.watched.push(((self.caller.db, place), Value::unchanged(found.as_ref()))),
-                Err(error) => return Ok(failed(&error)),
+            let added = match self.engine().store.database(self.caller.db).get(&place).await {
+                Ok(found) => self.watched.add((self.caller.db, place), Value::unchanged(found.as_ref())),
+                Err(error) => {
+                    self.watched.fail();
+                    Err(failed(&error))
+                }
+            };
+            if let Err(refusal) = added {
+                return Ok(refusal);
             }
         }
         Ok(Reply::OK)
@@ -349,7 +414,7 @@ impl Session {
         let told = |walked: Result<Reply, Error>| Ok(walked.unwrap_or_else(|error| failed(&error)));
         match (name.as_str(), arguments) {
             ("multi", []) => {
-                self.queued = Some((Vec::new(), false));
+                self.queued = Some(CommandQueue::default());
                 self.caller.registered.client.known().queued = Some(0);
                 Ok(Reply::OK)
             }
@@ -357,7 +422,7 @@ impl Session {
             ("discard", []) => refused("ERR DISCARD without MULTI"),
             ("watch", [_, ..]) => self.watch(arguments).await,
             ("unwatch", []) => {
-                self.watched.clear();
+                self.watched = WatchedKeys::default();
                 Ok(Reply::OK)
             }
             ("select", [db]) => {
@@ -390,11 +455,11 @@ impl Session {
             ("script", [what, ..]) if is(what, "KILL") => {
                 refused("NOTBUSY No scripts in execution right now.")
             }
-            ("keys", [pattern]) => told(
-                walk::keys(&all_keys, pattern)
-                    .await
-                    .map(|keys| Reply::bulks(keys.into_iter().map(Bytes::from))),
-            ),
+            ("keys", [pattern]) => {
+                check_pattern(pattern)?;
+                let keys = walk::keys(&all_keys, pattern).await;
+                told(keys.map(|keys| Reply::bulks(keys.into_iter().map(Bytes::from))))
+            }
             ("scan", [_, ..]) => told(walk::scan(&all_keys, &Scan::read(arguments, &[])?).await),
             ("dbsize", []) => told(walk::count(&all_keys).await.map(Reply::count)),
             ("randomkey", []) => told(walk::any(&all_keys).await),

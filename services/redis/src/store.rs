@@ -3,9 +3,10 @@
 use crate::known::{At, Known, Need};
 use crate::reply::Reply;
 use crate::view::Change;
-use client::{Client, Code, Error, PAGE_RECORDS, Range, Transaction, Value};
+use client::{Client, ClusterTime, Code, Error, PAGE_RECORDS, Range, Transaction, Value};
 use futures_util::future::{join_all, try_join_all};
 use service_host::Host;
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -32,6 +33,11 @@ impl Store {
     /// The databases for who only looks after them: they are not there before somebody uses them.
     pub(crate) fn all(&self, host: &Host) -> Vec<Client> {
         self.databases.iter().map(|(name, _)| host.client().space(name)).collect()
+    }
+
+    /// The spaces' names, in the order of their databases.
+    pub(crate) fn spaces(&self) -> impl Iterator<Item = &str> {
+        self.databases.iter().map(|(name, _)| name.as_str())
     }
 
     pub(crate) fn database(&self, db: u16) -> &Client {
@@ -107,13 +113,14 @@ impl Store {
         transaction: Transaction,
         db: &mut u16,
         (at, change): (&At, &Change),
-        now_ms: u64,
+        time: ClusterTime,
     ) -> Transaction {
         let transaction = self.turn(transaction, db, at.0);
         match (&change.value, change.until) {
             (None, _) => transaction.delete(&at.1),
             (Some(value), 0) => transaction.put(&at.1, value),
-            (Some(value), until) => match until.saturating_sub(now_ms).max(1) {
+            // The store counts from the commit, so it removes the key no sooner than the head says.
+            (Some(value), until) => match until.saturating_sub(time.earliest_ms()) + 1 {
                 left @ ..=TTL_MS_MAX => transaction.put_for(&at.1, value, Duration::from_millis(left)),
                 _ => transaction.put(&at.1, value),
             },
@@ -132,10 +139,15 @@ impl Store {
 
 /// What a caller hears where the cluster could not do it.
 pub(crate) fn failed(error: &Error) -> Reply {
-    Reply::Error(match error {
+    Reply::Error(error_text(error))
+}
+
+/// The text of [`failed`].
+pub(crate) fn error_text(error: &Error) -> Cow<'static, str> {
+    match error {
         Error::Rejected { code: Code::InsufficientStorage, message } => format!("OOM {message}").into(),
         Error::Rejected { message, .. } => format!("ERR {message}").into(),
         Error::Indeterminate { .. } => format!("UNCERTAIN this may have taken effect: {error}").into(),
         error => format!("CLUSTERDOWN {error}").into(),
-    })
+    }
 }

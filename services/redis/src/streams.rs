@@ -228,8 +228,8 @@ pub(crate) fn xadd(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
         false => Some(Id(time, 0)),
     };
     let id = match &**id {
-        b"*" => match view.now_ms > last.0 {
-            true => Some(Id(view.now_ms, 0)),
+        b"*" => match view.time.wall_ms() > last.0 {
+            true => Some(Id(view.time.wall_ms(), 0)),
             false => last.next(),
         },
         id => match id.strip_suffix(b"-*") {

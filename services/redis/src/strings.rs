@@ -1,5 +1,6 @@
 //! Strings, and the numbers in them.
 
+use crate::deadline;
 use crate::head::{Head, What};
 use crate::reply::{Reply, shown};
 use crate::request::{float, integer, is};
@@ -19,7 +20,7 @@ fn within(length: usize) -> Result<usize, Stop> {
     }
 }
 
-/// The time that an option such as `EX 10` says, in ms since 1970; `None` where the option is no such one.
+/// The time that an option such as `EX 10` says, in ms of cluster time; `None` where the option is no such one.
 pub(crate) fn time(view: &View<'_>, option: &[u8], value: &[u8], command: &str) -> Result<Option<u64>, Stop> {
     let (unit, is_span) = match () {
         () if is(option, "EX") => (1_000, true),
@@ -29,9 +30,8 @@ pub(crate) fn time(view: &View<'_>, option: &[u8], value: &[u8], command: &str) 
         () => return Ok(None),
     };
     let number = integer(value)?;
-    let from = if is_span { i64::try_from(view.now_ms).unwrap_or_default() } else { 0 };
-    let until = (number > 0).then(|| number.checked_mul(unit)?.checked_add(from)).flatten();
-    match until.and_then(|until| u64::try_from(until).ok()) {
+    let ms = number.checked_mul(unit).filter(|ms| *ms > 0);
+    match ms.and_then(|ms| deadline::from_client(view.time, ms, is_span)) {
         Some(until) => Ok(Some(until)),
         None => refused(format!("ERR invalid expire time in '{command}' command")),
     }

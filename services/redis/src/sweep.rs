@@ -3,6 +3,11 @@
 //! Removing a key takes its head away, and nobody finds what was in it any more. A marker says that it is to be removed, and from when on.
 //! A string that takes a collection's place leaves no marker, so that it need not look at what stood there: once in a while
 //! all keys are gone through for such leftovers.
+//!
+//! The sweep may sleep anywhere and wake with old information, and so may a writer. So it removes items only once their
+//! collection can never stand at its key again. It deletes an expired head first, on condition that the head is unchanged, which
+//! makes a late `PERSIST` or `EXPIRE` fail. And it claims a marker first, which makes the late commit of a
+//! [written-ahead](crate::lane) collection fail.
 
 use crate::head::{Head, What};
 use crate::known::end_of;
@@ -10,10 +15,11 @@ use crate::marker::{MARKERS, marked};
 use crate::place::key_at;
 use crate::store::Store;
 use bytes::Bytes;
-use client::{Client, Code, Error, Range};
-use service_host::{Failure, Host};
-use service_recipes::now_ms;
+use client::{Client, ClusterTime, Code, Error, Expect, Range, Record, Value};
+use service_host::{Failure, Host, Task};
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 /// How often markers are looked for, and leftovers without one.
@@ -29,49 +35,90 @@ const YOUNG_MS: u64 = 7_200_000;
 /// So many keys are removed at once.
 const AT_ONCE: usize = 500;
 
-pub(crate) async fn sweep(host: Host, databases: u16) -> Result<(), Failure> {
+/// So many markers are claimed at once.
+const CLAIMED_MARKERS_MAX: usize = 64;
+
+/// The sweep of so many databases. It starts anew after a pause.
+pub(crate) fn task(databases: u16) -> Task {
+    // Outside the task, so that its restarts do not put the round off for ever.
+    let last_round = Arc::new(Mutex::new(Instant::now()));
+    Task::on_one_node("sweep", move |host| {
+        let last_round = last_round.clone();
+        async move { sweep(host, databases, &mut *last_round.lock().await).await }
+    })
+}
+
+async fn sweep(host: Host, databases: u16, last_round: &mut Instant) -> Result<(), Failure> {
     let databases = Store::new(&host, databases).all(&host);
-    let mut last_round = Instant::now();
     loop {
+        // Read before the markers, so that a round removes nothing whose marker was not claimed.
+        let round_time = if last_round.elapsed() > ROUND { Some(host.time().await?) } else { None };
         for keys in &databases {
-            match follow_markers(keys).await {
+            let is_complete = match follow_markers(keys).await {
                 // Nobody has used this database yet.
                 Err(Error::Rejected { code: Code::UnknownSpace, .. }) => continue,
                 done => done?,
-            }
-            if last_round.elapsed() > ROUND {
-                go_round(keys).await?;
+            };
+            if let Some(time) = round_time.filter(|_| is_complete) {
+                go_round(keys, time).await?;
             }
         }
-        if last_round.elapsed() > ROUND {
-            last_round = Instant::now();
+        if round_time.is_some() {
+            *last_round = Instant::now();
         }
         sleep(PACE).await;
     }
 }
 
-async fn follow_markers(keys: &Client) -> Result<(), Error> {
+/// Handles the markers that are due. False where one changed meanwhile, and some are left for the next time.
+async fn follow_markers(keys: &Client) -> Result<bool, Error> {
     let mut markers = keys.scan(Range::prefix(MARKERS));
     while let Some(page) = markers.next_page().await? {
-        for record in page.records {
-            let Some((due_ms, place, id)) = marked(&record) else { continue };
-            if due_ms > now_ms() {
-                return Ok(());
+        let markers: Vec<_> =
+            page.records.iter().filter_map(|record| Some((record, marked(record)?))).collect();
+        if markers.is_empty() {
+            continue;
+        }
+        let time = keys.time().await?;
+        let due = markers.iter().take_while(|(_, (due_ms, ..))| time.has_passed(*due_ms)).count();
+        for chunk in markers[..due].chunks(CLAIMED_MARKERS_MAX) {
+            let claim = chunk.iter().fold(keys.transaction(), |claim, (record, _)| {
+                claim.when(&record.key, unchanged(record)).put(&record.key, &record.value)
+            });
+            if !claim.commit().await?.held {
+                return Ok(false);
             }
-            if !is_there(keys, &place, id).await? {
-                remove_items(keys, &place, id).await?;
+            for (_, (_, place, id)) in chunk {
+                remove_if_dead(keys, place, *id, time).await?;
             }
-            gone(keys, &[record.key]).await?;
+            gone(keys, &chunk.iter().map(|(record, _)| record.key.clone()).collect::<Vec<_>>()).await?;
+        }
+        if due < markers.len() {
+            break;
         }
     }
-    Ok(())
+    Ok(true)
 }
 
-/// Whether a collection stands at its key.
-async fn is_there(keys: &Client, place: &[u8], id: u64) -> Result<bool, Error> {
-    let head = keys.get(place).await?.and_then(|value| Head::read(&value.bytes));
-    let is_alive = |head: &Head| head.until == 0 || head.until > now_ms();
-    Ok(head.filter(is_alive).is_some_and(|head| matches!(head.what, What::Many(many) if many.id == id)))
+fn unchanged(record: &Record) -> Expect {
+    Expect::Exactly { version: record.version, revision: record.revision }
+}
+
+/// Removes a collection's items, unless it stands at its key and has not expired.
+async fn remove_if_dead(keys: &Client, place: &[u8], id: u64, time: ClusterTime) -> Result<(), Error> {
+    let is_own = |head: &Head| matches!(&head.what, What::Many(many) if many.id == id);
+    while let Some(value) = keys.get(place).await?
+        && let Some(head) = Head::read(&value.bytes).filter(is_own)
+    {
+        if head.is_live(time) {
+            return Ok(());
+        }
+        let removal = keys.transaction().when(place, Value::unchanged(Some(&value))).delete(place);
+        if removal.commit().await?.held {
+            break;
+        }
+    }
+    remove_items(keys, place, id).await
 }
 
 async fn remove_items(keys: &Client, place: &[u8], id: u64) -> Result<(), Error> {
@@ -92,7 +139,7 @@ async fn gone(keys: &Client, names: &[Bytes]) -> Result<(), Error> {
 }
 
 /// Looks for what no marker tells of.
-async fn go_round(keys: &Client) -> Result<(), Error> {
+async fn go_round(keys: &Client, time: ClusterTime) -> Result<(), Error> {
     let mut from = Vec::new();
     loop {
         let mut pages = keys.scan(Range { start: from.clone().into(), ..Range::default() });
@@ -107,12 +154,11 @@ async fn go_round(keys: &Client) -> Result<(), Error> {
             }
             let Some(end) = record.key.iter().position(|byte| *byte == 0) else {
                 let head = Head::read(&record.value)
-                    .filter(|head| head.until != 0 && head.until + YOUNG_MS < now_ms());
+                    .filter(|head| head.until != 0 && time.has_passed(head.until.saturating_add(YOUNG_MS)));
                 if let (Some(_), Some(_)) = (head, key_at(&record.key)) {
                     // One that was to last longer than keys do by themselves.
-                    let expect =
-                        client::Expect::Exactly { version: record.version, revision: record.revision };
-                    let removal = keys.transaction().when(&record.key, expect).delete(&record.key);
+                    let removal =
+                        keys.transaction().when(&record.key, unchanged(&record)).delete(&record.key);
                     removal.commit().await?;
                 }
                 continue;
@@ -121,9 +167,8 @@ async fn go_round(keys: &Client) -> Result<(), Error> {
                 continue;
             };
             let id = u64::from_be_bytes(*id);
-            let is_young = ((u64::MAX - id) >> 20) + YOUNG_MS > now_ms();
-            if !is_young && !is_there(keys, place, id).await? {
-                remove_items(keys, place, id).await?;
+            if time.has_passed(((u64::MAX - id) >> 20) + YOUNG_MS) {
+                remove_if_dead(keys, place, id, time).await?;
             }
             // Of one collection a look at its first item is enough.
             from = end_of(&[place, &[0], &id.to_be_bytes()].concat());

@@ -11,8 +11,9 @@ use crate::marker::marker;
 use crate::place::place;
 use crate::stop::{Done, Stop, WRONG_KIND, refused};
 use bytes::Bytes;
-use client::{Expect, Value};
+use client::{ClusterTime, Expect, Value};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// Who wants something of a collection will want more of it: so many keys are read at least.
 const READ_MIN: usize = 64;
@@ -25,7 +26,7 @@ const GRACE_MS: u64 = 5_000;
 pub(crate) struct Change {
     /// `None` where it goes.
     pub(crate) value: Option<Bytes>,
-    /// From then on it is gone, in ms since 1970; 0 for never.
+    /// From then on it is gone, in ms of cluster time; 0 for never.
     pub(crate) until: u64,
 }
 
@@ -58,8 +59,11 @@ pub(crate) struct View<'a> {
     known: &'a Known,
     /// The database that the command is for.
     pub(crate) db: u16,
-    /// The time, in ms since 1970.
-    pub(crate) now_ms: u64,
+    pub(crate) time: ClusterTime,
+    /// How long scripts may still run.
+    pub(crate) script_time_left: Duration,
+    /// The bytes of all changes so far, those that were overwritten or rolled back included.
+    pub(crate) written_bytes: usize,
     changes: BTreeMap<At, Change>,
     /// What the command has changed, as it was before.
     undo: Vec<(At, Option<Change>)>,
@@ -85,13 +89,15 @@ pub(crate) struct Viewed {
 }
 
 impl<'a> View<'a> {
-    pub(crate) fn new(known: &'a Known, now_ms: u64) -> Self {
+    pub(crate) fn new(known: &'a Known, time: ClusterTime) -> Self {
         let (changes, undo, begun) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
         let (heads, needs) = (BTreeSet::new(), BTreeSet::new());
         Self {
             known,
             db: 0,
-            now_ms,
+            time,
+            script_time_left: Duration::ZERO,
+            written_bytes: 0,
             changes,
             undo,
             begun,
@@ -136,6 +142,7 @@ impl<'a> View<'a> {
     }
 
     fn change(&mut self, at: At, value: Option<Bytes>, until: u64) {
+        self.written_bytes += at.1.len() + value.as_ref().map_or(0, Bytes::len);
         let before = self.changes.insert(at.clone(), Change { value, until });
         self.undo.push((at, before));
     }
@@ -171,7 +178,7 @@ impl<'a> View<'a> {
         }
         let Some(bytes) = self.stored(at)? else { return Ok(None) };
         match Head::read(&bytes) {
-            Some(head) => Ok(Some(head).filter(|head| head.until == 0 || head.until > self.now_ms)),
+            Some(head) => Ok(Some(head).filter(|head| head.is_live(self.time))),
             None => refused("ERR this key holds what was not written by way of Redis' protocol"),
         }
     }
@@ -223,8 +230,7 @@ impl<'a> View<'a> {
 
     /// An empty collection that is to stand at a key, whatever does now.
     pub(crate) fn begin_collection(&mut self, key: &[u8], kind: Kind) -> Collection {
-        // Later ones come first, and what an earlier one has left cannot be taken for theirs.
-        let id = u64::MAX - ((self.now_ms << 20) | u64::from(rand::random::<u32>() >> 12));
+        let id = self.new_id();
         let more = match kind {
             Kind::List => vec![1 << 63],
             Kind::Stream => vec![0; 5],
@@ -235,19 +241,25 @@ impl<'a> View<'a> {
         begun
     }
 
+    /// Later ones come first, and what an earlier one has left cannot be taken for theirs.
+    fn new_id(&self) -> u64 {
+        u64::MAX - ((self.time.latest_ms() << 20) | u64::from(rand::random::<u32>() >> 12))
+    }
+
     fn renewed(&mut self, found: Collection) -> Result<Collection, Stop> {
         if !self.renews || self.begun.contains(&(found.at.0, found.base.clone())) {
             return Ok(found);
         }
         let mut anew = found.clone();
-        anew.many.id -= 1 + u64::from(rand::random::<u16>());
+        // The sweep reads the age from the id, and spares the items of a young collection whose head is not written yet.
+        anew.many.id = self.new_id().min(found.many.id - 1 - u64::from(rand::random::<u16>()));
         anew.base = base_of(&anew.at.1, anew.many.id);
         let all = self.row(&found, &found.base.clone(), &[], usize::MAX)?;
         self.begun.insert((anew.at.0, anew.base.clone()));
         for (name, value) in all {
             self.change((anew.at.0, [&anew.base[..], &name].concat()), Some(value), 0);
         }
-        self.leave(&found, self.now_ms);
+        self.leave(&found, self.time.earliest_ms());
         if anew.until != 0 {
             self.leave(&anew, anew.until + GRACE_MS);
         }
@@ -273,7 +285,7 @@ impl<'a> View<'a> {
         let at = (self.db, place(key));
         let Some(head) = self.head_at(&at)? else { return Ok(false) };
         if let What::Many(many) = head.what {
-            self.leave(&collection(at.clone(), head.until, many), self.now_ms);
+            self.leave(&collection(at.clone(), head.until, many), self.time.earliest_ms());
         }
         self.change(at, None, 0);
         Ok(true)

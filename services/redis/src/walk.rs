@@ -9,7 +9,7 @@ use crate::request::is;
 use crate::scan::Scan;
 use bytes::Bytes;
 use client::{Client, Error, Range};
-use service_recipes::now_ms;
+use tokio::task::coop::consume_budget;
 
 /// Heads begin with digits: what comes later is no key of Redis'.
 const BEYOND: u8 = b'g';
@@ -33,7 +33,7 @@ impl<'a> Walk<'a> {
         }
         let range = Range { start: self.from.clone().into(), ..Range::default() };
         let Some(page) = self.keys.scan(range).next_page().await? else { return Ok(None) };
-        let now = now_ms();
+        let mut time = None;
         self.is_over = page.cursor.is_none();
         let mut found = Vec::new();
         for record in page.records {
@@ -52,7 +52,10 @@ impl<'a> Walk<'a> {
             {
                 self.from = end_of(&self.from);
             }
-            if head.until == 0 || head.until > now {
+            if head.until != 0 && time.is_none() {
+                time = Some(self.keys.time().await?);
+            }
+            if time.is_none_or(|time| head.is_live(time)) {
                 found.push((key, head, record.key.to_vec()));
             }
         }
@@ -68,7 +71,13 @@ pub(crate) fn is_over_all_keys(name: &[u8]) -> bool {
 pub(crate) async fn keys(client: &Client, pattern: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
     let (mut walk, mut found) = (Walk::from(client, Vec::new()), Vec::new());
     while let Some(keys) = walk.next().await? {
-        found.extend(keys.into_iter().map(|(key, ..)| key).filter(|key| service_bus::matches(pattern, key)));
+        for (key, ..) in keys {
+            // A page of matches can take seconds.
+            consume_budget().await;
+            if service_bus::matches(pattern, &key) {
+                found.push(key);
+            }
+        }
     }
     Ok(found)
 }
@@ -104,6 +113,7 @@ pub(crate) async fn scan(client: &Client, scan: &Scan) -> Result<Reply, Error> {
     let (mut seen, mut last) = (0, 0);
     while let Some(keys) = walk.next().await? {
         for (key, head, place) in keys {
+            consume_budget().await;
             let order = order_of(&place).unwrap_or_default();
             if seen >= scan.count && order != last {
                 return Ok(Scan::told(order, found));

@@ -1,0 +1,192 @@
+//! The keys that change in a database, read from a node's `watch` route as server-sent events.
+//!
+//! A stream from the own node, not the client's long polls: it costs no request for each change, a busy group cannot crowd
+//! out a slower one, and a paused peer does not hold it up. The feed never resumes from a token. It reports
+//! [`Wakeup::All`] wherever changes may be missing.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use client::TransportError;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, stream};
+use serde::Deserialize;
+use service_host::{Failure, Host};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// How long a node may take to begin a stream.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// A node sends an event at least every 5 s. A stream that is silent for this long is broken.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// The delay before another attempt doubles between these.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// The longest event, in bytes.
+const EVENT_BYTES_MAX: usize = 32 << 20;
+
+/// What a feed covers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    Key(Vec<u8>),
+    Database,
+}
+
+/// Which waiters have to read again.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Wakeup {
+    Keys(Vec<Vec<u8>>),
+    All,
+}
+
+struct Feed {
+    host: Host,
+    path: String,
+    events: Option<EventStream>,
+    retry_delay: Duration,
+}
+
+struct EventStream {
+    pieces: BoxStream<'static, Result<Bytes, TransportError>>,
+    buffer: Vec<u8>,
+    /// No event ends within so many bytes of `buffer`.
+    scanned: usize,
+    has_begun: bool,
+}
+
+#[derive(Deserialize)]
+struct MessageData {
+    changes: Vec<ChangedKey>,
+}
+
+#[derive(Deserialize)]
+struct ChangedKey {
+    key: String,
+    #[serde(default)]
+    b64: bool,
+}
+
+/// Follows `scope` in a space until the service stops. While no node serves a watch, waiters poll by [`Wakeup::All`].
+pub(crate) fn open(host: &Host, space: &str, scope: &Scope) -> BoxStream<'static, Wakeup> {
+    let query = match scope {
+        Scope::Key(key) => key.iter().fold("key=".to_owned(), |query, byte| query + &format!("%{byte:02X}")),
+        Scope::Database => "prefix=".to_owned(),
+    };
+    let path = format!("/v1/spaces/{space}/watch?{query}");
+    let feed = Feed { host: host.clone(), path, events: None, retry_delay: RETRY_DELAY_MIN };
+    let wakeups = stream::unfold(feed, |mut feed| async move { Some((feed.next().await, feed)) });
+    wakeups.take_until(host.stopping()).boxed()
+}
+
+impl Feed {
+    async fn next(&mut self) -> Wakeup {
+        match self.try_next().await {
+            Ok(wakeup @ Wakeup::Keys(_)) => {
+                self.retry_delay = RETRY_DELAY_MIN;
+                wakeup
+            }
+            Ok(Wakeup::All) => Wakeup::All,
+            Err(error) => {
+                tracing::debug!(service = self.host.name(), %error, "the watch for blocked readers failed; retrying");
+                self.events = None;
+                sleep(self.retry_delay).await;
+                self.retry_delay = (2 * self.retry_delay).min(RETRY_DELAY_MAX);
+                Wakeup::All
+            }
+        }
+    }
+
+    async fn try_next(&mut self) -> Result<Wakeup, Failure> {
+        let events = match &mut self.events {
+            Some(events) => events,
+            None => self.events.insert(connect(&self.host, &self.path).await?),
+        };
+        events.next().await
+    }
+}
+
+/// Opens the stream at this node, or at another if this one refuses it.
+async fn connect(host: &Host, path: &str) -> Result<EventStream, Failure> {
+    let mut nodes = host.nodes().await?;
+    nodes.sort_by_key(|node| node.id != host.node());
+    let transport = host.transport();
+    let mut last = "the cluster lists no node".to_owned();
+    for node in nodes {
+        last = match timeout(OPEN_TIMEOUT, transport.listen(&node.http, path)).await {
+            Ok(Ok((200, pieces))) => return Ok(EventStream::new(pieces)),
+            Ok(Ok((404, _))) => return Err("the space does not exist yet".into()),
+            Ok(Ok((status, _))) => format!("{} answered with status {status}", node.id),
+            Ok(Err(error)) => format!("{}: {error}", node.id),
+            Err(_) => format!("{} did not answer in time", node.id),
+        };
+    }
+    Err(last.into())
+}
+
+impl EventStream {
+    fn new(pieces: BoxStream<'static, Result<Bytes, TransportError>>) -> Self {
+        Self { pieces, buffer: Vec::new(), scanned: 0, has_begun: false }
+    }
+
+    async fn next(&mut self) -> Result<Wakeup, Failure> {
+        loop {
+            let event = self.next_event().await?;
+            let field = |name| event.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
+            match field("event: ") {
+                "message" => return changed_keys(field("data: ")).map(Wakeup::Keys),
+                "compacted" => return Ok(Wakeup::All),
+                "progress" if !std::mem::replace(&mut self.has_begun, true) => return Ok(Wakeup::All),
+                "refused" => return Err(format!("the watch was refused: {}", field("data: ")).into()),
+                _ => {}
+            }
+        }
+    }
+
+    async fn next_event(&mut self) -> Result<String, Failure> {
+        loop {
+            if let Some(at) = self.buffer[self.scanned..].windows(2).position(|pair| pair == b"\n\n") {
+                let end = std::mem::take(&mut self.scanned) + at + 2;
+                return Ok(String::from_utf8(self.buffer.drain(..end).collect())?);
+            }
+            if self.buffer.len() > EVENT_BYTES_MAX {
+                return Err(format!("an event is longer than {EVENT_BYTES_MAX} bytes").into());
+            }
+            self.scanned = self.buffer.len().saturating_sub(1);
+            let piece = timeout(SILENCE_TIMEOUT, self.pieces.next()).await?.ok_or("the stream ended")??;
+            self.buffer.extend_from_slice(&piece);
+        }
+    }
+}
+
+fn changed_keys(data: &str) -> Result<Vec<Vec<u8>>, Failure> {
+    let MessageData { changes } = serde_json::from_str(data)?;
+    let decoded = |ChangedKey { key, b64 }| Ok(if b64 { STANDARD.decode(key)? } else { key.into_bytes() });
+    changes.into_iter().map(decoded).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// In whatever pieces events arrive, the start and a gap wake all waiters, a message wakes its keys, and silence is an error.
+    #[tokio::test(start_paused = true)]
+    async fn events_become_wakeups() {
+        let text = concat!(
+            "event: progress\nid: a\ndata: {}\n\n",
+            "event: progress\nid: b\ndata: {}\n\n",
+            "event: message\nid: c\ndata: {\"changes\":[{\"key\":\"a\\n\"},{\"key\":\"/w==\",\"b64\":true}]}\n\n",
+            "event: compacted\nid: d\ndata: {}\n\n",
+        );
+        for length in [1, 7, text.len()] {
+            let pieces = text.as_bytes().chunks(length).map(|piece| Ok(Bytes::from_static(piece)));
+            let mut events = EventStream::new(stream::iter(pieces).chain(stream::pending()).boxed());
+            for expected in [Wakeup::All, Wakeup::Keys(vec![b"a\n".to_vec(), vec![0xff]]), Wakeup::All] {
+                assert_eq!(events.next().await.unwrap(), expected);
+            }
+            assert!(events.next().await.is_err());
+        }
+    }
+}

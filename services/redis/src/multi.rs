@@ -1,0 +1,149 @@
+//! What a connection collects for `EXEC`: queued commands and watched keys, both bounded.
+
+use crate::known::At;
+use crate::reply::Reply;
+use crate::request::is;
+use bytes::Bytes;
+use client::Expect;
+use std::collections::{BTreeMap, HashSet};
+
+/// The most commands between `MULTI` and `EXEC`, and their most bytes. Each argument counts [`ARGUMENT_BYTES`] more.
+const QUEUED_COMMANDS_MAX: usize = 100_000;
+const QUEUED_BYTES_MAX: usize = 32 << 20;
+const ARGUMENT_BYTES: usize = 32;
+
+/// The most keys that a connection watches: as many as one transaction can depend on.
+const WATCHED_KEYS_MAX: usize = 1_000;
+
+/// The commands since `MULTI`.
+#[derive(Debug, Default)]
+pub(crate) struct CommandQueue {
+    commands: Vec<Vec<Bytes>>,
+    /// A script is kept and counted once, however many commands run it.
+    scripts: HashSet<Bytes>,
+    bytes: usize,
+    /// `EXEC` will fail, so no command is kept.
+    is_aborted: bool,
+}
+
+/// The keys since `WATCH`, each as it was when it was first watched.
+#[derive(Debug, Default)]
+pub(crate) struct WatchedKeys {
+    keys: BTreeMap<At, Expect>,
+    /// A `WATCH` has failed. A client that pipelines has not seen that, so `EXEC` must not run without the guard.
+    is_incomplete: bool,
+}
+
+impl CommandQueue {
+    /// Queues a command, or aborts the transaction where it exceeds a limit.
+    pub(crate) fn push(&mut self, command: &[Bytes]) -> Reply {
+        if !self.is_aborted {
+            let is_script = is(&command[0], "eval") || is(&command[0], "eval_ro");
+            let words = command.iter().enumerate().map(|(at, word)| self.keep(word, is_script && at == 1));
+            let command = words.collect();
+            self.commands.push(command);
+        }
+        if self.commands.len() > QUEUED_COMMANDS_MAX || self.bytes > QUEUED_BYTES_MAX {
+            self.abort();
+            let why = format!(
+                "ERR transaction is too large, limit is {QUEUED_COMMANDS_MAX} commands and {QUEUED_BYTES_MAX} bytes"
+            );
+            return Reply::Error(why.into());
+        }
+        Reply::Simple("QUEUED".into())
+    }
+
+    pub(crate) fn abort(&mut self) {
+        *self = Self { is_aborted: true, ..Self::default() };
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.commands.len()
+    }
+
+    /// `None` where the transaction was aborted.
+    pub(crate) fn into_commands(self) -> Option<Vec<Vec<Bytes>>> {
+        (!self.is_aborted).then_some(self.commands)
+    }
+
+    /// Copies and counts an argument: the original is a slice that would keep a whole read buffer alive.
+    fn keep(&mut self, word: &Bytes, is_script: bool) -> Bytes {
+        self.bytes += ARGUMENT_BYTES;
+        if is_script && let Some(script) = self.scripts.get(word) {
+            return script.clone();
+        }
+        self.bytes += word.len();
+        let copy = Bytes::copy_from_slice(word);
+        if is_script {
+            self.scripts.insert(copy.clone());
+        }
+        copy
+    }
+}
+
+impl WatchedKeys {
+    /// Adds a key, or returns the error for a key beyond the limit.
+    pub(crate) fn add(&mut self, at: At, expect: Expect) -> Result<(), Reply> {
+        if self.keys.len() >= WATCHED_KEYS_MAX && !self.keys.contains_key(&at) {
+            self.fail();
+            return Err(Reply::Error(
+                format!("ERR too many watched keys, limit is {WATCHED_KEYS_MAX}").into(),
+            ));
+        }
+        self.keys.entry(at).or_insert(expect);
+        Ok(())
+    }
+
+    /// Makes the next `EXEC` fail.
+    pub(crate) fn fail(&mut self) {
+        self.is_incomplete = true;
+    }
+
+    /// `None` where a `WATCH` has failed.
+    pub(crate) fn into_conditions(self) -> Option<Vec<(At, Expect)>> {
+        (!self.is_incomplete).then(|| self.keys.into_iter().collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The command that exceeds the count or the size is refused, frees the queue, and aborts the transaction.
+    #[test]
+    fn queued_commands_are_bounded() {
+        let large = vec![Bytes::from_static(b"echo"), vec![0; 1 << 20].into()];
+        for (command, accepted) in [(vec![Bytes::from_static(b"ping")], QUEUED_COMMANDS_MAX), (large, 31)] {
+            let mut queue = CommandQueue::default();
+            assert!((0..accepted).all(|_| matches!(queue.push(&command), Reply::Simple(_))));
+            assert!(matches!(queue.push(&command), Reply::Error(_)));
+            queue.push(&command);
+            assert_eq!((queue.len(), queue.into_commands()), (0, None));
+        }
+    }
+
+    /// A script counts once, however often a transaction runs it.
+    #[test]
+    fn scripts_count_once() {
+        let command = [Bytes::from_static(b"eval"), vec![b' '; 1 << 20].into(), Bytes::from_static(b"0")];
+        let mut queue = CommandQueue::default();
+        assert!((0..33).all(|_| matches!(queue.push(&command), Reply::Simple(_))));
+    }
+
+    /// A key that is watched again keeps its first state and takes no room; one beyond the limit makes `EXEC` fail.
+    #[test]
+    fn watched_keys_are_bounded() {
+        let full = || {
+            let mut watched = WatchedKeys::default();
+            (0..WATCHED_KEYS_MAX)
+                .for_each(|n| watched.add((0, n.to_string().into()), Expect::Absent).unwrap());
+            watched
+        };
+        let mut watched = full();
+        watched.add((0, "0".into()), Expect::Version(client::Version(1))).unwrap();
+        assert_eq!(watched.into_conditions(), full().into_conditions());
+        let mut watched = full();
+        assert!(watched.add((1, "0".into()), Expect::Absent).is_err());
+        assert_eq!(watched.into_conditions(), None);
+    }
+}

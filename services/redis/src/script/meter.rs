@@ -1,0 +1,72 @@
+//! Counts what one run of a script uses, and aborts it at a limit.
+//!
+//! An abort is final. Lua's hook charges every call, so a script that catches the error cannot even enter `pcall` again.
+
+use mlua::debug::DebugEvent;
+use mlua::{HookTriggers, Lua, VmState};
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The most steps of one run: instructions, calls, comparisons of the pattern matcher, and values of the reply.
+const STEPS_MAX: usize = 30_000_000;
+
+/// The hook runs after so many instructions. Few, because one instruction can copy or compare megabytes.
+const HOOK_INSTRUCTIONS: u32 = 200;
+
+/// Why a run ends early.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Abort {
+    /// The script needs a key that was not read yet, and will run again.
+    MissingData,
+    /// It exceeded a limit; the client gets this error.
+    Limit(&'static str),
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Meter {
+    deadline: Instant,
+    steps: Cell<usize>,
+    abort: Cell<Option<Abort>>,
+}
+
+impl Meter {
+    pub(super) fn new(time_left: Duration) -> Rc<Self> {
+        Rc::new(Self { deadline: Instant::now() + time_left, steps: Cell::new(0), abort: Cell::new(None) })
+    }
+
+    /// Meters everything that `lua` runs. Coroutines inherit only a global hook.
+    pub(super) fn attach(self: &Rc<Self>, lua: &Lua) -> mlua::Result<()> {
+        let meter = self.clone();
+        let triggers = HookTriggers::new().on_calls().every_nth_instruction(HOOK_INSTRUCTIONS);
+        lua.set_global_hook(triggers, move |_, debug| {
+            let steps = if debug.event() == DebugEvent::Count { HOOK_INSTRUCTIONS as usize } else { 1 };
+            meter.charge(steps).map(|()| VmState::Continue)
+        })
+    }
+
+    /// Counts `steps`, and fails if the run is aborted.
+    pub(super) fn charge(&self, steps: usize) -> mlua::Result<()> {
+        self.steps.set(self.steps.get().saturating_add(steps));
+        if self.abort.get().is_some() || self.steps.get() > STEPS_MAX || self.time_left().is_zero() {
+            return Err(self.abort(Abort::Limit("ERR this script takes too long")));
+        }
+        Ok(())
+    }
+
+    /// Aborts the run; the first reason holds. Returns the error that unwinds Lua.
+    pub(super) fn abort(&self, reason: Abort) -> mlua::Error {
+        self.abort.set(self.abort.get().or(Some(reason)));
+        mlua::Error::runtime("the script is aborted")
+    }
+
+    pub(super) fn abort_reason(&self) -> Option<Abort> {
+        self.abort.get()
+    }
+
+    pub(super) fn time_left(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+}

@@ -1,0 +1,210 @@
+//! The Redis port under wrong clocks, pauses, many blocked clients, and clients that misbehave.
+
+use client::{Client, Range};
+use std::time::Duration;
+use tests::{Cluster, Node, PATIENCE, Ports, Shape, WallClock, eventually, http, run};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+const TWO_HOURS_MS: i64 = 7_200_000;
+
+struct RedisConnection(BufReader<TcpStream>);
+
+impl RedisConnection {
+    async fn open(address: &str) -> Self {
+        let stream =
+            eventually("the Redis port is open", async || TcpStream::connect(address).await.ok()).await;
+        Self(BufReader::new(stream))
+    }
+
+    /// Sends inline commands, one a line.
+    async fn send(&mut self, commands: &str) {
+        self.0.write_all(format!("{commands}\r\n").as_bytes()).await.expect("the connection is open");
+    }
+
+    /// The values of the next reply, with spaces between them.
+    async fn reply(&mut self) -> String {
+        let (mut values, mut left) = (Vec::new(), 1);
+        while left > 0 {
+            let mut line = String::new();
+            timeout(PATIENCE, self.0.read_line(&mut line)).await.expect("a reply in time").expect("a reply");
+            match line.trim_end().split_at_checked(1).expect("the connection is open") {
+                ("*", count) if count != "-1" => left += count.parse::<usize>().expect("a count"),
+                ("$", length) if length != "-1" => continue,
+                _ => values.push(line.trim_end().to_owned()),
+            }
+            left -= 1;
+        }
+        values.join(" ")
+    }
+
+    async fn call(&mut self, command: &str) -> String {
+        self.send(command).await;
+        self.reply().await
+    }
+
+    async fn integer(&mut self, command: &str) -> i64 {
+        self.call(command).await.trim_start_matches(':').parse().expect("an integer")
+    }
+}
+
+/// Starts nodes that serve Redis at `ports.address(id - 1)`. The last one goes by the returned clock.
+async fn start(nodes: u16, settings: Vec<String>) -> (Cluster, Ports, WallClock) {
+    let ports = Ports::take(nodes);
+    let mut cluster = Cluster::prepare(&Shape { nodes, settings, ..Shape::default() }.with_fast_elections());
+    for index in 0..nodes {
+        let node = cluster.node(u64::from(index) + 1);
+        node.set("services.redis.enabled=true");
+        node.set(&format!("services.redis.listen={}", ports.address(index)));
+    }
+    let clock = WallClock::new(cluster.directory(), "last");
+    cluster.node(nodes.into()).exchange(clock.program());
+    cluster.start_all().await;
+    (cluster, ports, clock)
+}
+
+/// How many watches the node serves.
+async fn watchers(node: &Node) -> Option<u64> {
+    let response = http().get(format!("http://{}/metrics", node.http())).send().await.ok()?;
+    let metrics = response.text().await.ok()?;
+    metrics.lines().find(|line| line.starts_with("flotilla_watchers"))?.rsplit(' ').next()?.parse().ok()
+}
+
+/// A node whose clock is two hours ahead honours locks and TTLs like the others. Its blocked clients, 200 of them at a key each,
+/// share one watch and get the items that were pushed at another node, also those pushed while their node was paused.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_clock_and_a_pause_lose_nothing() {
+    let (cluster, ports, clock) = start(3, Vec::new()).await;
+    clock.set(TWO_HOURS_MS);
+    let mut right = RedisConnection::open(&ports.address(0)).await;
+    let mut wrong = RedisConnection::open(&ports.address(2)).await;
+    let mut waiters = Vec::new();
+    for index in 0..200 {
+        let mut waiter = RedisConnection::open(&ports.address(2)).await;
+        waiter.send(&format!("BLPOP reply:{index} 0")).await;
+        waiters.push(waiter);
+    }
+    let node = &cluster.nodes()[2];
+    for (index, waiter) in waiters.iter_mut().enumerate().skip(190) {
+        assert_eq!(right.call(&format!("RPUSH reply:{index} item")).await, ":1");
+        assert_eq!(waiter.reply().await, format!("reply:{index} item"));
+    }
+    // The other services have a few watches of their own.
+    assert!(watchers(node).await.expect("the node has metrics") < 30);
+
+    assert_eq!(right.call("SET lock a NX EX 600").await, "+OK");
+    assert_eq!(wrong.call("SET lock b NX EX 600").await, "$-1");
+    assert_eq!(wrong.call("SET other b NX EX 600").await, "+OK");
+    assert!((300_000..=600_000).contains(&right.integer("PTTL other").await));
+    let seconds = async |connection: &mut RedisConnection| connection.integer("LASTSAVE").await;
+    assert!((seconds(&mut wrong).await - seconds(&mut right).await).abs() < 600);
+
+    node.signal("STOP");
+    assert_eq!(right.call("RPUSH reply:0 item").await, ":1");
+    // The length of the pause: the host notices one from a second on.
+    sleep(Duration::from_millis(1_500)).await;
+    node.signal("CONT");
+    assert_eq!(waiters[0].reply().await, "reply:0 item");
+}
+
+/// With its clock two hours ahead, the sweep spares collections whose TTL runs, was extended or was removed. Of an expired one
+/// it deletes the head too, so that a `PERSIST` that a paused node sends late cannot bring back an emptied key.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sweep_spares_live_collections() {
+    let (cluster, ports, clock) = start(1, Vec::new()).await;
+    let mut redis = RedisConnection::open(&ports.address(0)).await;
+    let fields: String = (0..1_100).map(|index| format!(" f{index} v")).collect();
+    assert_eq!(redis.call(&format!("HSET running {fields}")).await, ":1100", "it is written ahead");
+    let commands = "MULTI\nEXPIRE running 3600\nHSET extended f0 v\nPEXPIRE extended 1\nEXPIRE extended 3600\n\
+                    HSET persisted f0 v\nPEXPIRE persisted 1\nPERSIST persisted\nHSET user:7 f0 v\nPEXPIRE user:7 2";
+    for command in commands.lines() {
+        assert!(redis.call(command).await.starts_with('+'));
+    }
+    assert_eq!(redis.call("EXEC").await, [":1"; 9].join(" "));
+    clock.set(TWO_HOURS_MS);
+
+    // An expired head that the store has not removed: the kind, the deadline, the id of its items, and their count.
+    let store = Client::connect(cluster.seeds()).await.expect("the node answers").space("redis");
+    let place = "acc910{user:7}";
+    let stored = async |prefix: String| {
+        let page = store.scan(Range::prefix(prefix)).next_page().await.expect("the node answers");
+        page.map(|page| page.records).unwrap_or_default()
+    };
+    let item = stored(format!("{place}\0")).await.pop().expect("the sweep waits 5 s");
+    let head =
+        [b"H", &1_u64.to_be_bytes()[..], &item.key[place.len() + 1..][..8], &1_u64.to_be_bytes()].concat();
+    store.put(place, head).await.expect("the node answers");
+
+    let is_swept = async || stored(format!("{place}\0")).await.is_empty().then_some(());
+    eventually("the expired collection is removed", is_swept).await;
+    assert_eq!(store.get(place).await.expect("the node answers"), None);
+    for key in ["running", "extended", "persisted"] {
+        assert_eq!(redis.call(&format!("HGET {key} f0")).await, "v", "{key}");
+    }
+}
+
+/// Whatever a client without a token sends, it loses its connection after the message timeout; an authenticated one does not.
+#[tokio::test(flavor = "multi_thread")]
+async fn unauthenticated_connections_time_out() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (file, token) = (directory.path().join("first"), run(["token", "first"]).await.stdout);
+    std::fs::write(&file, &token).expect("the test's directory can be written");
+    let settings = vec![
+        "access.tokens=required".to_owned(),
+        format!("access.first_token_file={}", file.display()),
+        "services.redis.message_timeout_ms=1000".to_owned(),
+    ];
+    let (_cluster, ports, _clock) = start(1, settings).await;
+    let auth = format!("AUTH {}\r\n", String::from_utf8_lossy(&token).trim());
+    let mut authenticated = eventually("the token is known", async || {
+        let (mut redis, mut reply) = (RedisConnection::open(&ports.address(0)).await, String::new());
+        redis.0.write_all(auth.as_bytes()).await.ok()?;
+        redis.0.read_line(&mut reply).await.ok()?;
+        (reply == "+OK\r\n").then_some(redis)
+    })
+    .await;
+    let trickle = async |piece: &str| {
+        let mut stream = TcpStream::connect(ports.address(0)).await.expect("the port is open");
+        while stream.write_all(piece.as_bytes()).await.is_ok() {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let closed =
+        async { tokio::join!(trickle("a"), trickle("PING\r\n"), trickle("AUTH wrong\r\n"), trickle("\r\n")) };
+    timeout(PATIENCE, closed).await.expect("all four are closed");
+    assert_eq!(authenticated.call("PING").await, "+PONG");
+}
+
+/// Endless scripts, oversized transactions and unread replies cost only the client that causes them.
+#[tokio::test(flavor = "multi_thread")]
+async fn one_client_does_not_hold_up_the_others() {
+    let (_cluster, ports, _clock) = start(1, Vec::new()).await;
+    let open = async || RedisConnection::open(&ports.address(0)).await;
+    let (mut redis, mut slow, mut silent) = (open().await, open().await, open().await);
+
+    slow.send(r#"EVAL "redis.call('set', 'k', 'v') return ('a'):rep(99):find(('a*'):rep(30) .. 'b')" 0"#)
+        .await;
+    assert_eq!(redis.call(r#"EVAL "return redis.call('incr', 'n')" 0"#).await, ":1");
+    assert_eq!(slow.reply().await, "-ERR this script takes too long");
+    assert_eq!(redis.call("EXISTS k").await, ":0");
+    let medium = r#"EVAL "for i = 1, 100 do redis.call('incr', 'n' .. i) end return 7" 0"#;
+    assert_eq!((redis.call(medium).await, redis.call("GET n1").await), (":7".to_owned(), "1".to_owned()));
+
+    // No command runs behind replies that the socket does not take.
+    assert_eq!(redis.call("SETRANGE large 999999 x").await, ":1000000");
+    silent.send(&format!("{}SET reached 1", "GET large\r\n".repeat(500))).await;
+    silent.0.read_exact(&mut [0; 1_000]).await.expect("the first reply begins");
+    assert_eq!(redis.call("EXISTS reached").await, ":0");
+    assert!(redis.call(&format!("MGET{}", " large".repeat(300))).await.contains("exceeds the limit"));
+
+    let keys: String = (0..1_001).map(|index| format!(" k{index}")).collect();
+    assert!(redis.call(&format!("WATCH{keys}")).await.starts_with("-ERR too many watched keys"));
+    assert_eq!(redis.call("MULTI").await, "+OK");
+    assert!(redis.call("EXEC").await.starts_with("-EXECABORT"));
+    for command in ["KEYS", "SCAN 0 MATCH", "HSCAN h 0 MATCH", "PSUBSCRIBE", "PUBSUB CHANNELS", "CONFIG GET"]
+    {
+        let reply = redis.call(&format!("{command} {}", "*a".repeat(513))).await;
+        assert!(reply.starts_with("-ERR a pattern is 1026 bytes long"), "{command}: {reply}");
+    }
+}
