@@ -1,9 +1,13 @@
 //! Where a body ends. It is followed as it stands on the wire, so that it can be handed on without being copied.
 
+use crate::head::is_hop_by_hop;
 use std::fmt;
 
 /// What stands around the data of a chunked body is no longer, in bytes: chunks' extensions, and trailers.
 const BESIDE_BYTES_MAX: usize = 16 << 10;
+
+/// The most trailers that [`Body::reframe`] forwards; of more it forwards none.
+const TRAILERS_MAX: usize = 32;
 
 /// How a message says where its body ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +49,9 @@ pub struct Body {
     at: At,
     /// The bytes around the data since the last data.
     beside: usize,
+    is_chunked: bool,
+    /// The trailer section so far, if [`Body::reframe`] is to forward it. At most [`BESIDE_BYTES_MAX`].
+    trailers: Option<Vec<u8>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +85,18 @@ impl Body {
             Framing::Chunked => At::Size { size: 0, digits: 0 },
             Framing::UntilClose => At::Open,
         };
-        Self { at, beside: 0 }
+        Self { at, beside: 0, is_chunked: framing == Framing::Chunked, trailers: None }
+    }
+
+    /// Makes [`reframe`](Self::reframe) forward well-formed trailers, except those that describe framing or the connection.
+    #[must_use]
+    pub fn keeping_trailers(self) -> Self {
+        Self { trailers: Some(Vec::new()), ..self }
+    }
+
+    /// Whether the body consists of chunks.
+    pub fn is_chunked(&self) -> bool {
+        self.is_chunked
     }
 
     /// Whether all of it has passed. One that ends with the connection never says so.
@@ -119,6 +137,45 @@ impl Body {
                 }
                 Piece::Beside(count) => count,
             };
+        }
+        Ok(taken)
+    }
+
+    /// Appends the body's part of `bytes` to `out` for the next hop, and returns the length of that part.
+    ///
+    /// Chunks are encoded anew from their data, without extensions and by default without trailers, so the next hop parses no
+    /// framing that the sender wrote. The last chunk is written only when the whole body has proved valid.
+    ///
+    /// # Errors
+    /// If the chunks are malformed.
+    pub fn reframe(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<usize, Broken> {
+        if !self.is_chunked {
+            return self.take_data(bytes, out);
+        }
+        let mut taken = 0;
+        while taken < bytes.len() && !self.is_done() {
+            let rest = &bytes[taken..];
+            let is_in_trailers =
+                matches!(self.at, At::Trailer | At::InTrailer | At::TrailerEnd | At::LastEnd);
+            // Framing goes byte by byte, so that no piece spans the start of the trailers.
+            let rest = if matches!(self.at, At::Data(_)) { rest } else { &rest[..1] };
+            match self.next(rest)? {
+                Piece::Data(count) => {
+                    out.extend_from_slice(format!("{count:x}\r\n").as_bytes());
+                    out.extend_from_slice(&rest[..count]);
+                    out.extend_from_slice(b"\r\n");
+                    taken += count;
+                }
+                Piece::Beside(count) => {
+                    if let Some(trailers) = self.trailers.as_mut().filter(|_| is_in_trailers) {
+                        trailers.extend_from_slice(rest);
+                    }
+                    taken += count;
+                }
+            }
+            if self.is_done() {
+                write_last_chunk(self.trailers.as_deref().unwrap_or_default(), out);
+            }
         }
         Ok(taken)
     }
@@ -185,6 +242,19 @@ impl Body {
     }
 }
 
+/// Appends the last chunk with the fields of the trailer section `trailers` that may be forwarded; with none if it is malformed.
+fn write_last_chunk(trailers: &[u8], out: &mut Vec<u8>) {
+    out.extend_from_slice(b"0\r\n");
+    let mut room = [httparse::EMPTY_HEADER; TRAILERS_MAX];
+    if let Ok(httparse::Status::Complete((_, fields))) = httparse::parse_headers(trailers, &mut room) {
+        let is_framing = |name: &str| is_hop_by_hop(name) || name.eq_ignore_ascii_case("content-length");
+        for field in fields.iter().filter(|field| !is_framing(field.name)) {
+            out.extend_from_slice(&[field.name.as_bytes(), b": ", field.value, b"\r\n"].concat());
+        }
+    }
+    out.extend_from_slice(b"\r\n");
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -207,6 +277,22 @@ mod tests {
         assert_eq!(Body::new(Framing::Chunked).take(wire), Ok(wire.len() - 5));
         let mut body = Body::new(Framing::Length(5));
         assert_eq!((body.take(b"abc"), body.take(b"defg"), body.is_done()), (Ok(3), Ok(2), true));
+    }
+
+    /// Reframed chunks have plain sizes and no extensions, and only harmless trailers where those are kept.
+    #[test]
+    fn chunks_are_encoded_anew() {
+        let reframed = |mut body: Body, trailers: &str| {
+            let (wire, mut out) =
+                (format!("00A ;a=\"\r\n0123456789\r\n0;b\r\n{trailers}\r\nGET /"), Vec::new());
+            assert_eq!(body.reframe(wire.as_bytes(), &mut out), Ok(wire.len() - 5));
+            String::from_utf8(out).unwrap()
+        };
+        let (body, bare) = (Body::new(Framing::Chunked), "a\r\n0123456789\r\n0\r\n\r\n");
+        assert_eq!(reframed(body.clone(), "x: y\r\n"), bare);
+        let body = body.keeping_trailers();
+        assert_eq!(reframed(body.clone(), "x: y\r\nGET / HTTP/1.1\r\n"), bare);
+        assert_eq!(reframed(body, "Content-Length: 1\r\nx:y\r\n"), "a\r\n0123456789\r\n0\r\nx: y\r\n\r\n");
     }
 
     #[test]

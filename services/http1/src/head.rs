@@ -104,8 +104,7 @@ impl<'b> Said<'b> {
                     if said.host.replace(host).is_some() {
                         return Err(bad("host is given twice"));
                     }
-                    if host.bytes().any(|byte| !(byte.is_ascii_alphanumeric() || b"-._~:[]%".contains(&byte)))
-                    {
+                    if !is_host(host) {
                         return Err(bad("host is none"));
                     }
                 }
@@ -195,6 +194,9 @@ impl<'h, 'b> Request<'h, 'b> {
             Some((_, rest)) => {
                 let slash = rest.find('/').unwrap_or(rest.len());
                 let (host, target) = rest.split_at(slash);
+                if !is_host(host) {
+                    return Err(bad("the host in the target is malformed"));
+                }
                 (Some(host), if target.is_empty() { "/" } else { target })
             }
             None => return Err(bad("the target must be a path")),
@@ -267,7 +269,9 @@ impl<'h, 'b> Response<'h, 'b> {
             Some(length) => Framing::Length(length),
             None => Framing::UntilClose,
         };
-        let keeps_alive = said.keeps_alive(version == 1) && framing != Framing::UntilClose;
+        // HTTP/1.0 has no chunks, so its sender may see the end elsewhere (RFC 9112, 6.1).
+        let is_end_certain = framing != Framing::UntilClose && (version == 1 || !said.is_chunked);
+        let keeps_alive = said.keeps_alive(version == 1) && is_end_certain;
         Ok(Some((Self { status, reason: reason.unwrap_or_default(), headers, framing, keeps_alive }, end)))
     }
 
@@ -275,10 +279,20 @@ impl<'h, 'b> Response<'h, 'b> {
     pub fn header(&self, name: &str) -> Option<&'b [u8]> {
         value(self.headers, name)
     }
+
+    /// The length that the head announces, also where no body follows it, as after `HEAD`.
+    pub fn content_length(&self) -> Option<u64> {
+        length(self.header("content-length")?)
+    }
 }
 
 fn value<'b>(headers: &[Header<'b>], name: &str) -> Option<&'b [u8]> {
     headers.iter().find(|header| header.name.eq_ignore_ascii_case(name)).map(|header| header.value)
+}
+
+/// Whether `host` has only the characters of a name or an address with a port.
+pub fn is_host(host: &str) -> bool {
+    host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~:[]%".contains(&byte))
 }
 
 /// A `host` without its port.
@@ -352,6 +366,7 @@ mod tests {
             ("GET / HTTP/1.1\r\n\r\n", 400),
             ("GET / HTTP/1.1\r\nHost: a b\r\n\r\n", 400),
             ("GET a HTTP/1.1\r\nHost: a\r\n\r\n", 400),
+            ("GET http://b@a/ HTTP/1.1\r\nHost: a\r\n\r\n", 400),
             ("CONNECT a:1 HTTP/1.1\r\nHost: a\r\n\r\n", 400),
             ("POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n", 400),
             ("GET / HTTP/2.0\r\n\r\n", 505),

@@ -14,5 +14,7 @@ mod head;
 mod wire;
 
 pub use body::{Body, Broken, Framing, Piece};
-pub use head::{HEAD_BYTES_MAX, Header, Refusal, Request, Response, Slots, is_hop_by_hop, name_of, slots};
+pub use head::{
+    HEAD_BYTES_MAX, Header, Refusal, Request, Response, Slots, is_hop_by_hop, is_host, name_of, slots,
+};
 pub use wire::{HEAD_TIME, Wire};
