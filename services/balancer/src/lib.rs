@@ -2,7 +2,7 @@
 //! that serve the same, which the registry knows or the configuration names.
 //!
 //! ```text
-//!   config in the store ──┐                          ┌▶ relay      HTTP/1.1 on both sides: bytes as they are
+//!   config in the store ──┐                          ┌▶ relay      HTTP/1.1 on both sides
 //!   registry ─────────────┴▶ table ──▶ route, pool ──┼▶ translate  HTTP/2 on one side or both
 //!                              ▲           │         └▶ tcp        anything
 //!                              └─ failures ┴ choose: who has room, is well, and did not just fail
@@ -14,8 +14,12 @@ mod backend;
 mod balancer;
 mod caller;
 mod choose;
+mod command;
 mod config;
 mod cookies;
+mod headers;
+mod http1_head;
+mod http2_head;
 mod limit;
 mod moving;
 mod page;
@@ -29,6 +33,7 @@ mod table;
 mod tcp;
 mod translate;
 mod tries;
+mod upload;
 
 pub use config::{Choice, Config, Key, Pool, ProxyProtocol, Route};
 pub use store::Revisions;
@@ -64,7 +69,7 @@ impl Service for Balance {
     }
 
     fn command(&self) -> Option<service_host::Command> {
-        Some(service_host::Command::new(page::ABOUT, page::tell))
+        Some(service_host::Command::new(command::ABOUT, command::run))
     }
 
     fn parts(&self, host: &Host) -> Parts {

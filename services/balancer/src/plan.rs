@@ -1,5 +1,6 @@
 //! What is to be done with a request, and what may come in between.
 
+use crate::http1_head::ConnectionMode;
 use crate::table::Route;
 use service_http1::{Body, Framing};
 use std::io;
@@ -31,7 +32,7 @@ pub(crate) struct Plan {
     pub(crate) is_safe: bool,
     pub(crate) is_modern: bool,
     pub(crate) keeps_alive: bool,
-    pub(crate) upgrades: bool,
+    pub(crate) mode: ConnectionMode,
     pub(crate) expects_leave: bool,
     /// The request's first line, where it is logged.
     pub(crate) line: Option<String>,

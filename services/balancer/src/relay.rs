@@ -1,6 +1,6 @@
 //! A connection that speaks HTTP/1.1, request by request, each handed on to a program that speaks it, too.
 //!
-//! Heads are written anew: what is about the connection stays behind, and who asked is added. Bodies pass as they stand on the wire.
+//! Heads are written anew: what is about the connection stays behind, and who asked is added. Chunks are encoded anew, too.
 //! A request that a program did not answer is sent to another where that does no harm: where it cannot have been carried out, or
 //! doing so twice is the same as once.
 
@@ -8,15 +8,15 @@ use crate::backend::Backend;
 use crate::balancer::Balancer;
 use crate::caller::Caller;
 use crate::config::Key;
-use crate::cookies;
+use crate::headers::FORWARDED_FOR;
+use crate::http1_head::{self, ClientTerms, ConnectionMode};
 use crate::plan::{Next, Patience, Plan, Trouble};
 use crate::table::Pool;
 use crate::translate;
 use crate::tries::Tries;
 use service_host::Connection;
-use service_http1::{Body, Framing, Request, Response, Wire, is_hop_by_hop, slots};
+use service_http1::{Body, Framing, Request, Response, Wire, slots};
 use service_recipes::draw;
-use std::borrow::Cow;
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -56,6 +56,10 @@ impl<'a> Relay<'a> {
             let planned = {
                 let mut room = slots();
                 match Request::read(self.client.arrived(), &mut room) {
+                    // A backend that answers 2xx to it would stop reading the connection as HTTP.
+                    Ok(Some((request, _))) if request.method == "CONNECT" => {
+                        return self.refuse(400, "CONNECT is not supported").await;
+                    }
                     Ok(Some((request, end))) => {
                         Some((plan(self.balancer, &self.caller, &request, &mut self.request), end))
                     }
@@ -85,10 +89,9 @@ impl<'a> Relay<'a> {
         }
         let arrived = self.client.arrived();
         let with_head = arrived.len().min(WITH_HEAD_MAX);
-        let Ok(count) = plan.body.take(&arrived[..with_head]) else {
+        let Ok(count) = plan.body.reframe(&arrived[..with_head], &mut self.request) else {
             return self.refuse(400, "the body's chunks are broken").await;
         };
-        self.request.extend_from_slice(&arrived[..count]);
         self.client.take(count);
         self.balancer.budget.earn();
         let (status, next) = self.ask(&mut plan).await?;
@@ -139,7 +142,7 @@ impl<'a> Relay<'a> {
         backend: &Backend,
     ) -> Result<(u16, Next), Trouble> {
         if pool.config.proxy.is_none()
-            && !plan.upgrades
+            && plan.mode != ConnectionMode::Upgrade
             && let Some(wire) = backend.waiting()
         {
             match self.exchange(plan, pool, backend, wire).await {
@@ -165,23 +168,29 @@ impl<'a> Relay<'a> {
         let may_repeat = plan.is_safe && plan.body.is_done();
         let failed = |why| Trouble::Program { why, is_harmless: may_repeat };
         self.patience.within(limit, program.stream.write_all(&self.request)).await.map_err(failed)?;
-        let (status, framing, keeps_alive) = loop {
+        let (status, framing, is_reusable) = loop {
             let head = {
                 let mut room = slots();
                 let read = Response::read(program.arrived(), &mut room, plan.to_head);
                 let read = read.map_err(|refusal| failed(io::Error::other(refusal)))?;
+                if let Some((response, _)) = &read {
+                    http1_head::check_status(response, plan.mode)
+                        .map_err(|why| failed(io::Error::other(why)))?;
+                }
                 read.map(|(response, end)| {
                     // Others may come before the answer; the caller can do without them.
                     if response.status >= 200 || response.status == 101 {
-                        write_head(&response, plan, &mut self.answer);
+                        let client = ClientTerms { is_modern: plan.is_modern, keeps_alive: plan.keeps_alive };
+                        self.answer.clear();
+                        http1_head::write_response(&response, client, &mut self.answer);
                     }
-                    (response.status, response.framing, response.keeps_alive, end)
+                    (response.status, response.framing, http1_head::allows_reuse(&response, plan.mode), end)
                 })
             };
             match head {
-                Some((status @ (101 | 200..), framing, keeps_alive, end)) => {
+                Some((status @ (101 | 200..), framing, is_reusable, end)) => {
                     program.take(end);
-                    break (status, framing, keeps_alive);
+                    break (status, framing, is_reusable);
                 }
                 Some((.., end)) => {
                     program.take(end);
@@ -200,10 +209,10 @@ impl<'a> Relay<'a> {
         if status == 101 {
             return self.tunnel(program).await.map(|()| (status, Next::None)).map_err(Trouble::Caller);
         }
-        let body = Body::new(framing);
+        let body = Body::new(framing).keeping_trailers();
         let is_whole = self.hand_back(plan, body, &mut program, limit).await.map_err(Trouble::Caller)?;
         if is_whole
-            && keeps_alive
+            && is_reusable
             && plan.body.is_done()
             && program.arrived().is_empty()
             && pool.config.proxy.is_none()
@@ -224,13 +233,12 @@ impl<'a> Relay<'a> {
     ) -> Result<bool, Trouble> {
         // What has been handed on cannot be sent again.
         let failed = |why| Trouble::Program { why, is_harmless: false };
+        let mut chunks = Vec::new();
         loop {
-            let count = plan
-                .body
-                .take(self.client.arrived())
-                .map_err(|broken| Trouble::Caller(io::Error::other(broken)))?;
-            let sending = program.stream.write_all(&self.client.arrived()[..count]);
-            self.patience.within(limit, sending).await.map_err(failed)?;
+            chunks.clear();
+            let (count, outgoing) =
+                next_part(&mut plan.body, self.client.arrived(), &mut chunks).map_err(Trouble::Caller)?;
+            self.patience.within(limit, program.stream.write_all(outgoing)).await.map_err(failed)?;
             self.client.take(count);
             if plan.body.is_done() {
                 return self.patience.within(limit, program.read()).await.map_err(failed);
@@ -264,13 +272,15 @@ impl<'a> Relay<'a> {
         loop {
             let arrived = program.arrived();
             let count;
-            if plan.is_modern || body.ends_with_connection() {
+            if !body.is_chunked() {
                 count = body.take(arrived).map_err(io::Error::other)?;
                 if head.is_empty() {
                     self.client.stream.write_all(&arrived[..count]).await?;
                 } else {
                     head.extend_from_slice(&arrived[..count]);
                 }
+            } else if plan.is_modern {
+                count = body.reframe(arrived, &mut head).map_err(io::Error::other)?;
             } else {
                 // Who does not know chunks is given the data alone.
                 count = body.take_data(arrived, &mut head).map_err(io::Error::other)?;
@@ -317,66 +327,27 @@ impl<'a> Relay<'a> {
     }
 }
 
+/// How many of the bytes that have `arrived` belong to `body`, and what to send for them. Only chunks are copied, to `chunks`.
+fn next_part<'b>(
+    body: &mut Body,
+    arrived: &'b [u8],
+    chunks: &'b mut Vec<u8>,
+) -> io::Result<(usize, &'b [u8])> {
+    if body.is_chunked() {
+        let count = body.reframe(arrived, chunks).map_err(io::Error::other)?;
+        return Ok((count, chunks));
+    }
+    let count = body.take(arrived).map_err(io::Error::other)?;
+    Ok((count, &arrived[..count]))
+}
+
 /// Where a request goes; what is sent there is written to `out`. `None` where no route leads anywhere.
 fn plan(balancer: &Balancer, caller: &Caller, request: &Request<'_, '_>, out: &mut Vec<u8>) -> Option<Plan> {
     let table = balancer.table();
     let route = table.route(request.host, request.target)?.clone();
     out.clear();
-    let mut write = |parts: &[&[u8]]| parts.iter().for_each(|part| out.extend_from_slice(part));
-    write(&[
-        request.method.as_bytes(),
-        b" ",
-        request.target.as_bytes(),
-        b" HTTP/1.1\r\nhost: ",
-        request.host.as_bytes(),
-    ]);
-    write(&[b"\r\n"]);
-    let is_trusted = caller.is_trusted;
-    let words = |header: &service_http1::Header<'_>| header.name.eq_ignore_ascii_case("connection");
-    let named: Vec<&[u8]> = match request.headers.iter().any(words) {
-        false => Vec::new(),
-        true => {
-            let lists = request.headers.iter().filter(|header| words(header));
-            lists.flat_map(|list| list.value.split(|byte| *byte == b',')).map(<[u8]>::trim_ascii).collect()
-        }
-    };
-    for header in request.headers {
-        let name = header.name;
-        let is_said_anew = matches!(name.len(), 4 | 6 | 9 | 12..)
-            && (name.eq_ignore_ascii_case("host")
-                || name.eq_ignore_ascii_case("expect")
-                || (name.eq_ignore_ascii_case("forwarded") && !is_trusted)
-                || (is_forwarded(name) && (!is_trusted || name.eq_ignore_ascii_case("x-forwarded-for"))));
-        let is_for_us = named.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-        if is_said_anew || is_hop_by_hop(name) || is_for_us {
-            continue;
-        }
-        let value = match name.eq_ignore_ascii_case("cookie") {
-            true => cookies::handed_on(header.value),
-            false => Some(Cow::Borrowed(header.value)),
-        };
-        if let Some(value) = value {
-            write(&[name.as_bytes(), b": ", &value, b"\r\n"]);
-        }
-    }
-    let through = || request.headers_of("x-forwarded-for");
-    write(&[b"x-forwarded-for: "]);
-    through().filter(|_| is_trusted).for_each(|before| write(&[before, b", "]));
-    write(&[caller.peer_text.as_bytes(), b"\r\n"]);
-    if !(is_trusted && request.header("x-forwarded-proto").is_some()) {
-        write(&[b"x-forwarded-proto: ", caller.protocol().as_bytes(), b"\r\n"]);
-    }
-    if !(is_trusted && request.header("x-forwarded-host").is_some()) {
-        write(&[b"x-forwarded-host: ", request.host.as_bytes(), b"\r\n"]);
-    }
-    if request.framing == Framing::Chunked {
-        write(&[b"transfer-encoding: chunked\r\n"]);
-    }
-    if let Some(protocol) = request.header("upgrade").filter(|_| request.upgrades) {
-        write(&[b"connection: upgrade\r\nupgrade: ", protocol, b"\r\n"]);
-    }
-    write(&[b"\r\n"]);
-    let behind = caller.behind(through());
+    let mode = http1_head::write_request(request, caller, out);
+    let behind = caller.behind(request.headers_of(FORWARDED_FOR));
     Some(Plan {
         address: behind.unwrap_or(caller.address),
         key: key_of(&route.pool.config.key, (caller, behind), request),
@@ -386,16 +357,12 @@ fn plan(balancer: &Balancer, caller: &Caller, request: &Request<'_, '_>, out: &m
         framing: request.framing,
         to_head: request.method == "HEAD",
         is_safe: matches!(request.method, "GET" | "HEAD" | "OPTIONS" | "TRACE" | "PUT" | "DELETE")
-            && !request.upgrades,
+            && mode != ConnectionMode::Upgrade,
         is_modern: request.is_modern,
         keeps_alive: request.keeps_alive,
-        upgrades: request.upgrades,
+        mode,
         expects_leave: request.expects_leave,
     })
-}
-
-fn is_forwarded(name: &str) -> bool {
-    name.get(..12).is_some_and(|start| start.eq_ignore_ascii_case("x-forwarded-"))
 }
 
 /// By what callers are told apart.
@@ -416,33 +383,4 @@ fn key_of(key: &Key, (caller, behind): (&Caller, Option<IpAddr>), request: &Requ
         (None, Some(behind)) => draw(behind.to_string().as_bytes(), 0),
         (None, None) => caller.key,
     }
-}
-
-/// Writes the head of an answer as the caller gets it.
-fn write_head(response: &Response<'_, '_>, plan: &Plan, out: &mut Vec<u8>) {
-    out.clear();
-    let mut write = |parts: &[&[u8]]| parts.iter().for_each(|part| out.extend_from_slice(part));
-    let status = response.status;
-    let digits = [status / 100, status / 10 % 10, status % 10]
-        .map(|digit| b'0' + u8::try_from(digit).unwrap_or_default());
-    write(&[b"HTTP/1.1 ", &digits, b" ", response.reason.as_bytes(), b"\r\n"]);
-    for header in response.headers.iter().filter(|header| !is_hop_by_hop(header.name)) {
-        write(&[header.name.as_bytes(), b": ", header.value, b"\r\n"]);
-    }
-    let is_chunked = response.framing == Framing::Chunked;
-    if is_chunked && plan.is_modern {
-        write(&[b"transfer-encoding: chunked\r\n"]);
-    }
-    let ends =
-        !plan.keeps_alive || response.framing == Framing::UntilClose || (is_chunked && !plan.is_modern);
-    match status {
-        101 => {
-            let protocol = response.header("upgrade").unwrap_or_default();
-            write(&[b"connection: upgrade\r\nupgrade: ", protocol, b"\r\n"]);
-        }
-        _ if ends => write(&[b"connection: close\r\n"]),
-        _ if !plan.is_modern => write(&[b"connection: keep-alive\r\n"]),
-        _ => {}
-    }
-    write(&[b"\r\n"]);
 }

@@ -4,23 +4,22 @@ use crate::backend::Backend;
 use crate::balancer::Balancer;
 use crate::caller::Caller;
 use crate::config::{Key, Pool as PoolConfig};
-use crate::cookies;
+use crate::headers::FORWARDED_FOR;
+use crate::http2_head::{self, Destination};
 use crate::moving::Moving;
 use crate::plan::{Next, Plan, Trouble};
 use crate::senders::{Body, lock};
 use crate::table::{Pool, Route};
 use crate::tries::Tries;
+use crate::upload::Upload;
 use bytes::Bytes;
-use futures_util::stream;
-use http_body_util::{BodyExt, Full, StreamBody};
-use hyper::body::{Body as HttpBody, Frame, Incoming};
+use http_body_util::{BodyExt, Full};
+use hyper::body::{Body as HttpBody, Incoming};
 use hyper::client::conn::{http1, http2};
-use hyper::header::{
-    CONNECTION, CONTENT_LENGTH, HOST, HeaderMap, HeaderName, HeaderValue, TRANSFER_ENCODING,
-};
+use hyper::header::{CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::service::service_fn;
-use hyper::{Request, Response, StatusCode, Uri, Version};
+use hyper::{Request, Response, StatusCode, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use service_host::{Connection, Failure, deepest};
 use service_http1::{Body as Passing, Wire, is_hop_by_hop, slots};
@@ -31,17 +30,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
-
-/// So many pieces of a body are on their way at once.
-const PIECES_MAX: usize = 4;
 
 /// So many connections for translated requests wait at each program.
 const SENDERS_MAX: usize = 64;
-
-/// For whom proxies say that they ask.
-const FORWARDED_FOR: &str = "x-forwarded-for";
 
 /// Sends a request by the protocol that the pool's programs speak.
 async fn send(
@@ -56,6 +48,13 @@ async fn send(
         |error: hyper::Error| Trouble::Program { why: io::Error::other(deepest(&error)), is_harmless };
     let unsent = |why| Trouble::Program { why, is_harmless: true };
     let begun = |error: hyper::Error| unsent(io::Error::other(deepest(&error)));
+    let rewritten = |response: Response<Incoming>| {
+        let (mut head, body) = response.into_parts();
+        let is_reusable = http2_head::rewrite_response(&mut head)
+            .map_err(|why| Trouble::Program { why: io::Error::other(why), is_harmless })?;
+        Ok((Response::from_parts(head, body), is_reusable))
+    };
+    let closes = request.headers().contains_key(CONNECTION);
     let request = request.map(|body| moving.sent(body));
     let answering = async {
         if pool.http2 {
@@ -75,7 +74,7 @@ async fn send(
                 }
             };
             sender.ready().await.map_err(begun)?;
-            return sender.send_request(request).await.map_err(failed);
+            return Ok(rewritten(sender.send_request(request).await.map_err(failed)?)?.0);
         }
         let waiting = || {
             let mut senders = lock(&backend.senders.http1);
@@ -91,11 +90,11 @@ async fn send(
                 sender
             }
         };
-        let response = sender.send_request(request).await.map_err(failed)?;
+        let (response, is_reusable) = rewritten(sender.send_request(request).await.map_err(failed)?)?;
         let mut senders = lock(&backend.senders.http1);
         senders.retain(|sender| !sender.is_closed());
         // It is ready again once the answer was read.
-        if senders.len() < SENDERS_MAX && pool.proxy.is_none() {
+        if is_reusable && !closes && senders.len() < SENDERS_MAX && pool.proxy.is_none() {
             senders.push(sender);
         }
         Ok(response)
@@ -126,7 +125,7 @@ pub(crate) async fn relay(
     backend: &Backend,
 ) -> Result<(u16, Next), Trouble> {
     let refused = |why: &'static str| Trouble::Caller(io::Error::new(io::ErrorKind::InvalidData, why));
-    let (mut request, with_head) = {
+    let (request, with_head) = {
         let mut room = slots();
         let read = service_http1::Request::read(written, &mut room);
         let Ok(Some((head, end))) = read else {
@@ -143,61 +142,25 @@ pub(crate) async fn relay(
         let (mut passing, mut data) = (Passing::new(plan.framing), Vec::new());
         let bytes = &written[end..];
         passing.take_data(bytes, &mut data).map_err(|broken| Trouble::Caller(io::Error::other(broken)))?;
-        (request.map(|()| Full::new(Bytes::new()).map_err(Failure::from).boxed_unsync()), Bytes::from(data))
+        (request, Bytes::from(data))
     };
-    let (tell, told) = mpsc::channel::<Option<Result<Frame<Bytes>, Failure>>>(PIECES_MAX);
-    *request.body_mut() = match plan.body.is_done() {
-        true => Full::new(with_head).map_err(Failure::from).boxed_unsync(),
-        false => {
-            let first = stream::iter([Ok(Frame::data(with_head))]);
-            let rest = stream::unfold(told, async |mut told| Some((told.recv().await??, told)));
-            StreamBody::new(futures_util::StreamExt::chain(first, rest)).boxed_unsync()
-        }
-    };
-    let mut sending = Box::pin(send(&pool.config, backend, caller, request));
-    let response = {
-        let mut bringing = Box::pin(bring(client, &mut plan.body, &tell));
-        let mut is_brought = false;
-        loop {
-            tokio::select! {
-                response = &mut sending => break response?.0,
-                brought = &mut bringing, if !is_brought => {
-                    brought.map_err(Trouble::Caller)?;
-                    is_brought = true;
-                }
+    let response = if plan.body.is_done() {
+        let body = Full::new(with_head).map_err(Failure::from).boxed_unsync();
+        send(&pool.config, backend, caller, request.map(|()| body)).await?.0
+    } else {
+        let (upload, body) = Upload::new(with_head);
+        let mut sending = Box::pin(send(&pool.config, backend, caller, request.map(|()| body)));
+        tokio::select! {
+            response = &mut sending => response?.0,
+            uploaded = upload.run(client, &mut plan.body) => {
+                uploaded.map_err(Trouble::Caller)?;
+                sending.await?.0
             }
         }
     };
-    if !plan.body.is_done() {
-        // So that half of a body is not taken for the whole.
-        drop(tell.try_send(Some(Err("the caller was answered before it had said all".into()))));
-    }
-    drop(tell);
     let status = response.status().as_u16();
     let next = hand_back(&mut client.stream, plan, response).await.map_err(Trouble::Caller)?;
     Ok((status, next))
-}
-
-/// Brings the rest of a request's body from the caller to where it is sent from, and its end.
-async fn bring(
-    client: &mut Wire<Connection>,
-    body: &mut Passing,
-    tell: &mpsc::Sender<Option<Result<Frame<Bytes>, Failure>>>,
-) -> io::Result<()> {
-    while !body.is_done() {
-        let mut data = Vec::new();
-        let count = body.take_data(client.arrived(), &mut data).map_err(io::Error::other)?;
-        client.take(count);
-        // Nobody listens any more where the program has answered already.
-        if !data.is_empty() && tell.send(Some(Ok(Frame::data(data.into())))).await.is_err() {
-            return Ok(());
-        }
-        if !body.is_done() && !client.read().await? {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-    }
-    drop(tell.send(None).await);
-    Ok(())
 }
 
 /// Answers by HTTP/1.1 what a program has answered by HTTP/2.
@@ -212,7 +175,7 @@ async fn hand_back(client: &mut Connection, plan: &Plan, response: Response<Inco
         false => Next::None,
     };
     let mut text = format!("HTTP/1.1 {}\r\n", head.status).into_bytes();
-    for (name, value) in head.headers.iter().filter(|(name, _)| !is_hop_by_hop(name.as_str())) {
+    for (name, value) in &head.headers {
         [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"]
             .into_iter()
             .for_each(|part| text.extend_from_slice(part));
@@ -228,9 +191,14 @@ async fn hand_back(client: &mut Connection, plan: &Plan, response: Response<Inco
     }
     text.extend_from_slice(b"\r\n");
     client.write_all(&text).await?;
+    let mut missing = http2_head::content_length(&head.headers).filter(|_| !is_bare);
+    let wrong_length = || io::Error::other("the response's body differs from its content-length");
     // An answer without a body is not read on: the length that it tells of would be missed.
     while !is_bare && let Some(frame) = timeout(patience, body.frame()).await? {
         let Ok(data) = frame.map_err(io::Error::other)?.into_data() else { continue };
+        if let Some(missing) = &mut missing {
+            *missing = missing.checked_sub(data.len() as u64).ok_or_else(wrong_length)?;
+        }
         if is_chunked && !data.is_empty() {
             client.write_all(format!("{:x}\r\n", data.len()).as_bytes()).await?;
         }
@@ -238,6 +206,10 @@ async fn hand_back(client: &mut Connection, plan: &Plan, response: Response<Inco
         if is_chunked && !data.is_empty() {
             client.write_all(b"\r\n").await?;
         }
+    }
+    // hyper reports a stream that was reset with NO_ERROR as complete. The client would read the next response as the rest.
+    if missing.is_some_and(|missing| missing > 0) {
+        return Err(wrong_length());
     }
     if is_chunked {
         client.write_all(b"0\r\n\r\n").await?;
@@ -278,10 +250,11 @@ fn refusal(balancer: &Balancer, status: StatusCode, why: String) -> Response<Bod
 
 async fn answer(balancer: &Balancer, caller: &Caller, request: Request<Incoming>) -> Response<Body> {
     let (mut head, body) = request.into_parts();
-    let host = head.uri.authority().map(|authority| authority.as_str().to_owned());
-    let host = host.or_else(|| Some(head.headers.get(HOST)?.to_str().ok()?.to_owned())).unwrap_or_default();
-    let target = head.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
-    let Some(route) = balancer.table().route(&host, &target).cloned() else {
+    let destination = match Destination::of(&head) {
+        Ok(destination) => destination,
+        Err(why) => return refusal(balancer, StatusCode::BAD_REQUEST, why.to_owned()),
+    };
+    let Some(route) = balancer.table().route(&destination.host, &destination.target).cloned() else {
         return refusal(balancer, StatusCode::NOT_FOUND, "no route leads from this host and path".to_owned());
     };
     let through = head.headers.get_all(FORWARDED_FOR).iter().map(HeaderValue::as_bytes);
@@ -291,51 +264,20 @@ async fn answer(balancer: &Balancer, caller: &Caller, request: Request<Incoming>
         return refusal(balancer, StatusCode::TOO_MANY_REQUESTS, why.to_owned());
     }
     balancer.budget.earn();
-    let key = key_of(&route.pool.config.key, (caller, behind), &head.headers, &target);
-    ready(&mut head, caller, &host, &target, route.pool.config.http2);
+    let key = key_of(&route.pool.config.key, (caller, behind), &head.headers, &destination.target);
+    let (length, to_http2) = (body.size_hint().exact(), route.pool.config.http2);
+    if let Err(error) = http2_head::rewrite_request(&mut head, length, caller, &destination, to_http2) {
+        return refusal(
+            balancer,
+            StatusCode::BAD_REQUEST,
+            format!("the request cannot be forwarded: {error}"),
+        );
+    }
     let (status, why) = match ask(balancer, caller, &route, key, (head, body)).await {
         Ok(response) => return response,
         Err(refused) => refused,
     };
     refusal(balancer, status, why)
-}
-
-/// Writes a head such that the pool's programs understand it, with who asked.
-fn ready(head: &mut Parts, caller: &Caller, host: &str, target: &str, to_http2: bool) {
-    let is_told = |name: &str| caller.is_trusted && head.headers.contains_key(name);
-    let (is_protocol_told, is_host_told) = (is_told("x-forwarded-proto"), is_told("x-forwarded-host"));
-    let through = head.headers.get_all(FORWARDED_FOR).iter().filter(|_| caller.is_trusted);
-    let through = through.filter_map(|line| line.to_str().ok()).chain([caller.peer_text.as_str()]);
-    let through = through.collect::<Vec<_>>().join(", ");
-    if !caller.is_trusted {
-        head.headers.remove("forwarded");
-    }
-    let mut say = |name: &'static str, value: &str| {
-        if let Ok(value) = HeaderValue::from_str(value) {
-            head.headers.insert(HeaderName::from_static(name), value);
-        }
-    };
-    say(FORWARDED_FOR, &through);
-    if !is_protocol_told {
-        say("x-forwarded-proto", caller.protocol());
-    }
-    if !is_host_told {
-        say("x-forwarded-host", host);
-    }
-    cookies::hand_on(&mut head.headers);
-    let is_about_connection = |name: &HeaderName| is_hop_by_hop(name.as_str()) && *name != "te";
-    let names: Vec<HeaderName> =
-        head.headers.keys().filter(|name| is_about_connection(name)).cloned().collect();
-    names.iter().for_each(|name| drop(head.headers.remove(name)));
-    if to_http2 {
-        head.version = Version::HTTP_2;
-        return;
-    }
-    head.version = Version::HTTP_11;
-    if let (Ok(host), Ok(target)) = (HeaderValue::from_str(host), target.parse::<Uri>()) {
-        head.headers.insert(HOST, host);
-        head.uri = target;
-    }
 }
 
 fn key_of(key: &Key, (caller, behind): (&Caller, Option<IpAddr>), headers: &HeaderMap, target: &str) -> u64 {
@@ -371,15 +313,12 @@ async fn ask(
             tries.next(key).map_err(|nobody| (StatusCode::SERVICE_UNAVAILABLE, nobody.to_string()))?;
         let backend = &pool.members[member].backend;
         let body = match body.take() {
-            Some(body) => body.map_err(Failure::from).boxed_unsync(),
+            Some(body) => body.map_frame(http2_head::filter_trailers).map_err(Failure::from).boxed_unsync(),
             None => Full::new(Bytes::new()).map_err(Failure::from).boxed_unsync(),
         };
         match send(&pool.config, backend, caller, Request::from_parts(head.clone(), body)).await {
-            Ok((mut response, moving)) => {
+            Ok((response, moving)) => {
                 tries.answered(member, response.status().as_u16());
-                response.headers_mut().remove(CONNECTION);
-                response.headers_mut().remove(TRANSFER_ENCODING);
-                response.headers_mut().remove("keep-alive");
                 let limit = Duration::from_millis(pool.config.answer_ms);
                 return Ok(response.map(|body| moving.answered(body, limit, work)));
             }

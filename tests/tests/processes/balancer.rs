@@ -5,7 +5,7 @@ use service_registry::{Registration, Registry, SPACE};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use tests::{Cluster, Ports, Shape, eventually, http};
+use tests::{Cluster, Ports, Shape, eventually, http, run};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -183,4 +183,60 @@ async fn configurations_are_revisions() {
     let url = format!("http://{}/v1/balancer", cluster.nodes()[1].http());
     let late = http().put(url).header("if-match", "\"1\"").body(pool("three").to_string()).send().await;
     assert_eq!(late.expect("answered").status(), 412);
+}
+
+/// Only an admin changes the configuration, whichever way is used, and the command leaves the routes' audit entries.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_admins_change_the_configuration() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = |name: &str| directory.path().join(name).display().to_string();
+    assert_eq!(run(["token", "first", "--to", &file("first")]).await.code(), Some(0));
+    let ports = Ports::take(1);
+    let settings = vec![
+        "access.tokens=required".to_owned(),
+        format!("access.first_token_file={}", file("first")),
+        "access.public=balancer".to_owned(),
+        "services.balancer.enabled=true".to_owned(),
+        format!("services.balancer.listen={}", ports.address(0)),
+    ];
+    let cluster = Cluster::start(Shape { nodes: 1, settings, ..Shape::default() }).await;
+    let nodes = cluster.seeds().join(",");
+    let with = async |token: &str, words: &[&str]| {
+        run([words, &["--token-file", &file(token), "--nodes", &nodes]].concat()).await
+    };
+    for (name, role) in [("writer", "write"), ("operator", "admin")] {
+        let create = ["token", "create", name, "--role", role, "--to", &file(name)];
+        for (token, words) in [("first", &create[..]), (name, &["balancer"])] {
+            eventually("the token is known", async || {
+                with(token, words).await.status.success().then_some(())
+            })
+            .await;
+        }
+    }
+    let (config, path) = (json!({"pools": {"a": {"service": "a"}}}).to_string(), file("config"));
+    std::fs::write(&path, &config).expect("the test's directory can be written");
+    for (words, revision) in
+        [(["balancer", "set", &path], "revision 1:"), (["balancer", "back", "1"], "revision 2:")]
+    {
+        let changed = with("operator", &words).await;
+        assert!(changed.stdout.starts_with(revision.as_bytes()), "{changed:?}");
+        let refused = with("writer", &words).await;
+        assert!(refused.code() == Some(1) && refused.stderr.contains("admin"), "{refused:?}");
+    }
+    let refused = with("writer", &["kv", "put", "{balancer}/config", "{}", "--space", "balancer"]).await;
+    assert!(refused.code() == Some(1) && refused.stderr.contains("admin"), "{refused:?}");
+    assert_eq!(with("writer", &["balancer"]).await.stdout, format!("{config}\nrevision 2\n").as_bytes());
+
+    let entries = eventually("both changes are in the audit log", async || {
+        let audit = String::from_utf8(with("first", &["audit"]).await.stdout).expect("text");
+        let words = |line: &str| line.split_whitespace().skip(1).collect::<Vec<_>>().join(" ");
+        let mut entries: Vec<String> =
+            audit.lines().map(words).filter(|entry| entry.starts_with("operator")).collect();
+        entries.sort();
+        (entries.len() >= 2).then_some(entries)
+    });
+    assert_eq!(
+        entries.await,
+        ["operator 200 POST /v1/balancer/revisions/1", "operator 200 PUT /v1/balancer"]
+    );
 }
