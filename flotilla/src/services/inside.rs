@@ -1,10 +1,12 @@
 //! The client's way into the cluster from within a node: batches go straight to the node's own service, bytes in and bytes
 //! out, and the node sends on what others lead, as it does for every caller. So do transactions. So a service shares its node's fate:
 //! what cuts the node off cuts the service off. Leases, watches and looks at other nodes are HTTP.
+//!
+//! `tests/simulation` compiles this file, too, so it must not use other modules of this crate.
 
 use bytes::Bytes;
 use client::{
-    Client, Cluster, Config, Group, Http, Listening, Node, Request, Response, TraceContext, Transport,
+    Client, Cluster, Config, Group, Listening, Node, Request, Response, TraceContext, Transport,
     TransportError,
 };
 use futures_util::future::BoxFuture;
@@ -16,7 +18,7 @@ use serde_json::json;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use traces::{Kind, Span, Tracer};
 
@@ -33,7 +35,7 @@ pub(super) struct Inside {
     node: Arc<dyn Service>,
     tracer: Tracer,
     address: String,
-    http: Http,
+    http: Arc<dyn Transport>,
     /// Whether a space that is not there is created when it is first used.
     founds: bool,
 }
@@ -45,7 +47,7 @@ impl Inside {
     pub(super) fn client(
         id: NodeId,
         (node, tracer): (Arc<dyn Service>, Tracer),
-        http: Http,
+        http: Arc<dyn Transport>,
         config: Config,
         founds: bool,
     ) -> Client {
@@ -163,8 +165,11 @@ impl Inside {
 
     /// The cluster as this node sees it, read on a thread that may block: the node's locks may be held for long.
     async fn cluster(&self) -> Result<Response, TransportError> {
-        let node = self.node.clone();
-        let seen = spawn_blocking(move || serde_json::to_vec(&node.cluster())).await;
+        let (node, (sender, receiver)) = (self.node.clone(), oneshot::channel());
+        // The receiver is gone only if the caller has given up.
+        let read = async move { drop(sender.send(serde_json::to_vec(&node.cluster()))) };
+        self.node.offload(Box::pin(read)).await;
+        let seen = receiver.await;
         let failed = |error: &dyn fmt::Display| TransportError::NotSent(error.to_string());
         let body = seen.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
         Ok(Response { status: 200, body: body.into(), ..Response::default() })

@@ -4,9 +4,8 @@ use crate::bus::Bus;
 use crate::feed::HEARTBEAT;
 use crate::message::{Cursor, PART_BYTES_MAX, Sent};
 use bytes::{Bytes, BytesMut};
-use client::{Http, Node, NodeId};
+use client::{Node, NodeId, Request, Transport};
 use futures_util::StreamExt;
-use reqwest::Method;
 use service_host::{Failure, Host};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -37,7 +36,7 @@ pub(crate) async fn keep(host: Host) -> Result<(), Failure> {
         });
         for node in others {
             links.entry(node.id).or_insert_with(|| {
-                let listening = listen_to(host.http().clone(), bus.clone(), node.clone());
+                let listening = listen_to(host.transport(), bus.clone(), node.clone());
                 (node.http.clone(), tasks.spawn(listening))
             });
         }
@@ -45,9 +44,9 @@ pub(crate) async fn keep(host: Host) -> Result<(), Failure> {
     }
 }
 
-async fn listen_to(http: Http, bus: Arc<Bus>, node: Node) {
+async fn listen_to(transport: Arc<dyn Transport>, bus: Arc<Bus>, node: Node) {
     loop {
-        if let Err(error) = listen_once(&http, &bus, &node).await {
+        if let Err(error) = listen_once(&*transport, &bus, &node).await {
             tracing::debug!(node = %node.id, %error, "another node is not heard");
         }
         bus.link(node.id, None);
@@ -55,22 +54,29 @@ async fn listen_to(http: Http, bus: Arc<Bus>, node: Node) {
     }
 }
 
-async fn listen_once(http: &Http, bus: &Arc<Bus>, node: &Node) -> Result<(), Failure> {
+async fn listen_once(transport: &dyn Transport, bus: &Arc<Bus>, node: &Node) -> Result<(), Failure> {
     let path = format!("/v1/bus/feeds/{}", rand::random::<u64>());
-    let feed = http.request(Method::GET, &node.http, &path).send().await?.error_for_status()?;
+    let (status, mut pieces) = transport.listen(&node.http, &path).await?;
+    check_status(status)?;
     let tell = async {
         let mut wishes = bus.wishes.subscribe();
         loop {
             wishes.borrow_and_update();
             let (number, wanted) = bus.wanted();
-            let told = http.request(Method::POST, &node.http, &path).body(wanted).timeout(2 * HEARTBEAT);
-            told.send().await?.error_for_status()?;
+            let request = Request {
+                address: &node.http,
+                path: &path,
+                body: Some(wanted.into()),
+                request_id: rand::random(),
+                timeout: 2 * HEARTBEAT,
+            };
+            check_status(timeout(request.timeout, transport.send(request)).await??.status)?;
             bus.link(node.id, Some(number));
             wishes.changed().await?;
         }
     };
     let hear = async {
-        let (mut pieces, mut arrived) = (feed.bytes_stream(), BytesMut::new());
+        let mut arrived = BytesMut::new();
         loop {
             let piece = timeout(4 * HEARTBEAT, pieces.next()).await?;
             arrived.extend_from_slice(&piece.ok_or("the other node has ended it")??);
@@ -90,6 +96,13 @@ async fn listen_once(http: &Http, bus: &Arc<Bus>, node: &Node) -> Result<(), Fai
     tokio::select! {
         ended = tell => ended,
         ended = hear => ended,
+    }
+}
+
+fn check_status(status: u16) -> Result<(), Failure> {
+    match status {
+        200..300 => Ok(()),
+        _ => Err(format!("the other node answered with HTTP status {status}").into()),
     }
 }
 

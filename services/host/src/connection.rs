@@ -5,6 +5,7 @@
 
 use crate::entrance::Pass;
 use crate::settings::DoorSettings;
+use crate::sockets::StreamSocket;
 use access::Caller;
 use bytes::BytesMut;
 use futures_util::FutureExt;
@@ -17,7 +18,6 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tls::Accepted;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
@@ -29,7 +29,7 @@ const CHUNK_BYTES: usize = 1 << 10;
 const GREETING_BYTES_MAX: usize = 1 << 10;
 
 /// What comes to a door, encrypted or not.
-pub(crate) type Socket = Accepted<TcpStream>;
+pub(crate) type Socket = Accepted<Box<dyn StreamSocket>>;
 
 /// Who came to a door. Read it by the [`line`](Self::line), or as any stream of bytes.
 pub struct Connection {
@@ -78,7 +78,7 @@ impl Connection {
     /// Where the connection is gone.
     pub fn local(&self) -> io::Result<SocketAddr> {
         let stream = self.wire.stream.as_ref().and_then(|(stream, _)| stream.stream());
-        stream.ok_or(io::ErrorKind::NotConnected)?.local_addr()
+        stream.ok_or(io::ErrorKind::NotConnected)?.local_address()
     }
 
     /// Whether what passes is encrypted, which is known once something was read.

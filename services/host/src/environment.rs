@@ -2,6 +2,8 @@
 
 use crate::clock::ClockSkew;
 use crate::guard::Guard;
+use crate::sockets::{Sockets, SystemSockets};
+use client::Transport;
 use std::fmt;
 use std::sync::Arc;
 use traces::Tracer;
@@ -9,13 +11,16 @@ use traces::Tracer;
 /// Reads a machine's wall clock, in milliseconds since 1970.
 pub type WallClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
-/// See the module. The default is this machine's clock, no guard and no traces.
+/// See the module. The default is this machine's clock and sockets, no guard and no traces.
 #[derive(Clone)]
 pub struct Environment {
     pub(crate) guard: Option<Arc<Guard>>,
     pub(crate) tracer: Tracer,
     pub(crate) wall_clock: WallClock,
     pub(crate) clock_skew: ClockSkew,
+    pub(crate) sockets: Arc<dyn Sockets>,
+    /// `None` for the HTTP client of the node's context.
+    pub(crate) transport: Option<Arc<dyn Transport>>,
 }
 
 impl Environment {
@@ -42,6 +47,18 @@ impl Environment {
     pub fn with_clock_skew(self, clock_skew: ClockSkew) -> Self {
         Self { clock_skew, ..self }
     }
+
+    /// Doors open their ports on `sockets` in place of the operating system's.
+    #[must_use]
+    pub fn with_sockets(self, sockets: Arc<dyn Sockets>) -> Self {
+        Self { sockets, ..self }
+    }
+
+    /// [`Host::transport`](crate::Host::transport) is `transport` in place of the node's HTTP client.
+    #[must_use]
+    pub fn with_transport(self, transport: Arc<dyn Transport>) -> Self {
+        Self { transport: Some(transport), ..self }
+    }
 }
 
 impl Default for Environment {
@@ -52,6 +69,8 @@ impl Default for Environment {
             tracer: Tracer::default(),
             wall_clock: Arc::new(service_recipes::now_ms),
             clock_skew: ClockSkew::default(),
+            sockets: Arc::new(SystemSockets),
+            transport: None,
         }
     }
 }

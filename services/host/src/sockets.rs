@@ -1,0 +1,105 @@
+//! Where doors get their sockets: from the operating system, or from a simulated network.
+
+use futures_util::future::BoxFuture;
+use std::fmt;
+use std::io;
+use std::net::SocketAddr;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+
+/// Opens the ports of doors; see [`Environment::with_sockets`](crate::Environment::with_sockets).
+pub trait Sockets: Send + Sync + 'static {
+    /// Listens for TCP connections at `address`, which is `host:port`.
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn StreamListener>>>;
+
+    /// Binds a UDP socket to `address`, which is `host:port`.
+    fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn DatagramSocket>>>;
+}
+
+/// An open TCP port.
+pub trait StreamListener: Send + 'static {
+    /// The next connection and its peer's address. Dropping the future loses no connection.
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn StreamSocket>, SocketAddr)>>;
+
+    /// The address, with the port that was assigned for port 0.
+    ///
+    /// # Errors
+    /// The system's.
+    fn local_address(&self) -> io::Result<SocketAddr>;
+}
+
+/// An accepted connection.
+pub trait StreamSocket: AsyncRead + AsyncWrite + Send + Unpin + 'static {
+    /// The address that the peer connected to.
+    ///
+    /// # Errors
+    /// Where the connection is gone.
+    fn local_address(&self) -> io::Result<SocketAddr>;
+}
+
+/// An open UDP port.
+pub trait DatagramSocket: fmt::Debug + Send + Sync + 'static {
+    /// Copies as much of the next datagram as fits into `buffer`, and returns that length and the sender.
+    fn receive<'a>(&'a self, buffer: &'a mut [u8]) -> BoxFuture<'a, io::Result<(usize, SocketAddr)>>;
+
+    /// Sends one datagram to `peer`.
+    fn send<'a>(&'a self, bytes: &'a [u8], peer: SocketAddr) -> BoxFuture<'a, io::Result<()>>;
+
+    /// The address, with the port that was assigned for port 0.
+    ///
+    /// # Errors
+    /// The system's.
+    fn local_address(&self) -> io::Result<SocketAddr>;
+}
+
+/// The operating system's sockets.
+pub(crate) struct SystemSockets;
+
+impl Sockets for SystemSockets {
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn StreamListener>>> {
+        Box::pin(async move { Ok(Box::new(TcpListener::bind(address).await?) as Box<dyn StreamListener>) })
+    }
+
+    fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn DatagramSocket>>> {
+        Box::pin(async move { Ok(Box::new(UdpSocket::bind(address).await?) as Box<dyn DatagramSocket>) })
+    }
+}
+
+impl StreamListener for TcpListener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn StreamSocket>, SocketAddr)>> {
+        Box::pin(async move {
+            loop {
+                let (stream, peer) = TcpListener::accept(self).await?;
+                // What is written is meant to be sent: waiting for more would cost 40 ms here and there.
+                match stream.set_nodelay(true) {
+                    Ok(()) => return Ok((Box::new(stream) as Box<dyn StreamSocket>, peer)),
+                    Err(error) => tracing::debug!(%error, "a connection was gone before it was served"),
+                }
+            }
+        })
+    }
+
+    fn local_address(&self) -> io::Result<SocketAddr> {
+        self.local_addr()
+    }
+}
+
+impl StreamSocket for TcpStream {
+    fn local_address(&self) -> io::Result<SocketAddr> {
+        self.local_addr()
+    }
+}
+
+impl DatagramSocket for UdpSocket {
+    fn receive<'a>(&'a self, buffer: &'a mut [u8]) -> BoxFuture<'a, io::Result<(usize, SocketAddr)>> {
+        Box::pin(self.recv_from(buffer))
+    }
+
+    fn send<'a>(&'a self, bytes: &'a [u8], peer: SocketAddr) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move { self.send_to(bytes, peer).await.map(drop) })
+    }
+
+    fn local_address(&self) -> io::Result<SocketAddr> {
+        self.local_addr()
+    }
+}
