@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The crates of ours that each may depend on. The binary and the tests may see everything below them.
-const ALLOWED: [(&str, &[&str]); 37] = [
+const ALLOWED: [(&str, &[&str]); 38] = [
     ("proto", &[]),
     ("access", &["proto"]),
     ("tls", &[]),
@@ -88,6 +88,7 @@ const ALLOWED: [(&str, &[&str]); 37] = [
     ("bench", &["flotilla-client"]),
     ("agreements", &["flotilla-client", "checker"]),
     ("checker", &[]),
+    ("service-model", &["flotilla-client", "service-recipes"]),
     ("simulated-http", &["raftstore", "flotilla-client"]),
     (
         "simulation",
@@ -100,9 +101,29 @@ const ALLOWED: [(&str, &[&str]); 37] = [
             "agreements",
             "checker",
             "simulated-http",
+            "access",
+            "traces",
+            "service-balancer",
+            "service-bus",
+            "service-chat",
+            "service-console",
+            "service-consul",
+            "service-dns",
+            "service-host",
+            "service-mapreduce",
+            "service-members",
+            "service-model",
+            "service-pubsub",
+            "service-redis",
+            "service-registry",
+            "service-sample",
+            "service-scheduler",
+            "service-stream",
+            "service-web",
+            "service-work",
         ],
     ),
-    ("faults", &["flotilla-client", "agreements", "checker", "tests"]),
+    ("faults", &["flotilla-client", "agreements", "checker", "service-model", "tests"]),
     ("guard", &["proto", "raftstore", "flotilla-client", "kvserver", "simulated-http"]),
     (
         "failpoints",
@@ -150,6 +171,7 @@ const ALLOWED: [(&str, &[&str]); 37] = [
             "service-recipes",
             "service-redis",
             "service-registry",
+            "service-work",
             "flotilla",
             "checker",
         ],

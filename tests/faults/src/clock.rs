@@ -43,12 +43,18 @@ impl Clock {
 
     /// Sets the wall clock so many seconds from the truth.
     pub(crate) fn set_wall(&self, seconds: i32) -> Result<()> {
-        self.write(seconds, 0, 0)
+        self.set_wall_ms(i64::from(seconds) * 1_000)
+    }
+
+    /// Sets the wall clock this many milliseconds from the true time.
+    pub(crate) fn set_wall_ms(&self, offset_ms: i64) -> Result<()> {
+        self.write(offset_ms, 0, 0)
     }
 
     /// Sets both clocks so many seconds from the truth.
     pub(crate) fn set_both(&self, seconds: i32) -> Result<()> {
-        self.write(seconds, seconds, 0)
+        let offset_ms = i64::from(seconds) * 1_000;
+        self.write(offset_ms, offset_ms, 0)
     }
 
     /// Sets both right.
@@ -57,10 +63,9 @@ impl Clock {
     }
 
     /// The file is replaced in one step: half a line would be another time.
-    fn write(&self, wall_s: i32, monotonic_s: i32, thousandths: i32) -> Result<()> {
+    fn write(&self, wall_ms: i64, monotonic_ms: i64, thousandths: i32) -> Result<()> {
         let new = self.file.with_extension("new");
-        let text =
-            format!("{} {} {thousandths}\n", i64::from(wall_s) * 1_000, i64::from(monotonic_s) * 1_000);
+        let text = format!("{wall_ms} {monotonic_ms} {thousandths}\n");
         std::fs::write(&new, text)
             .and_then(|()| std::fs::rename(&new, &self.file))
             .with_context(|| format!("{} cannot be written", self.file.display()))

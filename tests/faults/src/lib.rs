@@ -21,6 +21,8 @@
 //!               └────▶ journal (history.jsonl) ──▶ verdict: each key ──▶ report, exit status
 //! ```
 //!
+//! [`run_services`] is a second kind of run: all services under wrong clocks and pauses, checked by `service-model`.
+//!
 //! # What it must never do
 //! End, unmount or reconfigure anything that it did not start, mount or make itself. All of that is undone
 //! when [`run`] is over or dropped.
@@ -50,6 +52,7 @@ mod process;
 mod report;
 mod run;
 mod schedule;
+mod services;
 mod verdict;
 mod workload;
 
@@ -58,3 +61,4 @@ pub use options::{NetworkChoice, Options};
 pub use report::Report;
 pub use run::run;
 pub use schedule::{Fault, Kind, Schedule, Victim};
+pub use services::run_services;

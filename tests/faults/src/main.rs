@@ -1,14 +1,18 @@
 //! Runs real processes under real faults and says what came of it. Ends with 0 if nothing is wrong, 1 if
 //! something is, 2 if that could not be told.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Parser, ValueEnum};
-use faults::{Kind, NetworkChoice, Options, Reads, Report, run};
+use faults::{Kind, NetworkChoice, Options, Reads, Report, run, run_services};
+use service_model::Plan;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
+
+/// The exit status after a signal, as shells report SIGINT.
+const INTERRUPTED: u8 = 130;
 
 /// Runs flotilla's processes under faults while clients work, and judges what the clients saw. What is
 /// printed and kept is described in docs/reference/testing.md.
@@ -17,6 +21,9 @@ struct Args {
     /// How long faults are inflicted, in minutes.
     #[arg(long, default_value_t = 2.0)]
     minutes: f64,
+    /// Runs all services under wrong clocks and pauses, in place of the key/value workload and its faults.
+    #[arg(long, conflicts_with_all = ["clients", "agreed", "groups", "kinds", "pace", "stale_reads", "network"])]
+    services: bool,
     /// How many clients.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=200))]
     clients: u64,
@@ -76,9 +83,19 @@ fn start(args: Args) -> Result<ExitCode> {
     let binary = args.binary.clone().map_or_else(built, Ok)?;
     let name = format!("flotilla-faults-{}-{}", args.seed, std::process::id());
     let folder = args.folder.clone().unwrap_or_else(|| std::env::temp_dir().join(name));
+    let length = Duration::try_from_secs_f64(args.minutes * 60.0).context("--minutes")?;
+    if args.services {
+        ensure!(
+            length >= Plan::DURATION_MIN,
+            "--minutes: a run of services lasts at least {:?}",
+            Plan::DURATION_MIN
+        );
+        let plan = Plan::generate(args.seed, usize::try_from(args.nodes)?, length);
+        return check_services(&plan, &binary, &folder, args.keep);
+    }
     let options = Options {
         seed: args.seed,
-        length: Duration::try_from_secs_f64(args.minutes * 60.0).context("--minutes")?,
+        length,
         clients: args.clients,
         agreed: args.agreed,
         nodes: args.nodes,
@@ -94,20 +111,41 @@ fn start(args: Args) -> Result<ExitCode> {
         binary,
         folder,
     };
+    match run_until_interrupted(run(&options), &options.folder)? {
+        Some(report) => conclude(&report, args.keep),
+        None => Ok(ExitCode::from(INTERRUPTED)),
+    }
+}
+
+fn check_services(plan: &Plan, binary: &Path, folder: &Path, keep: bool) -> Result<ExitCode> {
+    write!(io::stdout(), "{plan}")?;
+    let Some(report) = run_until_interrupted(run_services(plan, binary, folder), folder)? else {
+        return Ok(ExitCode::from(INTERRUPTED));
+    };
+    write!(io::stdout(), "\n{report}")?;
+    if report.passed() && !keep {
+        std::fs::remove_dir_all(folder)?;
+    } else {
+        kept(folder);
+    }
+    Ok(ExitCode::from(u8::from(!report.passed())))
+}
+
+/// Drives a run to its report; `None` if a signal ends it first.
+fn run_until_interrupted<T>(run: impl Future<Output = Result<T>>, folder: &Path) -> Result<Option<T>> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     // Where a signal comes, the run is dropped, and with it all that it started; the runtime waits for that.
     let report = runtime.block_on(async {
         tokio::select! {
-            report = run(&options) => report.map(Some),
+            report = run => report.map(Some),
             signalled = interrupted() => signalled.map(|()| None),
         }
     });
     drop(runtime);
-    let Some(report) = report.inspect_err(|_| kept(&options.folder))? else {
-        kept(&options.folder);
-        return Ok(ExitCode::from(130));
-    };
-    conclude(&report, args.keep)
+    if !matches!(report, Ok(Some(_))) {
+        kept(folder);
+    }
+    report
 }
 
 async fn interrupted() -> Result<()> {

@@ -1,8 +1,9 @@
-//! Clocks that are wrong, and nothing else that is.
+//! Wrong clocks: alone under the key/value workload, and together with pauses under all services.
 
 mod whole;
 
-use faults::Kind;
+use faults::{Kind, run_services};
+use service_model::Plan;
 use std::time::Duration;
 
 /// How long faults are inflicted; up to three are under way at once.
@@ -16,4 +17,30 @@ const PACE: Duration = Duration::from_secs(1);
 async fn wrong_clocks_break_nothing() {
     let report = whole::passes(&[Kind::ClockJump, Kind::ClockDrift], LENGTH, PACE).await;
     assert_eq!(report.faults().1, 2, "clocks jumped and drifted; for that a C compiler named cc is needed");
+}
+
+/// How long the services run. The first length is the shortest that holds a pause of 13 s, which outlasts the leases of nodes. The
+/// second is for a machine so busy that the first run finds nothing wrong and checks too little.
+const SERVICES_LENGTHS: [Duration; 2] = [Duration::from_secs(26), Duration::from_secs(120)];
+
+/// While wall clocks jump by seconds to years and nodes are paused, nothing expires early, nothing that was renewed in time is
+/// removed, each lock has one holder, and each message is delivered as promised.
+#[tokio::test(flavor = "multi_thread")]
+async fn services_survive_wrong_clocks_and_pauses() {
+    let folder = tempfile::Builder::new().prefix("flotilla-faults-").tempdir().unwrap();
+    let seed = whole::seed();
+    for length in SERVICES_LENGTHS {
+        let plan = Plan::generate(seed, 3, length);
+        println!("{}={seed}\n{plan}", whole::VARIABLE);
+        let own_folder = folder.path().join(format!("{length:?}"));
+        let report = run_services(&plan, tests::binary(), &own_folder).await.expect("the harness works");
+        println!("{report}");
+        if report.passed() {
+            return;
+        }
+        if !report.is_inconclusive() {
+            break;
+        }
+    }
+    panic!("{}={seed}: logs and data are in {}", whole::VARIABLE, folder.keep().display());
 }

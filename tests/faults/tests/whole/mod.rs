@@ -7,9 +7,10 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 /// The variable that repeats a run's schedule.
-const VARIABLE: &str = "FLOTILLA_TEST_SEED";
+pub const VARIABLE: &str = "FLOTILLA_TEST_SEED";
 
-fn seed() -> u64 {
+/// The seed in [`VARIABLE`], or a random one.
+pub fn seed() -> u64 {
     match std::env::var(VARIABLE) {
         Ok(text) => text.parse().unwrap_or_else(|_| panic!("{VARIABLE} must be a whole number, not {text}")),
         // A hasher's keys are the standard library's one source of randomness; a small number is easier to

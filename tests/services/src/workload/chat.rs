@@ -1,0 +1,72 @@
+//! People at all nodes compete for the same few names in the chat. One who gets a name speaks for a while and leaves.
+
+use crate::cluster::Port;
+use crate::context::Context;
+use crate::model::Span;
+use crate::model::locks::{self, Hold};
+use crate::protocol::{Connection, unexpected};
+use crate::report::Report;
+use futures_util::future::join_all;
+use std::io;
+use tokio::time::timeout_at;
+
+const NAMES: [&str; 3] = ["ann", "bob", "eve"];
+
+pub(super) async fn run(context: &Context) -> Report {
+    let people = NAMES.iter().flat_map(|name| (0..context.node_count).map(move |node| (*name, node)));
+    let people: Vec<_> = people.map(|(name, node)| contend(context, name, node)).collect();
+    Report::of("chat names", locks::check(&join_all(people).await.concat()))
+}
+
+async fn contend(context: &Context, name: &str, node: usize) -> Vec<Hold> {
+    let (mut holds, mut visits) = (Vec::new(), 0);
+    while context.is_running() {
+        context.sleep_ms(300..=1_500).await;
+        visits += 1;
+        let (person, mut accepted) = (format!("n{}-visit-{visits}", node + 1), Vec::new());
+        // Requests have no timeout of their own: a person at a paused node stays connected, and continues after the pause.
+        let visit = visit(context, node, name, &person, &mut accepted);
+        if let Ok(ended) = timeout_at(context.origin + context.duration, visit).await {
+            context.ok(node, ended);
+        }
+        holds.extend(Hold::of_messages(name, &person, &accepted));
+    }
+    holds
+}
+
+/// Claims the name, and records each message that the room accepts under it.
+async fn visit(
+    context: &Context,
+    node: usize,
+    name: &str,
+    person: &str,
+    accepted: &mut Vec<Span>,
+) -> io::Result<()> {
+    let mut connection = context.connect(node, Port::Chat).await?;
+    connection.read_line().await?;
+    connection.write_line(name).await?;
+    if connection.read_line().await?.starts_with('!') {
+        return Ok(());
+    }
+    // One room for each name: writers at several nodes slow each other down in a shared one.
+    connection.write_line(&format!("/join room-{name}")).await?;
+    for number in 0..context.random(3..=14) {
+        let (text, sent) = (format!("{person}-{number}"), context.now());
+        connection.write_line(&text).await?;
+        await_echo(&mut connection, &format!("<{name}> {text}")).await?;
+        accepted.push(Span { sent, received: context.now() });
+        // The chat allows two messages a second.
+        context.sleep_ms(550..=800).await;
+    }
+    Ok(())
+}
+
+async fn await_echo(connection: &mut Connection, echo: &str) -> io::Result<()> {
+    loop {
+        match connection.read_line().await? {
+            line if line.ends_with(echo) => return Ok(()),
+            line if line.starts_with('!') => return Err(unexpected(line)),
+            _ => {}
+        }
+    }
+}
