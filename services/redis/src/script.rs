@@ -20,6 +20,7 @@ use meter::{Abort, Meter};
 use mlua::{Function, Lua, LuaOptions, MultiValue, StdLib, Value};
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::LazyLock;
 use values::{ValueReader, sequence, to_lua};
 
 /// So much memory, in bytes.
@@ -31,7 +32,12 @@ const WRITTEN_BYTES_MAX: usize = 256 << 20;
 /// An error message is cut after so many characters.
 const ERROR_CHARS_MAX: usize = 4_096;
 
-const SANDBOX: &str = include_str!("script/sandbox.lua");
+/// As bytecode: every run of a script loads it.
+static SANDBOX: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let lua = Lua::new();
+    let sandbox = lua.load(include_str!("script/sandbox.lua")).set_name("=sandbox").into_function();
+    sandbox.expect("the sandbox is valid Lua").dump(false)
+});
 
 pub(crate) fn eval(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let count = integer(&arguments[1]).ok().and_then(|count| usize::try_from(count).ok());
@@ -73,7 +79,7 @@ fn run(
     // A transaction's earlier scripts may have used up the time.
     meter.charge(0)?;
     let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
-    let compile: Function = lua.load(SANDBOX).set_name("=sandbox").call(pattern::checks(&lua, meter)?)?;
+    let compile: Function = lua.load(SANDBOX.as_slice()).call(pattern::checks(&lua, meter)?)?;
     let globals = lua.globals();
     for (name, values) in [("KEYS", keys), ("ARGV", arguments)] {
         globals.set(name, sequence(&lua, values.iter().cloned().map(Reply::Bulk))?)?;

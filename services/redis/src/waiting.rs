@@ -1,8 +1,8 @@
 //! Wakes blocked clients (`BLPOP`, `XREAD BLOCK`) and other services' readers when their key changes.
 //!
-//! A node has at most one watch for each database, however many keys have waiters, and none while nothing waits. For a single
-//! key the watch names that key, so that other writes cost nothing. For more it covers the database, and each change is looked
-//! up among the waited keys.
+//! A node has one watch for each database, however many keys have waiters, and none while nothing waits. It covers the whole
+//! database, and each change is looked up among the waited keys. That makes every write dearer, so the watch narrows where it
+//! can: to a single key always, and to a few keys, with a stream each, where other keys change often.
 //!
 //! No wake-up is lost if a waiter registers, then reads, then waits: a running watch delivers every later change, and a watch
 //! that starts or skips changes wakes all waiters.
@@ -11,9 +11,10 @@ use crate::change_feed::{self, Scope, Wakeup};
 use crate::known::At;
 use crate::store::Store;
 use futures_util::StreamExt;
-use futures_util::stream::BoxStream;
+use futures_util::stream::{BoxStream, select_all};
 use service_host::Host;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -22,6 +23,10 @@ use tokio::time::sleep;
 
 /// How often a watch checks whether it can narrow or end. Clients that block again at once keep the watch they had.
 const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The most keys that are watched one by one, and how many messages in one interval must have woken no waiter for that.
+const NARROW_KEYS_MAX: usize = 8;
+const UNWANTED_MESSAGES_MIN: usize = 10;
 
 /// Keys that somebody waits for.
 #[derive(Debug)]
@@ -51,8 +56,12 @@ struct SharedWatch {
 struct WaiterRegistry {
     /// The sender is here so that a wake-up needs no `Arc<Key>`, whose drop takes the registry's lock.
     keys: BTreeMap<Vec<u8>, (Weak<Key>, watch::Sender<()>)>,
-    /// Covers all of `keys`. `Some` exactly while a task runs the watch.
-    scope: Option<Scope>,
+    /// What the feeds cover: all of `keys` and `recent_keys`. Empty exactly while no task runs the watch.
+    scopes: Vec<Scope>,
+    /// Since the last check: the keys that were registered, at most one more than [`NARROW_KEYS_MAX`], and the messages that woke
+    /// no waiter.
+    recent_keys: BTreeSet<Vec<u8>>,
+    unwanted_messages: usize,
 }
 
 impl Waiting {
@@ -105,16 +114,16 @@ impl SharedWatch {
         if let Some(key) = registry.keys.get(&place).and_then(|(key, _)| key.upgrade()) {
             return key;
         }
-        match &registry.scope {
-            None => {
-                let scope = registry.scope.insert(Scope::Key(place.clone()));
-                tokio::spawn(self.clone().run(scope.clone()));
-            }
-            Some(Scope::Key(watched)) if *watched != place => {
-                registry.scope = Some(Scope::Database);
-                self.widened.notify_one();
-            }
-            Some(_) => {}
+        let scope = Scope::Key(place.clone());
+        if registry.scopes.is_empty() {
+            registry.scopes.push(scope);
+            tokio::spawn(self.clone().run(registry.scopes.clone()));
+        } else if registry.scopes != [Scope::Database] && !registry.scopes.contains(&scope) {
+            registry.scopes = vec![Scope::Database];
+            self.widened.notify_one();
+        }
+        if registry.recent_keys.len() <= NARROW_KEYS_MAX {
+            registry.recent_keys.insert(place.clone());
         }
         let changes = watch::Sender::new(());
         let key = Arc::new(Key { place, watch: self.clone(), changes, turn: Arc::default() });
@@ -123,54 +132,66 @@ impl SharedWatch {
     }
 
     /// Runs until no key has waiters. It survives pauses: a stale wake-up only makes a waiter read again.
-    async fn run(self: Arc<Self>, mut scope: Scope) {
-        loop {
-            let next = tokio::select! {
+    async fn run(self: Arc<Self>, mut scopes: Vec<Scope>) {
+        while !scopes.is_empty() {
+            scopes = tokio::select! {
                 biased;
-                next = self.next_scope(&scope) => next,
-                next = self.deliver(scope.clone()) => next,
+                next = self.next_scopes(&scopes) => next,
+                never = self.deliver(&scopes) => match never {},
             };
-            let Some(next) = next else { return };
-            scope = next;
         }
     }
 
-    /// Wakes waiters by the feed, and never returns.
-    async fn deliver<T>(&self, scope: Scope) -> T {
-        let mut feed = (self.open_feed)(scope);
-        while let Some(wakeup) = feed.next().await {
-            let keys = &self.lock().keys;
-            let wake = |(_, changes): &(Weak<Key>, watch::Sender<()>)| changes.send_replace(());
-            match wakeup {
-                Wakeup::All => keys.values().for_each(wake),
-                Wakeup::Keys(changed) => changed.iter().filter_map(|place| keys.get(place)).for_each(wake),
-            }
+    /// Wakes waiters by the feeds of `scopes`.
+    async fn deliver(&self, scopes: &[Scope]) -> Infallible {
+        let mut feeds = select_all(scopes.iter().cloned().map(&self.open_feed));
+        while let Some(wakeup) = feeds.next().await {
+            self.lock().wake(&wakeup);
         }
         // The service stops.
-        drop(feed);
         std::future::pending().await
     }
 
-    /// Waits until the waiters need another scope than `current`; `None` where they need no watch.
-    async fn next_scope(&self, current: &Scope) -> Option<Scope> {
+    /// Waits until the waiters need other scopes than `current`.
+    async fn next_scopes(&self, current: &[Scope]) -> Vec<Scope> {
         loop {
-            let scope = tokio::select! {
+            tokio::select! {
                 biased;
-                () = self.widened.notified() => self.lock().scope.clone(),
-                () = sleep(SHRINK_INTERVAL) => self.shrink(),
-            };
-            if scope.as_ref() != Some(current) {
-                return scope;
+                () = self.widened.notified() => {}
+                () = sleep(SHRINK_INTERVAL) => {
+                    // Read under the same lock: once it is empty, the next waiter starts another task.
+                    if self.lock().shrink().is_empty() {
+                        return Vec::new();
+                    }
+                }
+            }
+            let registry = self.lock();
+            if registry.scopes != current {
+                return registry.scopes.clone();
             }
         }
     }
+}
 
-    fn shrink(&self) -> Option<Scope> {
-        let mut registry = self.lock();
-        if registry.keys.len() <= 1 {
-            registry.scope = registry.keys.keys().next().cloned().map(Scope::Key);
+impl WaiterRegistry {
+    fn wake(&mut self, wakeup: &Wakeup) {
+        let woken: Vec<_> = match wakeup {
+            Wakeup::All => self.keys.values().collect(),
+            Wakeup::Keys(changed) => changed.iter().filter_map(|place| self.keys.get(place)).collect(),
+        };
+        self.unwanted_messages += usize::from(woken.is_empty());
+        woken.into_iter().for_each(|(_, changes)| changes.send_replace(()));
+    }
+
+    /// Narrows the scopes to the keys that had waiters in the last interval, if that pays.
+    fn shrink(&mut self) -> &[Scope] {
+        let mut wanted = std::mem::take(&mut self.recent_keys);
+        wanted.extend(self.keys.keys().take(NARROW_KEYS_MAX + 1).cloned());
+        let is_busy = std::mem::take(&mut self.unwanted_messages) >= UNWANTED_MESSAGES_MIN;
+        if wanted.len() <= 1 || (is_busy && wanted.len() <= NARROW_KEYS_MAX) {
+            self.scopes = wanted.into_iter().map(Scope::Key).collect();
         }
-        registry.scope.clone()
+        &self.scopes
     }
 }
 
@@ -229,5 +250,28 @@ mod tests {
 
         let _again = watch.register(b"again".to_vec());
         assert_eq!(feeds.recv().await.unwrap().0, Scope::Key(b"again".to_vec()));
+    }
+
+    /// A few keys share one watch, and get a stream each only while they stay the same and other keys change often.
+    #[tokio::test(start_paused = true)]
+    async fn a_few_keys_leave_a_busy_database() {
+        let (watch, mut feeds) = shared_watch();
+        let keys = [b"a", b"b"].map(|place| watch.register(place.to_vec()));
+        sleep(5 * SHRINK_INTERVAL).await;
+        let (scope, wide) = std::iter::from_fn(|| feeds.try_recv().ok()).last().unwrap();
+        assert_eq!(scope, Scope::Database);
+
+        (0..UNWANTED_MESSAGES_MIN).for_each(|_| wide.send(Wakeup::Keys(vec![b"other".to_vec()])).unwrap());
+        let ((first, _first_feed), (second, feed)) =
+            (feeds.recv().await.unwrap(), feeds.recv().await.unwrap());
+        assert_eq!([first, second], [b"a", b"b"].map(|place| Scope::Key(place.to_vec())));
+        assert!(wide.is_closed());
+        let mut changes = keys[1].changes();
+        feed.send(Wakeup::Keys(vec![b"b".to_vec()])).unwrap();
+        changes.changed().await.unwrap();
+
+        let _third = watch.register(b"c".to_vec());
+        assert_eq!(feeds.recv().await.unwrap().0, Scope::Database);
+        assert!(feed.is_closed());
     }
 }
