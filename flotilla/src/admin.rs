@@ -8,9 +8,10 @@ use crate::arguments::{NO_ANSWER_ADVICE, NODES_DEFAULT, NOTICE, nodes_help, pars
 use crate::cause::{self, Cause, Remedy};
 use crate::credentials;
 use crate::error::Error;
+use crate::escape;
 use crate::kv::Failure;
 use crate::output::OutputFormat;
-use crate::terminal::say;
+use crate::terminal::{print_data, say};
 use kvserver::service::{ChangedJson, MapJson};
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
@@ -147,11 +148,10 @@ pub(crate) fn show(
     json: &str,
     text: impl FnOnce() -> Result<String, Failure>,
 ) -> Result<(), Failure> {
-    let text = match args.output {
-        OutputFormat::Json => format!("{json}\n"),
-        OutputFormat::Text => text()?,
-    };
-    Ok(say(&text)?)
+    match args.output {
+        OutputFormat::Json => Ok(print_data(&format!("{json}\n"))?),
+        OutputFormat::Text => Ok(say(&text()?)?),
+    }
 }
 
 /// Asks the nodes until the map is as `missing` wants it, which says what is lacking while it is not, and
@@ -283,7 +283,7 @@ async fn answer(asking: &Asking, response: reqwest::Response) -> Result<Told, Fa
         return Ok(Told::Answer(body));
     }
     let problem: Value = serde_json::from_str(&body).unwrap_or_default();
-    let detail = problem["detail"].as_str().unwrap_or(&body).to_owned();
+    let detail = escape::line(problem["detail"].as_str().unwrap_or(body.trim_end()));
     let detail = Cause { why: detail, remedy: Remedy::of_status(status) }.advised();
     let failure = match problem["outcome"].as_str() {
         Some("none") if status == StatusCode::BAD_REQUEST => Failure::Usage(detail),

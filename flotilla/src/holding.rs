@@ -3,6 +3,7 @@
 
 use crate::arguments::{nodes_help, parse_time};
 use crate::credentials;
+use crate::escape;
 use crate::kv::{self, Failure};
 use crate::program::{END_TIME_MIN, Program, Unfinished, code_of};
 use crate::signals::Signals;
@@ -114,8 +115,10 @@ pub(crate) async fn lock(args: LockArgs) -> Result<ExitCode, Unfinished> {
             Some(held) => Ok(held),
             None => {
                 let holder = lock.holder().await?;
-                let holder =
-                    holder.map_or_else(|| "somebody who has just let go".into(), |holder| holder.name);
+                let holder = holder.map_or_else(
+                    || "somebody who has just let go".into(),
+                    |holder| escape::line(holder.name),
+                );
                 Err(Unfinished { code: 75, why: format!("{name} is held by {holder}") })
             }
         }

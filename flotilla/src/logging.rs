@@ -2,12 +2,14 @@
 //! kept in memory, for the console. This owns what is logged by default, and the change of that while the process runs.
 //! `filter` reads what people say of it; the other crates decide what there is to log.
 
+mod fields;
 mod filter;
 mod tail;
 
 pub(crate) use filter::canonical;
 
 use crate::error::Error;
+use fields::EscapedFields;
 use service_host::LogTail;
 use std::sync::Arc;
 use tail::TailLayer;
@@ -46,6 +48,7 @@ pub(crate) struct Log {
 /// Starts logging what `filter` names, or `default` where that is empty; in colours where the terminal shows them.
 pub(crate) fn start(filter: &str, default: &str, in_colours: bool) -> Result<Log, Error> {
     let builder = tracing_subscriber::fmt()
+        .fmt_fields(EscapedFields)
         .with_env_filter(parse(filter, default)?)
         .with_writer(std::io::stderr)
         // Those go to stderr with eprintln!, which panics once nobody reads there.

@@ -14,6 +14,7 @@ mod descriptors;
 mod dev;
 mod doctor;
 mod error;
+mod escape;
 mod exporting;
 mod figures;
 mod group;
@@ -62,7 +63,7 @@ use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
 use std::fmt::Display;
 use std::future::Future;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{self, ExitCode};
@@ -407,7 +408,7 @@ fn on_threads<T>(threads: usize, command: impl Future<Output = T>) -> Result<T, 
 
 /// One line on stderr. Where even that is closed, the exit code alone has to say it.
 fn complain(error: &dyn Display, code: ExitCode) -> ExitCode {
-    match writeln!(std::io::stderr().lock(), "flotilla: {error}") {
+    match output::write_stderr(&format!("flotilla: {error}\n")) {
         Ok(()) | Err(_) => code,
     }
 }

@@ -7,6 +7,7 @@ mod sending;
 mod showing;
 
 use crate::arguments::{nodes_help, parse_bytes, parse_time};
+use crate::escape;
 use crate::kv;
 use crate::kv::Failure;
 use crate::program::Unfinished;
@@ -233,7 +234,7 @@ fn outcome(ended: &Seen) -> Result<(), Failure> {
         }
         State::Cancelled => Err(Failure::Failed(format!("job {id} was called off"))),
         State::Failed | State::Running => {
-            let why = ended.why.as_deref().unwrap_or("nobody knows why");
+            let why = escape::line(ended.why.as_deref().unwrap_or("nobody knows why"));
             Err(Failure::Failed(format!("job {id} failed: {why}; `flotilla mapreduce logs {id}` tells more")))
         }
     }

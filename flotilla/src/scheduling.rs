@@ -1,8 +1,9 @@
 //! `flotilla schedule`: work at its time.
 
 use crate::arguments::{nodes_help, parse_time};
+use crate::escape;
 use crate::kv;
-use crate::output::write_bytes;
+use crate::output::{write_bytes, write_text};
 use crate::program::Unfinished;
 use clap::{ArgGroup, Args, Subcommand};
 use client::{Client, Error};
@@ -177,7 +178,7 @@ impl From<Error> for Refusal {
         Self(match error {
             // All that can be missing here.
             Error::NotFound => "there is no such schedule".to_owned(),
-            error => error.to_string(),
+            error => escape::line(error.to_string()),
         })
     }
 }
@@ -281,7 +282,8 @@ async fn list(schedules: &Schedules) -> Result<String, Refusal> {
     for known in schedules.all().await? {
         let state = if known.state.is_paused { "  paused" } else { "" };
         let (when, what) = (when(&known.schedule.when), what(&known.schedule.target));
-        writeln!(text, "{}  {when}  {what}{state}", known.name).expect("text can be written to a string");
+        let line = escape::line(format!("{}  {when}  {what}{state}", known.name));
+        writeln!(text, "{line}").expect("text can be written to a string");
     }
     Ok(text)
 }
@@ -294,7 +296,8 @@ async fn history(schedules: &Schedules, name: &str) -> Result<String, Refusal> {
         writeln!(text, "{}  {word}", run.id).expect("text can be written to a string");
     }
     for ended in schedules.ended(name).await? {
-        writeln!(text, "{}  {}", ended.id, outcome(&ended)).expect("text can be written to a string");
+        writeln!(text, "{}  {}", ended.id, escape::line(outcome(&ended)))
+            .expect("text can be written to a string");
     }
     Ok(text)
 }
@@ -343,9 +346,11 @@ async fn answer(client: &Client, command: Command) -> Result<String, Refusal> {
 
 pub(crate) async fn run(args: ScheduleArgs) -> Result<ExitCode, Unfinished> {
     let client = kv::connect(args.nodes.as_deref(), CALL_TIME).await?;
+    let is_program_output = matches!(args.command, Some(Command::Log(_)));
     let answered = answer(&client, args.command.unwrap_or(Command::List)).await;
     let text = answered.map_err(|Refusal(why)| Unfinished { code: 1, why })?;
-    match write_bytes(text.as_bytes()).map_err(kv::Failure::from) {
+    let written = if is_program_output { write_bytes(text.as_bytes()) } else { write_text(&text) };
+    match written.map_err(kv::Failure::from) {
         Ok(()) | Err(kv::Failure::ClosedPipe) => Ok(ExitCode::SUCCESS),
         Err(failure) => Err(failure.into()),
     }

@@ -1,6 +1,7 @@
 //! `flotilla stream`: one description of a job, as a batch, every so often, or record by record.
 
 use crate::arguments::{nodes_help, parse_time};
+use crate::escape;
 use crate::kv;
 use crate::kv::Failure;
 use crate::output::{OutputFormat, write_line};
@@ -111,7 +112,11 @@ async fn carry_out(args: StreamArgs) -> Result<(), Failure> {
         Command::Check { .. } => Ok(()),
         Command::List => {
             for job in jobs.list().await? {
-                let text = if output == OutputFormat::Json { json!(job).to_string() } else { line(&job) };
+                let text = if output == OutputFormat::Json {
+                    json!(job).to_string()
+                } else {
+                    escape::line(line(&job))
+                };
                 write_line(&text)?;
             }
             Ok(())
@@ -177,7 +182,7 @@ async fn begin(jobs: &Jobs, file: &Path, pace: Pace, output: OutputFormat) -> Re
 
 fn failure(state: &State) -> Option<String> {
     match state {
-        State::Failed { why } => Some(format!("failed: {why}")),
+        State::Failed { why } => Some(format!("failed: {}", escape::line(why))),
         State::Cancelled => Some("was stopped".to_owned()),
         State::Waiting | State::Running { .. } | State::Done { .. } => None,
     }
@@ -224,7 +229,7 @@ fn print(shown: &Shown, output: OutputFormat) -> Result<(), Failure> {
         let fields = known.map(|(name, value)| format!("{name}={}", said(value)));
         fields.chain(open).collect::<Vec<_>>().join("  ")
     };
-    shown.results.iter().try_for_each(|result| write_line(&row(result)))?;
+    shown.results.iter().try_for_each(|result| write_line(&escape::line(row(result))))?;
     if shown.has_more {
         write_line("…")?;
     }

@@ -3,9 +3,9 @@
 use crate::arguments::nodes_help;
 use crate::kv;
 use crate::kv::Failure;
-use crate::output::write_bytes;
+use crate::output::{field, write_bytes, write_stderr};
 use clap::Args;
-use client::Client;
+use client::{Client, Delivery};
 use std::io::{BufRead, stdin};
 use std::time::Duration;
 
@@ -31,6 +31,9 @@ pub(crate) struct SubArgs {
     /// Share the messages with all of this group
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
+    /// The most unacknowledged messages that this member of the group holds; 1 to 256, default 8
+    #[arg(long, value_name = "COUNT", requires = "group")]
+    prefetch: Option<u16>,
     /// Go on where this name was, on a topic that is kept: what was printed is done
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
@@ -70,6 +73,9 @@ pub(crate) async fn subscribe(args: SubArgs) -> Result<(), Failure> {
     if let Some(group) = &args.group {
         subscription = subscription.group(group);
     }
+    if let Some(count) = args.prefetch {
+        subscription = subscription.prefetch(count);
+    }
     if let Some(name) = &args.name {
         subscription = subscription.named(name);
     }
@@ -78,8 +84,15 @@ pub(crate) async fn subscribe(args: SubArgs) -> Result<(), Failure> {
     }
     let mut left = args.count.unwrap_or(u64::MAX);
     while left > 0 {
-        let message = subscription.next().await?;
-        write_bytes(&[&message.payload[..], b"\n"].concat())?;
+        let message = match subscription.receive().await? {
+            Delivery::Message(message) => message,
+            Delivery::Lost(count) => {
+                write_stderr(&format!("LOST {} {count}\n", args.topic))?;
+                continue;
+            }
+            _ => continue,
+        };
+        write_bytes(&[&field(&message.payload)[..], b"\n"].concat())?;
         if message.number.is_some() && (args.name.is_some() || args.group.is_some()) {
             subscription.done(&message).await?;
         }

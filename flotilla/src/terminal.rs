@@ -2,11 +2,26 @@
 //! saying quietly and is no error.
 
 use crate::error::Error;
-use crate::output;
+use crate::{escape, output};
+use std::io;
 
-/// Prints `text`, which brings its own line ends.
+/// Prints `text`, which brings its own line ends, with other control characters escaped.
 pub(crate) fn say(text: &str) -> Result<(), Error> {
-    match output::write_bytes(text.as_bytes()) {
+    written(output::write_text(text))
+}
+
+/// Prints data, which stays exact unless stdout is a terminal.
+pub(crate) fn print_data(data: &str) -> Result<(), Error> {
+    written(output::write_bytes(data.as_bytes()))
+}
+
+/// Prints one of the program's own control sequences, then `text` as [`say`] does.
+pub(crate) fn draw(control: &'static str, text: &str) -> Result<(), Error> {
+    written(output::write_screen(control, text))
+}
+
+fn written(result: io::Result<()>) -> Result<(), Error> {
+    match result {
         Err(error) if !output::is_closed_pipe(&error) => {
             Err(Error::Failed(format!("cannot write to stdout: {error}")))
         }
@@ -38,8 +53,9 @@ pub(crate) fn human_time(ms: u64) -> String {
     }
 }
 
-/// `rows` in columns as wide as their widest cell, two spaces between them.
+/// `rows` in columns as wide as their widest cell, two spaces between them. Control characters in cells are escaped.
 pub(crate) fn columns(rows: &[Vec<String>]) -> String {
+    let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(escape::line).collect()).collect();
     let count = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
         let cells = rows.iter().filter(|row| column + 1 < row.len());
@@ -47,7 +63,7 @@ pub(crate) fn columns(rows: &[Vec<String>]) -> String {
     };
     let widths: Vec<usize> = (0..count).map(width).collect();
     let mut text = String::new();
-    for row in rows {
+    for row in &rows {
         let mut line = String::new();
         for (cell, width) in row.iter().zip(&widths) {
             line.push_str(&format!("{cell:<width$}  "));
@@ -71,6 +87,13 @@ mod tests {
         for (ms, text) in [(999, "0s"), (61_000, "1m1s"), (7_260_000, "2h1m"), (90_000_000, "1d1h")] {
             assert_eq!(human_time(ms), text);
         }
+    }
+
+    /// A cell cannot begin another row, and its column is as wide as its escaped text.
+    #[test]
+    fn cells_are_escaped() {
+        let rows = [["a\nb", "1"], ["c", "\x1b"]].map(|row| row.map(String::from).to_vec());
+        assert_eq!(columns(&rows), "a\\nb  1\nc     \\u001b\n");
     }
 
     /// A long last cell, such as an error, does not push the other rows apart.

@@ -9,7 +9,7 @@ use crate::figures::Figures;
 use crate::output::OutputFormat;
 use crate::signals::Signals;
 use crate::status::{Asker, get_bytes};
-use crate::terminal::say;
+use crate::terminal::{draw, say};
 use scene::{Moment, Scene};
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -68,19 +68,19 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Error> {
         return Ok(ExitCode::SUCCESS);
     }
     let mut signals = Signals::catch()?;
-    say(OPEN_PAGE)?;
+    draw(OPEN_PAGE, "")?;
     let shown = async {
-        say(&format!("{OVER_THE_LAST}looks at {} nodes for {:?}", before.reports.len(), args.interval))?;
+        draw(OVER_THE_LAST, &format!("looks at {} nodes for {:?}", before.reports.len(), args.interval))?;
         loop {
             sleep_until(before.at + args.interval).await;
             // Who has lost all nodes for a moment is told so, and goes on.
             match look(&asker).await {
                 Ok(after) => {
-                    say(&format!("{OVER_THE_LAST}{}", Scene::between(&before, &after).to_text()))?;
+                    draw(OVER_THE_LAST, &Scene::between(&before, &after).to_text())?;
                     before = after;
                 }
                 Err(error) => {
-                    say(&format!("{OVER_THE_LAST}{error}\n"))?;
+                    draw(OVER_THE_LAST, &format!("{error}\n"))?;
                     before.at = Instant::now();
                 }
             }
@@ -90,7 +90,7 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Error> {
         ended = shown => ended,
         _ = signals.recv() => Ok(()),
     };
-    say(CLOSE_PAGE)?;
+    draw(CLOSE_PAGE, "")?;
     ended.map(|()| ExitCode::SUCCESS)
 }
 

@@ -3,6 +3,7 @@
 //! one idea has one name, and a script that uses another is told so.
 
 use crate::likeness::nearest;
+use crate::{escape, output};
 use clap::Parser;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -74,6 +75,14 @@ pub(crate) fn parse<C: Parser>(arguments: Vec<OsString>) -> C {
     C::try_parse_from(&arguments).unwrap_or_else(|mut error| {
         let words: Vec<&str> = arguments.iter().skip(1).filter_map(|argument| argument.to_str()).collect();
         guide(&mut error, &words, &C::command());
+        // clap would repeat the argument as it is, and a script may have taken it from another user's data.
+        if error.use_stderr()
+            && arguments.iter().any(|argument| argument.to_string_lossy().contains(escape::is_control))
+        {
+            match output::write_stderr(&error.render().to_string()) {
+                Ok(()) | Err(_) => std::process::exit(error.exit_code()),
+            }
+        }
         error.exit()
     })
 }

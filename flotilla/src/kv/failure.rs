@@ -2,6 +2,7 @@
 
 use crate::cause::Remedy;
 use crate::error::Error;
+use crate::escape;
 use crate::output::is_closed_pipe;
 use crate::signals::Signal;
 use client::Code;
@@ -67,7 +68,9 @@ impl From<client::Error> for Failure {
         match (Remedy::of(&error), error) {
             (_, client::Error::NotFound) => Self::NotFound,
             (_, client::Error::VersionMismatch { current }) => Self::VersionMismatch(current),
-            (_, error @ client::Error::Indeterminate { .. }) => Self::Unknown(error.to_string()),
+            (_, error @ client::Error::Indeterminate { .. }) => {
+                Self::Unknown(escape::line(error.to_string()))
+            }
             (_, client::Error::Config { field: "seeds", reason }) => {
                 Self::Usage(format!("--nodes is wrong: {reason}"))
             }
@@ -77,12 +80,12 @@ impl From<client::Error> for Failure {
             (Some(remedy), client::Error::Config { reason, .. }) => {
                 Self::Failed(format!("{reason}; {}", remedy.advice()))
             }
-            (Some(remedy), error) => Self::Failed(format!("{error}; {}", remedy.advice())),
+            (Some(remedy), error) => Self::Failed(escape::line(format!("{error}; {}", remedy.advice()))),
             // The message says what is wrong, and mostly that is not what was typed.
             (_, client::Error::Rejected { code: Code::BadRequest | Code::NotFound, message }) => {
-                Self::Failed(message)
+                Self::Failed(escape::line(message))
             }
-            (_, error) => Self::Failed(error.to_string()),
+            (_, error) => Self::Failed(escape::line(error.to_string())),
         }
     }
 }

@@ -6,13 +6,13 @@
 
 use super::progress::bar;
 use super::{Failure, bytes, key_parser, single};
-use crate::output::{OutputFormat, write_line};
+use crate::output::{OutputFormat, write_line, write_stderr};
 use crate::signals::{Signal, Signals};
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use client::{Client, Error, Expect, Operation, Outcome, Page, Range};
 use serde_json::json;
 use std::ffi::OsString;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::pin::pin;
 
 pub(crate) const HELP: &str = "Examples:
@@ -141,9 +141,7 @@ fn shown(key: &[u8]) -> String {
 /// Asks on the terminal.
 pub(crate) async fn confirm(question: String) -> Result<(), Failure> {
     let asked = tokio::task::spawn_blocking(move || {
-        let mut terminal = std::io::stderr().lock();
-        terminal.write_all(question.as_bytes())?;
-        terminal.flush()?;
+        write_stderr(&question)?;
         let mut answer = String::new();
         std::io::stdin().read_line(&mut answer).map(|_| answer)
     });

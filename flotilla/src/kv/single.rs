@@ -2,7 +2,7 @@
 
 use super::Failure;
 use crate::arguments::parse_time;
-use crate::output::{JsonPair, OutputFormat, write_bytes, write_line, write_value};
+use crate::output::{JsonPair, OutputFormat, field, write_bytes, write_line, write_value};
 use clap::Args;
 use client::{Client, Deleted, Expect, LeaseId, Range, Record, Transaction, Version, Written};
 use serde_json::{Value as Json, json};
@@ -115,7 +115,7 @@ pub(crate) async fn put_next(
 ) -> Result<(), Failure> {
     let numbered = client.put_next(prefix, value.read().await?).await?;
     match output {
-        OutputFormat::Text => write_bytes(&[&numbered.key[..], b"\n"].concat())?,
+        OutputFormat::Text => write_bytes(&[&field(&numbered.key)[..], b"\n"].concat())?,
         OutputFormat::Json => {
             let JsonPair { key, b64, .. } = JsonPair::new(&numbered.key, b"");
             let line =
@@ -208,10 +208,10 @@ pub(crate) async fn scan(
 fn render(output: OutputFormat, record: &Record, keys_only: bool, lines: &mut Vec<u8>) {
     match output {
         OutputFormat::Text => {
-            lines.extend_from_slice(&record.key);
+            lines.extend_from_slice(&field(&record.key));
             if !keys_only {
                 lines.push(b'\t');
-                lines.extend_from_slice(&record.value);
+                lines.extend_from_slice(&field(&record.value));
             }
         }
         OutputFormat::Json => {

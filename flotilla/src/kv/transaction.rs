@@ -2,7 +2,7 @@
 
 use super::Failure;
 use super::single::ValueArgs;
-use crate::output::{JsonPair, OutputFormat, write_bytes, write_line};
+use crate::output::{JsonPair, OutputFormat, field, write_bytes, write_line};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Client, Expect, LeaseId, Revision, Transaction, Version};
@@ -146,7 +146,7 @@ pub(super) async fn run(
         let key = bytes(&action.key, action.b64)?;
         match (output, found) {
             (OutputFormat::Text, Some(found)) => {
-                write_bytes(&[&key[..], b"\t", &found.bytes, b"\n"].concat())?;
+                write_bytes(&[&field(&key)[..], b"\t", &field(&found.bytes), b"\n"].concat())?;
             }
             (OutputFormat::Text, None) => {}
             (OutputFormat::Json, Some(found)) => {

@@ -1,7 +1,7 @@
 //! `flotilla kv watch`: a line for each change, until it is stopped.
 
 use super::{Failure, bytes};
-use crate::output::{JsonPair, OutputFormat, write_bytes, write_line};
+use crate::output::{JsonPair, OutputFormat, field, write_bytes, write_line};
 use client::{Change, ChangeKind, Client, Watched};
 use serde_json::json;
 use std::ffi::OsString;
@@ -68,7 +68,7 @@ fn line(change: &Change) -> Vec<u8> {
     let name: &[u8] = if change.kind == ChangeKind::Delete { b"delete" } else { b"put" };
     let value = change.value.as_deref();
     let parts = [Some(name), Some(&change.key), value];
-    let mut line = parts.into_iter().flatten().collect::<Vec<_>>().join(&b'\t');
+    let mut line = parts.into_iter().flatten().map(field).collect::<Vec<_>>().join(&b'\t');
     line.push(b'\n');
     line
 }

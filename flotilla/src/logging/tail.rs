@@ -1,5 +1,6 @@
 //! The way of the log's lines into its tail, which the console shows: the same events that are printed, as plain text.
 
+use crate::escape;
 use raftstore::{Clock, SystemClock};
 use service_host::{LogLine, LogTail};
 use std::fmt::{self, Debug, Write};
@@ -59,7 +60,7 @@ struct PlainText(String);
 impl Write for PlainText {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         for char in text.chars() {
-            match char.is_control() {
+            match escape::is_control(char) {
                 true => self.0.extend(char.escape_default()),
                 false => self.0.push(char),
             }

@@ -7,11 +7,11 @@ mod streaming;
 use super::{check_workers, outcome, showing};
 use crate::kv;
 use crate::kv::Failure;
+use crate::output::write_stderr;
 use clap::Args;
 use files::Root;
 use service_mapreduce::{Jobs, Seen, State};
 use std::collections::BTreeMap;
-use std::io::{Write, stderr};
 use std::path::PathBuf;
 use streaming::Streaming;
 
@@ -74,7 +74,7 @@ pub(super) async fn run(args: HadoopArgs, nodes: Option<&str>) -> Result<(), Fai
 /// A line as Hadoop's log has it, but for the time, which callers do not read.
 fn tell(message: &str) {
     // Where nobody hears it, the job's end says enough.
-    drop(writeln!(stderr().lock(), "- INFO mapreduce.Job: {message}"));
+    drop(write_stderr(&format!("- INFO mapreduce.Job: {message}\n")));
 }
 
 fn progress(seen: &Seen) -> String {
@@ -104,6 +104,6 @@ async fn explain(jobs: &Jobs, ended: &Seen) {
     let failed = tasks.iter().find(|task| matches!(task.state, service_work::State::Failed { .. }));
     let Some(task) = failed else { return };
     for line in jobs.log(&ended.id, &task.order.name, task.attempt, 0).await.unwrap_or_default() {
-        drop(writeln!(stderr().lock(), "{}", line.text));
+        drop(write_stderr(&format!("{}\n", line.text)));
     }
 }

@@ -1,8 +1,9 @@
 //! How far a job is, on one line of the terminal that is written anew.
 
+use crate::output::write_status_line;
 use crate::terminal::human_time;
 use service_mapreduce::{Seen, Share};
-use std::io::{IsTerminal, Write, stderr};
+use std::io::{IsTerminal, stderr};
 
 /// See the module. Where the errors go to a file, nothing is shown.
 pub(super) struct Progress {
@@ -20,7 +21,7 @@ impl Progress {
         let line = line(&self.id, seen);
         if self.is_shown && line != self.last {
             // What cannot be shown is not waited for.
-            self.is_shown = write!(stderr().lock(), "\r\x1b[K{line}").is_ok();
+            self.is_shown = write_status_line(&line).is_ok();
             self.last = line;
         }
     }
@@ -28,7 +29,7 @@ impl Progress {
     /// Leaves the line to others.
     pub(super) fn end(&mut self) {
         if self.is_shown && !std::mem::take(&mut self.last).is_empty() {
-            self.is_shown = write!(stderr().lock(), "\r\x1b[K").is_ok();
+            self.is_shown = write_status_line("").is_ok();
         }
     }
 }

@@ -1,37 +1,33 @@
 //! What people are told of jobs.
 
 use super::about;
+use crate::escape;
 use crate::kv::Failure;
-use crate::output::write_bytes;
+use crate::output::{write_line, write_text};
 use crate::terminal::{columns, human_time};
 use service_mapreduce::{Jobs, Seen};
 use service_work::State as Task;
 use std::fmt::Write;
 
 pub(super) fn say(text: &str) -> Result<(), Failure> {
-    Ok(write_bytes(text.as_bytes())?)
+    Ok(write_text(text)?)
 }
 
 pub(super) async fn list(jobs: &Jobs) -> Result<(), Failure> {
     let mut rows = vec![["JOB", "STATE", "WHAT", "OUTPUT"].map(str::to_owned).to_vec()];
     rows.extend(jobs.list().await?.into_iter().map(|Seen { id, job, state, .. }| {
-        vec![id, state.word().to_owned(), plain(&job.title()), job.output.display().to_string()]
+        vec![id, state.word().to_owned(), job.title(), job.output.display().to_string()]
     }));
     say(&columns(&rows))
 }
 
-/// Text without what would move the cursor.
-fn plain(text: &str) -> String {
-    text.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).collect()
-}
-
 pub(super) async fn show(jobs: &Jobs, id: &str) -> Result<(), Failure> {
     let seen = jobs.look(id).await?.ok_or(client::Error::NotFound).map_err(|error| about(id, error))?;
-    let mut text = format!("job {id}: {}, {}\n", plain(&seen.job.title()), seen.state.word());
+    let mut text = format!("job {id}: {}, {}\n", escape::line(seen.job.title()), seen.state.word());
     let mut add =
         |line: std::fmt::Arguments<'_>| writeln!(text, "{line}").expect("text can be written to a string");
     if let Some(why) = &seen.why {
-        add(format_args!("{}", plain(why)));
+        add(format_args!("{}", escape::line(why)));
     }
     for (what, share) in [("mapped", seen.maps), ("reduced", seen.reduces)] {
         if let Some(share) = share {
@@ -42,14 +38,14 @@ pub(super) async fn show(jobs: &Jobs, id: &str) -> Result<(), Failure> {
         add(format_args!("time left: about {}", human_time(left_ms)));
     }
     for (name, amount) in &seen.counters {
-        add(format_args!("{amount:>16}  {}", plain(name)));
+        add(format_args!("{amount:>16}  {}", escape::line(name)));
     }
     let mut rows = Vec::new();
     for task in jobs.tasks(id).await? {
         let about = match &task.state {
             Task::Running { worker, .. } => worker.clone(),
-            Task::Failed { why } => plain(why),
-            _ => task.why.as_deref().map(plain).unwrap_or_default(),
+            Task::Failed { why } => why.clone(),
+            _ => task.why.clone().unwrap_or_default(),
         };
         rows.push(vec![
             task.order.name,
@@ -73,7 +69,7 @@ pub(super) async fn logs(jobs: &Jobs, id: &str, wanted: Option<&str>) -> Result<
         }
         for attempt in 1..=task.attempt {
             for line in jobs.log(id, name, attempt, 0).await? {
-                say(&format!("{name} {attempt}: {}\n", plain(&line.text)))?;
+                write_line(&format!("{name} {attempt}: {}", line.text))?;
             }
         }
     }

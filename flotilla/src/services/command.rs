@@ -3,7 +3,7 @@
 use super::all;
 use crate::arguments::{nodes_help, parse_time};
 use crate::kv::{self, Failure};
-use crate::terminal::say;
+use crate::terminal::{print_data, say};
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches, Subcommand};
 use std::sync::Arc;
@@ -36,12 +36,22 @@ impl ServiceArgs {
                 tracing::debug!(%error, "nobody reads what this command says");
             }
         });
+        let print = if self.prints_data() { print_data } else { say };
         let said = match command.run_alone(&self.words, tell) {
             Some(said) => said.await,
             None => command.run(kv::connect(self.nodes.as_deref(), self.timeout).await?, self.words).await,
         };
         let said = said.map_err(|error| Failure::Failed(error.to_string()))?;
-        Ok(say(&said)?)
+        Ok(print(&said)?)
+    }
+
+    /// Whether the command prints a program's output or a stored document, which a file or pipe must receive exactly.
+    fn prints_data(&self) -> bool {
+        let mut words = self.words.iter().map(String::as_str).filter(|word| !word.starts_with("--"));
+        matches!(
+            (&*self.service, words.next(), words.next()),
+            ("work", Some("run" | "log"), Some(_)) | ("balancer", None, _)
+        )
     }
 }
 

@@ -1,7 +1,9 @@
 //! The commands that ask a cluster, against real processes: what they say of one that is whole, half dead or absent.
 
 use serde_json::Value;
-use tests::{Cluster, Node, Ports, Run, Shape, eventually, run};
+use std::process::Stdio;
+use tests::{Cluster, Node, PATIENCE, Ports, Run, Shape, binary, eventually, run};
+use tokio::process::Command;
 
 /// The text that `run` wrote.
 fn stdout(run: &Run) -> String {
@@ -118,4 +120,74 @@ async fn limits_are_the_clusters() {
     assert!(larger.stderr.contains("value is longer than 1500000 bytes: 1500007"), "{}", larger.stderr);
     let got = run(["kv", "get", "large", "--nodes", &nodes]).await;
     assert_eq!(got.stdout.len(), VALUE_BYTES_MAX, "{}", got.stderr);
+}
+
+/// What a command writes to a terminal, on stdout and stderr. `script` of util-linux provides the terminal.
+async fn on_terminal(args: &[&str]) -> String {
+    let program = binary().to_str().expect("the binary's path is text");
+    let words: Vec<String> = [program].iter().chain(args).map(|word| format!("'{word}'")).collect();
+    let mut script = Command::new("script");
+    script.args(["-qc", &words.join(" "), "/dev/null"]).env("SHELL", "/bin/sh").env("TERM", "dumb");
+    let output =
+        tokio::time::timeout(PATIENCE, script.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+    let output = output.expect("the command ends in time").expect("script can be started");
+    String::from_utf8(output.stdout).expect("a terminal receives UTF-8").replace("\r\n", "\n")
+}
+
+/// No command lets a user's control characters reach a terminal. Listings and errors escape them in a pipe too, and data in a
+/// pipe keeps its bytes.
+#[tokio::test(flavor = "multi_thread")]
+async fn control_characters_are_escaped() {
+    const TEXT: &str = "a\x1b[2J\r\x7f\u{9b}\u{202e}z";
+    const ESCAPED: &str = r"a\u001b[2J\r\u007f\u009b\u202ez";
+    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let nodes = cluster.seeds().join(",");
+    let scratch = |name: &str| cluster.directory().join(name).display().to_string();
+    let lending = Ports::take(1);
+    let mut worker = Command::new(binary());
+    worker.args(["worker", "--nodes", &nodes, "--folder", &scratch("worker"), "--lend", &lending.address(0)]);
+    let worker = worker.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+    let _worker = worker.spawn().expect("a worker starts");
+    let (two_lines, file) = (format!("{TEXT}\nforged"), scratch("text"));
+    std::fs::write(&file, TEXT).expect("the test's directory can be written");
+    let nodes = format!("--nodes={nodes}");
+    for words in [
+        &["kv", &nodes, "put", TEXT, &two_lines][..],
+        &["schedule", &nodes, "add", "tidy", "--every", "1h", "--", "echo", &two_lines],
+        &["work", &nodes, "--timeout", "50s", "run", "first", "--", "true"],
+    ] {
+        let done = run(words).await;
+        assert_eq!(done.code(), Some(0), "{words:?}: {}", done.stderr);
+    }
+    let is_plain = |shown: &str| {
+        shown.contains(ESCAPED) && !shown.contains(['\x1b', '\r', '\x7f', '\u{9b}', '\u{202e}'])
+    };
+
+    for words in [
+        &["schedule", &nodes][..],
+        &["work", &nodes, "run", "fails", "--", "sh", "-c", &format!("cat {file}; exit 1")],
+        &["balancer", &nodes, "set", TEXT],
+    ] {
+        let (shown, piped) = (on_terminal(words).await, run(words).await);
+        let piped = stdout(&piped) + &piped.stderr;
+        assert!(is_plain(&shown) && is_plain(&piped), "{words:?}: {shown:?} {piped:?}");
+        assert!(!shown.contains("\nforged") && !piped.contains("\nforged"), "{words:?}: {shown:?}");
+    }
+
+    let shown = on_terminal(&["token", "revoke", TEXT]).await;
+    assert!(shown.contains(r"\u009b\u202ez") && !shown.contains(['\x1b', '\u{9b}', '\u{202e}']), "{shown:?}");
+
+    let json = serde_json::to_string(TEXT).expect("text is JSON");
+    for (words, exact) in [
+        (&["kv", &nodes, "get", TEXT][..], two_lines.as_str()),
+        (&["kv", &nodes, "scan"], &format!("{TEXT}\t{two_lines}\n")),
+        (&["kv", &nodes, "scan", "--output", "json"], &json),
+        (&["kv", &nodes, "export", "-", "--format", "jsonl"], &json),
+        (&["work", &nodes, "run", "prints", "--", "cat", &file], TEXT),
+        (&["mapreduce", "hadoop", "--root", &scratch("hdfs"), "fs", "-cat", &file], TEXT),
+    ] {
+        let (shown, piped) = (on_terminal(words).await, stdout(&run(words).await));
+        assert!(is_plain(&shown) && piped.contains(exact), "{words:?}: {shown:?} {piped:?}");
+    }
+    assert_eq!(on_terminal(&["kv", &nodes, "scan"]).await, format!("{ESCAPED}\t{ESCAPED}\\nforged\n"));
 }

@@ -2,9 +2,10 @@
 //! one: incomplete, it leaves nothing behind. Only a regular file is ever replaced, a device or a pipe never.
 
 use crate::kv::Failure;
+use crate::output::DataWriter;
 use rustix::fs::{AtFlags, CWD, linkat};
 use std::fs::{File, OpenOptions, Permissions};
-use std::io::{self, BufWriter, ErrorKind, Stdout, Write};
+use std::io::{self, BufWriter, ErrorKind, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -20,7 +21,7 @@ const UNNAMED: Option<u32> = Some(rustix::fs::OFlags::TMPFILE.bits());
 const UNNAMED: Option<u32> = None;
 
 pub(super) enum Target {
-    Stdout(BufWriter<Stdout>),
+    Stdout(BufWriter<DataWriter>),
     File {
         /// Where it goes once it is complete, links resolved.
         place: PathBuf,
@@ -33,7 +34,7 @@ pub(super) enum Target {
 
 impl Target {
     pub(super) fn stdout() -> Self {
-        Self::Stdout(BufWriter::new(io::stdout()))
+        Self::Stdout(BufWriter::new(DataWriter::default()))
     }
 
     /// A file that takes the place of `place`, or of what `place` links to.

@@ -1,10 +1,10 @@
 //! `hadoop fs …` on folders.
 
 use crate::kv::Failure;
-use crate::output::write_bytes;
+use crate::output::{DataWriter, write_bytes};
 use jiff::Timestamp;
 use std::fs::{self, File, Metadata};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 
@@ -43,9 +43,11 @@ pub(super) fn act(root: &Root, words: &[&str]) -> Result<(), Failure> {
         ("-get" | "-copyToLocal", [names @ .., to]) if !names.is_empty() => {
             each(root, names, "get", |from| copy(from, Path::new(to)))
         }
-        ("-cat" | "-text", names) => {
-            each(root, names, "cat", |path| io::copy(&mut File::open(path)?, &mut io::stdout()).map(drop))
-        }
+        ("-cat" | "-text", names) => each(root, names, "cat", |path| {
+            let mut stdout = DataWriter::default();
+            io::copy(&mut File::open(path)?, &mut stdout)?;
+            stdout.flush()
+        }),
         ("-rm" | "-rmr", names) => each(root, names, "rm", |path| {
             let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
             removed.or_else(|error| {
