@@ -34,7 +34,7 @@ pub trait TimeSource: fmt::Debug + Send + Sync + 'static {
     /// The time, if it is known without waiting.
     fn cached(&self) -> Option<ClusterTime>;
 
-    /// The time, from the cluster if necessary.
+    /// The time by a reading that begins after this call.
     fn fetch(&self) -> BoxFuture<'_, Result<ClusterTime, Error>>;
 }
 
@@ -99,10 +99,19 @@ impl Client {
     /// # Errors
     /// [`Error::Unavailable`] where no node reaches a quorum in time, [`Error::Rejected`] where the token is refused.
     pub async fn time(&self) -> Result<ClusterTime, Error> {
-        let (_, terms) = self.parts();
-        if let Some(time) = terms.time_source.as_ref().and_then(|source| source.cached()) {
-            return Ok(time);
+        match self.parts().1.time_source.as_ref().and_then(|source| source.cached()) {
+            Some(time) => Ok(time),
+            None => self.fresh_time().await,
         }
+    }
+
+    /// The same without a cache, for the start of a deadline. A cache lags after a suspension that none of its machine's clocks
+    /// shows: that only delays what is judged by it, but would shorten what is stamped with it.
+    ///
+    /// # Errors
+    /// As [`time`](Self::time).
+    pub async fn fresh_time(&self) -> Result<ClusterTime, Error> {
+        let (_, terms) = self.parts();
         let fetch = match &terms.time_source {
             Some(source) => source.fetch(),
             None => Box::pin(self.request_time()),

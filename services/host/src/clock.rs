@@ -18,7 +18,7 @@ pub use majority::CLOCK_SKEW_MS_MAX;
 pub use monitor::{CLOCK_PATH, ClockSkew, NodeClock};
 
 use crate::environment::Environment;
-use crate::pause::{GAP_MS_MAX, PauseDetector};
+use crate::pause::PauseDetector;
 use anchor::{Anchor, AnchorStore, StoredAnchor};
 use client::{Client, ClusterTime, Error, TimeSource};
 use estimate::{Estimate, Reading, VALIDITY};
@@ -48,7 +48,7 @@ const FAST_POLLS: u32 = 10;
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The cluster's time of day is corrected when it is further from most nodes' clocks, in milliseconds.
-const OFFSET_TOLERANCE_MS: u64 = 20;
+const OFFSET_TOLERANCE_MS: u64 = 50;
 
 /// A reading that is so many milliseconds before an earlier one of the same lease shows that the lease was kept alive.
 const REWIND_MS_MAX: u64 = 60_000;
@@ -75,6 +75,9 @@ struct Cache {
     last: Option<(Anchor, Reading)>,
     /// The count of pauses when that reading began. It is not used after another.
     pause_count: u64,
+    /// The number of the refresh that took it.
+    refresh: u64,
+    refreshes_started: u64,
     is_refreshing: bool,
 }
 
@@ -129,6 +132,7 @@ impl ClusterClock {
     fn start_refresh(&self, cache: &mut Cache) {
         let Some(this) = self.this.upgrade().filter(|_| !cache.is_refreshing) else { return };
         cache.is_refreshing = true;
+        cache.refreshes_started += 1;
         tokio::spawn(async move {
             let error = this.refresh().await.err();
             if let Some(error) = &error {
@@ -146,10 +150,10 @@ impl ClusterClock {
         if !self.monitor.is_current() || self.monitor.addresses().is_empty() {
             self.monitor.poll().await;
         }
-        let stored = self.store.load().await?;
-        let Some(anchor) = stored.anchor else { return self.anchor_anew(stored).await };
-        let reading = self.store.read(anchor, &self.monitor.addresses()).await?;
-        let Some(reading) = reading.filter(|reading| !self.is_rewound(anchor, *reading)) else {
+        let (stored, reading) = self.load_and_read().await?;
+        let usable =
+            stored.anchor.zip(reading).filter(|(anchor, reading)| !self.is_rewound(*anchor, *reading));
+        let Some((anchor, reading)) = usable else {
             return self.anchor_anew(stored).await;
         };
         let reading = self.correct_offset(stored, anchor, reading).await;
@@ -158,6 +162,19 @@ impl ClusterClock {
             self.store.create(stored, reading).await?;
         }
         Ok(())
+    }
+
+    /// The stored anchor, and the time by its lease. Both are read at once as long as the anchor stays the same.
+    async fn load_and_read(&self) -> Result<(StoredAnchor, Option<Reading>), Error> {
+        let addresses = self.monitor.addresses();
+        let read = async |anchor: Option<Anchor>| match anchor {
+            Some(anchor) => self.store.read(anchor, &addresses).await,
+            None => Ok(None),
+        };
+        let expected = self.lock().last.map(|(anchor, _)| anchor);
+        let (stored, reading) = tokio::join!(self.store.load(), read(expected));
+        let stored = stored?;
+        Ok((stored, if stored.anchor == expected { reading } else { read(stored.anchor).await }?))
     }
 
     /// Whether a caller has kept the clock's lease alive, which turns the clock back to the lease's start.
@@ -210,11 +227,8 @@ impl ClusterClock {
 
     fn remember(&self, anchor: Anchor, reading: Reading, pause_count: u64) {
         let mut cache = self.lock();
-        // Cluster time that has run ahead of this machine's clocks shows that they stood still.
-        let expected_ms = cache.last.map(|(_, last)| last.extrapolate(reading.at).latest_ms());
-        let gap_ms =
-            expected_ms.map_or(0, |expected_ms| reading.time.earliest_ms().saturating_sub(expected_ms));
-        if gap_ms > GAP_MS_MAX && cache.pause_count == pause_count {
+        let gap_ms = cache.last.and_then(|(_, last)| reading.gap_since(last));
+        if let Some(gap_ms) = gap_ms.filter(|_| cache.pause_count == pause_count) {
             self.pauses.report(gap_ms);
         }
         match &mut cache.estimate {
@@ -222,6 +236,7 @@ impl ClusterClock {
             None => cache.estimate = Some(Estimate::new(reading)),
         }
         (cache.last, cache.pause_count) = (Some((anchor, reading)), pause_count);
+        cache.refresh = cache.refreshes_started;
     }
 
     fn lock(&self) -> MutexGuard<'_, Cache> {
@@ -247,34 +262,39 @@ fn wall_offset_by(majority: WallRange, reading: Reading) -> Option<i64> {
     })
 }
 
+impl Cache {
+    /// The time and the age of the last reading, unless that is too old or from before a pause.
+    fn valid_time(&self, pause_count: u64) -> Option<(ClusterTime, Duration)> {
+        let (estimate, now) = (self.estimate.as_ref()?, Instant::now());
+        let age = estimate.age(now);
+        (self.pause_count == pause_count && age <= VALIDITY).then(|| (estimate.time(now), age))
+    }
+}
+
 impl TimeSource for ClusterClock {
     fn cached(&self) -> Option<ClusterTime> {
         let (pause_count, mut cache) = (self.pauses.count(), self.lock());
-        let now = Instant::now();
-        let estimate = cache.estimate.as_ref().filter(|_| cache.pause_count == pause_count);
-        let valid = estimate
-            .map(|estimate| (estimate.age(now), estimate.time(now)))
-            .filter(|(age, _)| *age <= VALIDITY);
-        if valid.is_none_or(|(age, _)| age > REFRESH_AGE) {
+        let (time, age) = cache.valid_time(pause_count)?;
+        if age > REFRESH_AGE {
             self.start_refresh(&mut cache);
         }
-        valid.map(|(_, time)| time)
+        Some(time)
     }
 
     fn fetch(&self) -> BoxFuture<'_, Result<ClusterTime, Error>> {
         Box::pin(async {
-            let mut refreshed = self.refreshed.subscribe();
-            let mut refusal = None;
+            let (mut refreshed, started) = (self.refreshed.subscribe(), self.lock().refreshes_started);
             loop {
-                if let Some(time) = self.cached() {
+                self.start_refresh(&mut self.lock());
+                refreshed.changed().await.expect("the clock holds the sender");
+                let (pause_count, cache) = (self.pauses.count(), self.lock());
+                if let Some((time, _)) = cache.valid_time(pause_count).filter(|_| cache.refresh > started) {
                     return Ok(time);
                 }
-                if let Some(refusal) = refusal {
-                    return Err(refusal);
-                }
-                refreshed.changed().await.expect("the clock holds the sender");
                 // The caller's deadline ends the wait for a quorum; a refusal would only be repeated.
-                refusal = refreshed.borrow().clone().filter(|error| matches!(error, Error::Rejected { .. }));
+                if let Some(refusal @ Error::Rejected { .. }) = &*refreshed.borrow() {
+                    return Err(refusal.clone());
+                }
             }
         })
     }

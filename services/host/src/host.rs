@@ -95,6 +95,15 @@ impl Host {
         self.client().time().await
     }
 
+    /// The same by a new reading, which costs a round trip to a quorum and is shared by concurrent callers. For the start of a
+    /// deadline: it also finds, and [counts](Self::pause_count), a pause that none of this machine's clocks has shown.
+    ///
+    /// # Errors
+    /// As [`Client::time`].
+    pub async fn fresh_time(&self) -> Result<ClusterTime, client::Error> {
+        self.client().fresh_time().await
+    }
+
     /// How often this process has been paused for more than a second, a pause that has just ended included.
     pub fn pause_count(&self) -> u64 {
         self.node.pauses.count()

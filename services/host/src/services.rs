@@ -247,5 +247,5 @@ async fn cluster_time(
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<ClusterTime>, Problem> {
     caller.may(Right::Read, What::Anything)?;
-    Ok(Json(host.time().await?))
+    Ok(Json(host.fresh_time().await?))
 }

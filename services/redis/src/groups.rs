@@ -266,6 +266,7 @@ pub(crate) fn xreadgroup(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
             }
             for (place, bytes) in new {
                 if !read.needs_no_answer {
+                    view.starts_duration = true;
                     let pending = Pending {
                         delivered_ms: view.time.latest_ms(),
                         deliveries: 1,
@@ -378,6 +379,7 @@ fn claim(
     id: Id,
     claimed: Pending,
 ) -> Result<Option<Bytes>, Stop> {
+    view.starts_duration = true;
     let place = of_group(name, &id.place());
     let found = view.item(stream, ENTRIES, &id.place())?;
     match found {

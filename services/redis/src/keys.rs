@@ -41,6 +41,7 @@ pub(crate) fn kind_of(head: &Head) -> &'static str {
 }
 
 fn expire_at(view: &mut View<'_>, arguments: &[Bytes], (unit, is_span): (i64, bool), command: &str) -> Done {
+    view.starts_duration |= is_span;
     let until = integer(&arguments[1])?
         .checked_mul(unit)
         .and_then(|ms| deadline::from_client(view.time, ms, is_span));

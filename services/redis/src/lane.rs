@@ -4,7 +4,8 @@
 //! has gone on in another way, a transaction that was not answered cannot take effect any more.
 //!
 //! A transaction is conditional on the heads that it has read, but the store cannot check the time that it has used. So the lane
-//! computes a batch again if the process was paused, or a deadline in the batch has passed, before the commit.
+//! computes a batch again if the process was paused, or a deadline in the batch has passed, before the commit. A batch that starts
+//! a duration first takes a fresh reading of the clock, which also finds a pause that the machine's clocks have not shown.
 
 use crate::deadline::commit_wait;
 use crate::engine::{Commands, Told, Unit, carry_out};
@@ -203,7 +204,10 @@ impl Lane {
             let ahead: Vec<(&At, &Change)> = changes.iter().filter(|(at, _)| is_begun(at)).collect();
             markers = self.write_ahead(&ahead, begun, *time).await?;
         }
-        let now = self.host.time().await?;
+        let now = match tried.viewed.starts_duration {
+            true => self.host.fresh_time().await?,
+            false => self.host.time().await?,
+        };
         if tried.must_be_recomputed(now, self.host.pause_count(), recomputes)? {
             return Ok(Committed::Outdated);
         }

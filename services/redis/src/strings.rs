@@ -21,7 +21,12 @@ fn within(length: usize) -> Result<usize, Stop> {
 }
 
 /// The time that an option such as `EX 10` says, in ms of cluster time; `None` where the option is no such one.
-pub(crate) fn time(view: &View<'_>, option: &[u8], value: &[u8], command: &str) -> Result<Option<u64>, Stop> {
+pub(crate) fn time(
+    view: &mut View<'_>,
+    option: &[u8],
+    value: &[u8],
+    command: &str,
+) -> Result<Option<u64>, Stop> {
     let (unit, is_span) = match () {
         () if is(option, "EX") => (1_000, true),
         () if is(option, "PX") => (1, true),
@@ -31,6 +36,7 @@ pub(crate) fn time(view: &View<'_>, option: &[u8], value: &[u8], command: &str) 
     };
     let number = integer(value)?;
     let ms = number.checked_mul(unit).filter(|ms| *ms > 0);
+    view.starts_duration |= is_span;
     match ms.and_then(|ms| deadline::from_client(view.time, ms, is_span)) {
         Some(until) => Ok(Some(until)),
         None => refused(format!("ERR invalid expire time in '{command}' command")),

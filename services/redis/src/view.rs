@@ -60,6 +60,8 @@ pub(crate) struct View<'a> {
     /// The database that the command is for.
     pub(crate) db: u16,
     pub(crate) time: ClusterTime,
+    /// Whether a change holds a duration that starts at `time`, so that a `time` that lags would shorten it.
+    pub(crate) starts_duration: bool,
     /// How long scripts may still run.
     pub(crate) script_time_left: Duration,
     /// The bytes of all changes so far, those that were overwritten or rolled back included.
@@ -86,6 +88,7 @@ pub(crate) struct Viewed {
     pub(crate) begun: BTreeSet<At>,
     pub(crate) heads: BTreeSet<At>,
     pub(crate) needs: BTreeSet<Need>,
+    pub(crate) starts_duration: bool,
 }
 
 impl<'a> View<'a> {
@@ -96,6 +99,7 @@ impl<'a> View<'a> {
             known,
             db: 0,
             time,
+            starts_duration: false,
             script_time_left: Duration::ZERO,
             written_bytes: 0,
             changes,
@@ -110,8 +114,8 @@ impl<'a> View<'a> {
     }
 
     pub(crate) fn end(self) -> Viewed {
-        let Self { changes, begun, heads, needs, .. } = self;
-        Viewed { changes, begun, heads, needs }
+        let Self { changes, begun, heads, needs, starts_duration, .. } = self;
+        Viewed { changes, begun, heads, needs, starts_duration }
     }
 
     /// A command begins, in that database.

@@ -4,6 +4,7 @@
 //! behind, when its group restarts or loses its quorum. Other nodes then go by their earlier readings for up to [`VALIDITY`],
 //! so the upper bound stays with those for longer: a deadline that this node sets must not look past to them.
 
+use crate::pause::GAP_MS_MAX;
 use client::ClusterTime;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,11 +16,18 @@ pub(super) const VALIDITY: Duration = Duration::from_secs(5);
 /// How long a reading counts towards the upper bound.
 const HISTORY: Duration = Duration::from_secs(10);
 
+/// Of readings that follow each other more closely, only the first is kept.
+const HISTORY_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Cluster time never falls further behind a valid estimate. If it does, the clock was replaced, as by a restore.
 const SETBACK_MS_MAX: u64 = 10_000;
 
 /// Monotonic clocks differ by at most one part in so many: NTP slews each by up to 500 ppm.
 const DRIFT_DIVISOR: u64 = 1_000;
+
+/// A gap must exceed so many milliseconds, plus one part in so many of the time between the readings for a bad oscillator.
+const GAP_MS_MIN: u64 = 100;
+const GAP_DIVISOR: u64 = 50;
 
 /// Bounds of the cluster time at an instant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +39,7 @@ pub(super) struct Reading {
 /// See the [module](self).
 #[derive(Clone, Debug)]
 pub(super) struct Estimate {
-    /// Of the last [`HISTORY`], the newest last; never empty.
+    /// Of the last [`HISTORY`], the newest last.
     readings: VecDeque<Reading>,
     /// What they add up to.
     combined: Reading,
@@ -44,6 +52,15 @@ impl Reading {
     pub(super) fn between(sent: Instant, received: Instant, time_ms: u64, wall_offset_ms: i64) -> Self {
         let latest = ClusterTime::exactly(time_ms).advanced_by(received - sent + Duration::from_millis(1));
         Self { time: ClusterTime::new(time_ms, latest.latest_ms(), wall_offset_ms), at: received }
+    }
+
+    /// For how many milliseconds this machine's clocks have stood still since an `earlier` reading, if noticeably: cluster
+    /// time has run ahead of them.
+    pub(super) fn gap_since(self, earlier: Self) -> Option<u64> {
+        let expected_ms = earlier.extrapolate(self.at).latest_ms();
+        let tolerance_ms = GAP_MS_MIN + (expected_ms - earlier.time.latest_ms()) / GAP_DIVISOR;
+        let gap_ms = self.time.earliest_ms().saturating_sub(expected_ms);
+        (gap_ms > tolerance_ms.min(GAP_MS_MAX)).then_some(gap_ms)
     }
 
     /// The bounds at `now`, widened by what the clocks may have drifted.
@@ -94,7 +111,9 @@ impl Estimate {
         let time =
             ClusterTime::new(earliest_ms, latest_ms.max(before_setback_ms), reading.time.wall_offset_ms());
         (self.combined, self.floor) = (Reading { time, at: now }, floor);
-        self.readings.push_back(reading);
+        if self.readings.back().is_none_or(|newest| now >= newest.at + HISTORY_INTERVAL) {
+            self.readings.push_back(reading);
+        }
     }
 }
 

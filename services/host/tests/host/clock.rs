@@ -3,7 +3,7 @@
 use crate::network::Network;
 use crate::rig::MadeUp;
 use client::{Client, Config, Http, Request, Response, Transport, TransportError};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use serde_json::json;
 use service_host::{
     Access, Environment, Host, LogTail, NodeContext, NodeId, Parts, Service, Services, Settings,
@@ -133,6 +133,20 @@ async fn the_cluster_reveals_a_hidden_pause() {
     assert!(host.unless_paused(work).await.is_err());
     assert_current(&cluster, &host).await;
     assert_eq!(host.pause_count(), 1);
+}
+
+/// A fresh reading is right at once after such a pause, however short, and concurrent callers share it.
+#[tokio::test(start_paused = true)]
+async fn a_fresh_reading_is_never_from_before_the_call() {
+    let (cluster, host, _services) = start().await;
+    assert_current(&cluster, &host).await;
+    cluster.state.lock().unwrap().skipped_ms += 500;
+    let (called_ms, lookups) = (cluster.now_ms(), cluster.state.lock().unwrap().lookups);
+    for time in join_all((0..100).map(|_| host.fresh_time())).await {
+        assert!(time.unwrap().latest_ms() >= called_ms);
+    }
+    assert_eq!(host.pause_count(), 1);
+    assert!(cluster.state.lock().unwrap().lookups <= lookups + 3);
 }
 
 /// The clock goes on for years, lease after lease, and is not turned back by a caller who keeps its lease alive.
