@@ -1,6 +1,7 @@
 //! Nobody goes on before all have come.
 
-use crate::held::{Aim, acquire, until_some};
+use crate::held::{Aim, acquire};
+use crate::wakeups::until_some;
 use crate::{TTL_DEFAULT, fresh, whoami};
 use client::{Client, Error, Expect, Range};
 

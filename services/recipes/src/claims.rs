@@ -1,7 +1,7 @@
 //! What is held at present, for people who want to know what a program waits for.
 
 use crate::{Holder, fresh};
-use client::{Client, Error, Range};
+use client::{Client, Error, Range, Record};
 
 /// What begins the keys of each kind, and what the kind is called.
 const KINDS: [(&str, &str); 4] = [
@@ -31,16 +31,22 @@ pub struct Claim {
 pub async fn claims(client: &Client, most: usize) -> Result<Vec<Claim>, Error> {
     let mut claims = Vec::new();
     for (prefix, kind) in KINDS {
-        for record in fresh(client).scan(Range::prefix(prefix)).collect(most).await? {
-            let key = String::from_utf8_lossy(&record.key).into_owned();
-            let Some(holder) = Holder::in_record(&record) else { continue };
-            let Some((name, _)) =
-                key[prefix.len()..].strip_prefix('{').and_then(|rest| rest.rsplit_once("}/"))
-            else {
-                continue;
-            };
-            claims.push(Claim { kind, name: name.to_owned(), holder, key });
+        let mut pages = fresh(client).scan(Range::prefix(prefix));
+        let end = claims.len().saturating_add(most);
+        // Waiters have keys among the holders', and do not count.
+        while claims.len() < end
+            && let Some(page) = pages.next_page().await?
+        {
+            claims.extend(page.records.iter().filter_map(|record| claim(prefix, kind, record)));
         }
+        claims.truncate(end);
     }
     Ok(claims)
+}
+
+fn claim(prefix: &str, kind: &'static str, record: &Record) -> Option<Claim> {
+    let holder = Holder::in_record(record)?;
+    let key = String::from_utf8_lossy(&record.key).into_owned();
+    let (name, _) = key[prefix.len()..].strip_prefix('{')?.rsplit_once("}/")?;
+    Some(Claim { kind, name: name.to_owned(), holder, key })
 }

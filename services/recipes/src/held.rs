@@ -1,7 +1,9 @@
 //! What is held: a key that goes with a lease, and how it is taken.
 
 use crate::keeper::{Keeper, RETRY_PAUSE};
-use client::{Client, Code, Error, Expect, LeaseId, Record, Revision, Value, Version, Watched};
+use crate::wait_queue::WaitQueue;
+use crate::wakeups::until_some;
+use client::{Client, Code, Error, Expect, LeaseId, Record, Revision, Value, Version};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -90,11 +92,25 @@ impl Holder {
 pub(crate) struct Aim {
     pub(crate) key: String,
     pub(crate) conditions: Vec<(String, Expect)>,
+    /// The queue that the taker leaves in the same transaction.
+    pub(crate) queue: Option<WaitQueue>,
 }
 
 impl Aim {
     pub(crate) fn free(key: String) -> Self {
-        Self { key, conditions: Vec::new() }
+        Self { key, conditions: Vec::new(), queue: None }
+    }
+
+    /// Like [`take`](Self::take), but costs only a read while the key exists.
+    pub(crate) async fn take_if_absent(
+        self,
+        client: Client,
+        name: String,
+        lease: LeaseId,
+    ) -> Result<Option<(String, Revision)>, Error> {
+        let Some(found) = client.get(&self.key).await? else { return self.take(client, name, lease).await };
+        let is_own = Holder::of(&found).is_some_and(|holder| holder.lease == lease);
+        Ok(is_own.then_some((self.key, found.revision)))
     }
 
     /// Takes it with a lease, if that is possible now; the key, and when it was taken. A key that this lease has taken before
@@ -105,13 +121,16 @@ impl Aim {
         name: String,
         lease: LeaseId,
     ) -> Result<Option<(String, Revision)>, Error> {
-        let Self { key, conditions } = self;
+        let Self { key, conditions, queue } = self;
         let value = format!("{name} (lease {lease})");
         let is_own = |found: &Value| found.bytes == value.as_bytes();
         let found = loop {
             let mut free = client.transaction().when(&key, Expect::Absent);
             for (key, expect) in &conditions {
                 free = free.when(key, *expect);
+            }
+            if let Some(queue) = &queue {
+                free = free.delete(queue.key(lease));
             }
             match free.put_leased(&key, &value, lease).otherwise().get(&key).commit().await {
                 Ok(taken) if taken.held => break client.get(&key).await?,
@@ -124,34 +143,6 @@ impl Aim {
     }
 }
 
-/// Waits until something has changed under `prefix` since `watch` began, or for a while.
-async fn changed(watch: &mut client::Watch, patience: Duration) -> Result<(), Error> {
-    match tokio::time::timeout(patience, watch.next()).await {
-        Ok(changes) => changes.map(drop),
-        Err(_) => Ok(()),
-    }
-}
-
-/// Tries again and again, whenever something has changed under `prefix`, until `attempt` comes to something.
-pub(crate) async fn until_some<'a, T>(
-    client: &Client,
-    prefix: &str,
-    patience: Duration,
-    mut attempt: impl FnMut() -> BoxFuture<'a, Result<Option<T>, Error>>,
-) -> Result<T, Error> {
-    let mut watch = None;
-    loop {
-        if let Some(taken) = attempt().await? {
-            return Ok(taken);
-        }
-        match &mut watch {
-            // What changes from here on is told: look once more first.
-            None => watch = Some(client.watch(Watched::prefix(prefix)).await?),
-            Some(watch) => changed(watch, patience).await?,
-        }
-    }
-}
-
 /// Holds something that `attempt` takes with a lease, if it can be taken now.
 pub(crate) async fn try_acquire<'a>(
     client: &Client,
@@ -161,13 +152,15 @@ pub(crate) async fn try_acquire<'a>(
 ) -> Result<Option<Held>, Error> {
     let mut keeper = Keeper::begin(client, near, ttl).await?;
     let lease = keeper.lease();
-    tokio::select! {
-        taken = attempt(lease) => Ok(taken?.map(|taken| Held::new(keeper, taken))),
-        // The key goes with the lease, where it was taken.
-        () = keeper.lost() => {
-            Err(Error::Unavailable { attempts: 1, last: format!("no answer while {lease} was alive") })
-        }
+    let taken = tokio::select! {
+        taken = attempt(lease) => taken?,
+        () = keeper.lost() => None,
+    };
+    // The key goes with the lease, where it was taken. The answer may also have waited through a pause of this process.
+    if keeper.is_lost() {
+        return Err(Error::Unavailable { attempts: 1, last: format!("no answer while {lease} was alive") });
     }
+    Ok(taken.map(|taken| Held::new(keeper, taken)))
 }
 
 /// Holds something that `attempt` takes with a lease; tried whenever something has changed under `prefix`.
@@ -177,15 +170,30 @@ pub(crate) async fn acquire<'a>(
     ttl: Duration,
     attempt: impl Fn(LeaseId) -> BoxFuture<'a, Result<Option<(String, Revision)>, Error>>,
 ) -> Result<Held, Error> {
+    let attempt = &attempt;
+    acquire_with(client, prefix, ttl, |lease| until_some(client, prefix, ttl, move || attempt(lease))).await
+}
+
+/// Holds what `wait` takes with a lease near the key `near`. Starts again with a new lease if the lease is lost first.
+pub(crate) async fn acquire_with<F>(
+    client: &Client,
+    near: &str,
+    ttl: Duration,
+    wait: impl Fn(LeaseId) -> F,
+) -> Result<Held, Error>
+where
+    F: Future<Output = Result<(String, Revision), Error>>,
+{
     loop {
-        let mut keeper = Keeper::begin(client, prefix, ttl).await?;
-        let lease = keeper.lease();
+        let mut keeper = Keeper::begin(client, near, ttl).await?;
         let taken = tokio::select! {
-            taken = until_some(client, prefix, ttl, || attempt(lease)) => taken,
+            taken = wait(keeper.lease()) => taken,
             // Somebody else may have taken it by the time that another lease is there.
             () = keeper.lost() => continue,
         };
         return match taken {
+            // The answer waited through a pause of this process.
+            Ok(_) if keeper.is_lost() => continue,
             Ok(taken) => Ok(Held::new(keeper, taken)),
             Err(Error::Rejected { code: Code::LeaseEnded, .. }) => continue,
             Err(error) => Err(error),

@@ -1,7 +1,10 @@
 //! A lease, and the task that keeps it alive as long as somebody wants it.
 
 use client::{Client, Error, Lease, LeaseId, Revision};
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -20,6 +23,19 @@ struct Outlook {
     lost: bool,
     /// Nobody else can hold by then what rests on the lease.
     until: Instant,
+    /// The lease counts as lost from then on, unless the task has renewed it.
+    warn_at: Instant,
+}
+
+impl Outlook {
+    fn of(lease: &Lease) -> Self {
+        Self { lost: false, until: lease.until(), warn_at: lease.until() - lease.ttl() / WARNING }
+    }
+
+    /// Reads the clock: after a pause of the process, the holder may run before the task that keeps the lease.
+    fn is_lost(&self) -> bool {
+        self.lost || Instant::now() >= self.warn_at
+    }
 }
 
 /// What rests on the lease: a key, as it was at this revision.
@@ -41,7 +57,7 @@ impl Keeper {
     /// A lease near a key.
     pub(crate) async fn begin(client: &Client, key: &str, ttl: Duration) -> Result<Self, Error> {
         let lease = client.lease_near(key, ttl).await?;
-        let (tell, outlook) = watch::channel(Outlook { lost: false, until: lease.until() });
+        let (tell, outlook) = watch::channel(Outlook::of(&lease));
         let (end, ended) = oneshot::channel();
         let (id, rests) = (lease.id(), Rests::default());
         tokio::spawn(keep(client.clone(), lease, rests.clone(), tell, ended));
@@ -59,8 +75,19 @@ impl Keeper {
 
     /// Resolves when the lease has ended, or will in a moment.
     pub(crate) async fn lost(&mut self) {
+        let mut outlook = self.outlook.clone();
+        let mut announced = pin!(outlook.wait_for(|outlook| outlook.lost));
         // An error says that the task is gone, and nothing keeps the lease alive.
-        drop(self.outlook.wait_for(|outlook| outlook.lost).await);
+        poll_fn(
+            |context| {
+                if self.is_lost() { Poll::Ready(()) } else { announced.as_mut().poll(context).map(drop) }
+            },
+        )
+        .await;
+    }
+
+    pub(crate) fn is_lost(&self) -> bool {
+        self.outlook.borrow().is_lost()
     }
 
     pub(crate) fn until(&self) -> Instant {
@@ -87,9 +114,9 @@ async fn keep(
     mut end: oneshot::Receiver<Ended>,
 ) {
     let wanted = loop {
-        let (ttl, until) = (lease.ttl(), lease.until());
+        let (ttl, outlook) = (lease.ttl(), Outlook::of(&lease));
         let renewal = async {
-            sleep_until(until - ttl + ttl / RENEWAL).await;
+            sleep_until(outlook.until - ttl + ttl / RENEWAL).await;
             renew(&client, &mut lease, &rests).await
         };
         tokio::select! {
@@ -97,17 +124,19 @@ async fn keep(
             renewed = renewal => {
                 if !renewed {
                     // It has ended already, or must: what rests on it is gone.
-                    tell.send_replace(Outlook { lost: true, until: Instant::now() });
+                    tell.send_replace(Outlook { lost: true, until: Instant::now(), ..outlook });
                     end.close();
                     break end.await;
                 }
             }
-            () = sleep_until(until - ttl / WARNING) => {
-                tell.send_replace(Outlook { lost: true, until });
-                break end.await;
-            }
+            () = sleep_until(outlook.warn_at) => {}
         }
-        tell.send_replace(Outlook { lost: false, until: lease.until() });
+        // A renewal that ends this late does not count: the holder may have stopped already.
+        if outlook.is_lost() {
+            tell.send_replace(Outlook { lost: true, ..outlook });
+            break end.await;
+        }
+        tell.send_replace(Outlook::of(&lease));
     };
     let id = lease.id();
     match (wanted, lease.revoke().await) {
@@ -140,4 +169,23 @@ async fn renew(client: &Client, lease: &mut Lease, rests: &Rests) -> bool {
 async fn is_there(client: &Client, rests: &Rests) -> Result<bool, Error> {
     let Some((key, revision)) = rests.get() else { return Ok(true) };
     Ok(client.get(key).await?.is_some_and(|found| found.revision == *revision))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    /// A holder that wakes from a pause finds its lease lost, although the task that keeps the lease has not run yet.
+    #[tokio::test(start_paused = true)]
+    async fn a_paused_holder_sees_the_loss_at_once() {
+        let after = |seconds| Instant::now() + Duration::from_secs(seconds);
+        let (_task, outlook) = watch::channel(Outlook { lost: false, until: after(8), warn_at: after(6) });
+        let mut keeper =
+            Keeper { lease: LeaseId(1), outlook, rests: Rests::default(), end: oneshot::channel().0 };
+        let mut lost = pin!(keeper.lost());
+        assert_eq!((&mut lost).now_or_never(), None);
+        tokio::time::advance(Duration::from_secs(6)).await;
+        assert_eq!(lost.now_or_never(), Some(()));
+    }
 }

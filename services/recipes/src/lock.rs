@@ -1,12 +1,14 @@
 //! One holder at a time.
 
-use crate::held::{Aim, acquire, try_acquire};
+use crate::held::{Aim, acquire_with, try_acquire};
+use crate::wait_queue::WaitQueue;
 use crate::{Held, Holder, TTL_DEFAULT, fresh, whoami};
 use client::{Client, Error, LeaseId, Revision};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
 
-/// A lock. Who waits has no place in a line: when it is free, whichever is first takes it.
+/// A lock. Waiters queue, and a release wakes only the first. The order is no guarantee: any caller that finds the lock free
+/// takes it.
 #[derive(Clone, Debug)]
 pub struct Lock {
     client: Client,
@@ -58,7 +60,14 @@ impl Lock {
     /// # Errors
     /// Where the cluster cannot be asked for as long as a call may take.
     pub async fn acquire(&self) -> Result<Held, Error> {
-        acquire(&self.client, &self.key(), self.ttl, |lease| self.take(lease)).await
+        let queue = WaitQueue::new(&self.prefix, self.key());
+        let aim = &Aim { queue: Some(queue.clone()), ..Aim::free(self.key()) };
+        acquire_with(&self.client, &aim.key, self.ttl, |lease| {
+            queue.wait(&self.client, lease, move || {
+                Box::pin(aim.clone().take_if_absent(self.client.clone(), self.name.clone(), lease))
+            })
+        })
+        .await
     }
 
     fn take(&self, lease: LeaseId) -> BoxFuture<'static, Result<Option<(String, Revision)>, Error>> {

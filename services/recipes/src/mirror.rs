@@ -1,13 +1,15 @@
 //! Keys in memory, as they are in the cluster: for what is read far more often than it changes.
 //!
 //! A mirror follows its keys by a watch, and is behind the cluster by as long as news takes. While the cluster cannot be
-//! reached it says what it knew last.
+//! reached it says what it knew last. A write that follows from a mirror must therefore be conditional on the revision that the
+//! mirror showed.
 
+use crate::journal::{Journal, MirrorCursor};
 use client::{Change, ChangeKind, Changes, Client, Code, Error, Range, Record, Revision, Watched};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
-use std::sync::{PoisonError, RwLock};
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -19,6 +21,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub struct Mirror<T> {
     read: fn(&Record) -> Option<T>,
     items: RwLock<BTreeMap<Vec<u8>, Mirrored<T>>>,
+    /// Written while `items` is locked or later: a reader of the journal finds the change in `items`.
+    journal: Mutex<Journal>,
     /// How often something has changed; 0 until the keys are known.
     changes: watch::Sender<u64>,
 }
@@ -35,7 +39,7 @@ pub struct Mirrored<T> {
 impl<T> Mirror<T> {
     /// Nothing is known until somebody [follows](Self::follow).
     pub fn new(read: fn(&Record) -> Option<T>) -> Self {
-        Self { read, items: RwLock::default(), changes: watch::Sender::new(0) }
+        Self { read, items: RwLock::default(), journal: Mutex::default(), changes: watch::Sender::new(0) }
     }
 
     /// Keeps the mirror up to date with all keys that start with `prefix`, until something is wrong with that.
@@ -70,7 +74,7 @@ impl<T> Mirror<T> {
             match watch.next().await {
                 Ok(told) => {
                     is_listed = !told.compacted;
-                    self.learn(told);
+                    self.apply(told);
                 }
                 Err(error) if error.retryable() => {
                     tracing::debug!(prefix, %error, "cannot hear of changes, what is known may be old");
@@ -87,10 +91,12 @@ impl<T> Mirror<T> {
             Some((record.key.to_vec(), Mirrored { value, revision: record.revision }))
         });
         *self.items.write().unwrap_or_else(PoisonError::into_inner) = items.collect();
+        self.journal().reset();
         self.changes.send_modify(|changes| *changes += 1);
     }
 
-    fn learn(&self, told: Changes) {
+    /// Applies the changes of a watch with values. [`follow`](Self::follow) does this by itself.
+    pub fn apply(&self, told: Changes) {
         if told.changes.is_empty() {
             return;
         }
@@ -100,6 +106,7 @@ impl<T> Mirror<T> {
             if items.get(&*key).is_some_and(|known| known.revision >= revision) {
                 continue;
             }
+            self.journal().record(&key);
             match (kind, version, value) {
                 (ChangeKind::Put, Some(version), Some(value)) => {
                     let record = Record { key, value, version, revision };
@@ -129,6 +136,16 @@ impl<T> Mirror<T> {
         self.changes.subscribe()
     }
 
+    /// The keys that changed after `cursor`, which moves past them; a key may repeat. `None` means that any key may have
+    /// changed: the mirror listed its keys again, or the cursor was more than 4,096 changes behind.
+    pub fn changed_keys(&self, cursor: &mut MirrorCursor) -> Option<Vec<Vec<u8>>> {
+        self.journal().read(cursor)
+    }
+
+    fn journal(&self) -> MutexGuard<'_, Journal> {
+        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Has `look` see all keys that start with `prefix`, in their order, as they are at one moment.
     pub fn each(&self, prefix: &str, mut look: impl FnMut(&[u8], &Mirrored<T>)) {
         let items = self.items.read().unwrap_or_else(PoisonError::into_inner);
@@ -142,8 +159,15 @@ impl<T> Mirror<T> {
     where
         T: Clone,
     {
-        let items = self.items.read().unwrap_or_else(PoisonError::into_inner);
-        items.get(key.as_bytes()).map(|item| item.value.clone())
+        self.get_with_revision(key).map(|item| item.value)
+    }
+
+    /// The value of a key and the revision of its last change.
+    pub fn get_with_revision(&self, key: &str) -> Option<Mirrored<T>>
+    where
+        T: Clone,
+    {
+        self.items.read().unwrap_or_else(PoisonError::into_inner).get(key.as_bytes()).cloned()
     }
 }
 
@@ -190,7 +214,7 @@ mod tests {
             Change { kind: ChangeKind::Delete, ..put("b", 6, None) },
             Change { kind: ChangeKind::Delete, ..put("a/1", 11, None) },
         ];
-        mirror.learn(Changes { changes, compacted: false });
+        mirror.apply(Changes { changes, compacted: false });
         let mut seen = Vec::new();
         mirror.each("a/", |key, item| seen.push((key.to_vec(), item.value)));
         assert_eq!((seen, mirror.get("b")), (vec![(b"a/2".to_vec(), 8)], Some(7)));

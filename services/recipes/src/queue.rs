@@ -1,6 +1,7 @@
 //! Items that come out in the order in which they went in.
 
-use crate::held::{Aim, try_acquire, until_some};
+use crate::held::{Aim, try_acquire};
+use crate::wakeups::until_some;
 use crate::{Held, TTL_DEFAULT, fresh, whoami};
 use client::{Client, Error, Expect, Range, Record, Scan};
 use std::collections::BTreeSet;
@@ -121,7 +122,7 @@ impl Queue {
     pub async fn try_take(&self) -> Result<Option<Taken>, Error> {
         let mut free = self.free().await?;
         while let Some(Free { key, claim, expect, item }) = free.next().await? {
-            let aim = Aim { key: claim.clone(), conditions: vec![(key.clone(), expect)] };
+            let aim = Aim { conditions: vec![(key.clone(), expect)], ..Aim::free(claim.clone()) };
             let taken = try_acquire(&self.client, &claim, self.ttl, |lease| {
                 Box::pin(aim.take(self.client.clone(), whoami(), lease))
             });

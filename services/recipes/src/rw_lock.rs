@@ -1,6 +1,7 @@
 //! One writer, or any number of readers.
 
-use crate::held::{Aim, acquire, until_some};
+use crate::held::{Aim, acquire};
+use crate::wakeups::until_some;
 use crate::{Held, Lock, TTL_DEFAULT, fresh, whoami};
 use client::{Client, Error, Expect, Range};
 use std::time::Duration;
@@ -42,7 +43,7 @@ impl RwLock {
         let writer = self.writers().key();
         acquire(&self.client, &writer, self.ttl, |lease| {
             let key = format!("{}{lease}", self.readers());
-            let aim = Aim { key, conditions: vec![(writer.clone(), Expect::Absent)] };
+            let aim = Aim { conditions: vec![(writer.clone(), Expect::Absent)], ..Aim::free(key) };
             Box::pin(aim.take(self.client.clone(), whoami(), lease))
         })
         .await

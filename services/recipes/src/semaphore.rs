@@ -1,6 +1,7 @@
 //! So many holders at a time.
 
-use crate::held::{Aim, acquire, try_acquire};
+use crate::held::{Aim, acquire_with, try_acquire};
+use crate::wait_queue::{WAITERS, WaitQueue};
 use crate::{Held, Holder, TTL_DEFAULT, fresh, whoami};
 use client::{Client, Error, LeaseId, Range, Record, Revision};
 use std::collections::BTreeSet;
@@ -33,7 +34,11 @@ impl Semaphore {
     /// # Errors
     /// Where the cluster cannot be asked for as long as a call may take.
     pub async fn acquire(&self) -> Result<Held, Error> {
-        acquire(&self.client, &self.prefix, self.ttl, |lease| Box::pin(self.take(lease))).await
+        let queue = self.queue();
+        acquire_with(&self.client, &self.prefix, self.ttl, |lease| {
+            queue.wait(&self.client, lease, move || Box::pin(self.take(lease)))
+        })
+        .await
     }
 
     /// Takes a place, if one is free.
@@ -44,8 +49,29 @@ impl Semaphore {
         try_acquire(&self.client, &self.prefix, self.ttl, |lease| Box::pin(self.take(lease))).await
     }
 
+    fn queue(&self) -> WaitQueue {
+        WaitQueue::new(&self.prefix, self.prefix.clone())
+    }
+
+    /// The keys of the places that are held. The waiters' keys sort after them and are not read to the end.
+    async fn held_places(&self) -> Result<Vec<Record>, Error> {
+        let waiters = format!("{}{WAITERS}", self.prefix);
+        let page_records = self.places.saturating_add(1).min(client::PAGE_RECORDS);
+        let mut pages = self.client.scan(Range { page_records, ..Range::prefix(&self.prefix) });
+        let mut held = Vec::new();
+        while let Some(page) = pages.next_page().await? {
+            for record in page.records {
+                if record.key.starts_with(waiters.as_bytes()) {
+                    return Ok(held);
+                }
+                held.push(record);
+            }
+        }
+        Ok(held)
+    }
+
     async fn take(&self, lease: LeaseId) -> Result<Option<(String, Revision)>, Error> {
-        let held = self.client.scan(Range::prefix(&self.prefix)).collect(usize::MAX).await?;
+        let held = self.held_places().await?;
         // What became of an attempt is not always known: a place may be this lease's own.
         let is_own = |record: &&Record| Holder::in_record(record).is_some_and(|holder| holder.lease == lease);
         if let Some(own) = held.iter().find(is_own) {
@@ -54,7 +80,8 @@ impl Semaphore {
         let held: BTreeSet<&[u8]> = held.iter().map(|record| &*record.key).collect();
         let places = (0..self.places).map(|place| format!("{}{place}", self.prefix));
         for key in places.filter(|key| !held.contains(key.as_bytes())) {
-            let taken = Aim::free(key).take(self.client.clone(), whoami(), lease).await?;
+            let aim = Aim { queue: Some(self.queue()), ..Aim::free(key) };
+            let taken = aim.take(self.client.clone(), whoami(), lease).await?;
             if taken.is_some() {
                 return Ok(taken);
             }

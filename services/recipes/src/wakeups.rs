@@ -1,0 +1,80 @@
+//! When a waiter retries: after a change of the keys that it watches, and at an interval.
+//!
+//! The watch only shortens the wait. If a node refuses it (too many watches) or hangs with it, the interval still ends.
+
+use client::{Client, Error, Watch, Watched};
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// The delay before a failed watch starts again. The waiter retries after each delay.
+const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Why a waiter woke up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wakeup {
+    /// The watched keys may have changed.
+    Change,
+    /// The interval has passed.
+    Interval,
+}
+
+/// See the module. The watch starts with the first call of [`next`](Self::next).
+pub(crate) struct Wakeups {
+    /// Owns the request in flight, so that the end of an interval does not cancel it.
+    changes: BoxStream<'static, ()>,
+    interval: Duration,
+}
+
+impl Wakeups {
+    /// Wakes when the watch has started, since the keys may have changed before that, and after each change.
+    pub(crate) fn watching(client: &Client, watched: Watched, interval: Duration) -> Self {
+        let changes = stream::unfold((client.clone(), watched, None), async |(client, watched, watch)| {
+            let watch = advance(&client, &watched, watch).await;
+            Some(((), (client, watched, watch)))
+        });
+        Self { changes: changes.boxed(), interval }
+    }
+
+    /// Wakes at the interval only, and needs no watch.
+    pub(crate) fn polling(interval: Duration) -> Self {
+        Self { changes: stream::pending().boxed(), interval }
+    }
+
+    pub(crate) async fn next(&mut self) -> Wakeup {
+        match timeout(self.interval, self.changes.next()).await {
+            Ok(_) => Wakeup::Change,
+            Err(_) => Wakeup::Interval,
+        }
+    }
+}
+
+/// Tries again and again, whenever something has changed under `prefix`, until `attempt` comes to something.
+pub(crate) async fn until_some<'a, T>(
+    client: &Client,
+    prefix: &str,
+    patience: Duration,
+    mut attempt: impl FnMut() -> BoxFuture<'a, Result<Option<T>, Error>>,
+) -> Result<T, Error> {
+    let mut wakeups = Wakeups::watching(client, Watched::prefix(prefix), patience);
+    loop {
+        if let Some(taken) = attempt().await? {
+            return Ok(taken);
+        }
+        wakeups.next().await;
+    }
+}
+
+/// Starts the watch or waits for its next change; `None` after a failure.
+async fn advance(client: &Client, watched: &Watched, watch: Option<Watch>) -> Option<Watch> {
+    let advanced = match watch {
+        None => client.watch(watched.clone()).await,
+        Some(mut watch) => watch.next().await.map(|_| watch),
+    };
+    if let Err(error) = &advanced {
+        tracing::debug!(?watched, %error, "cannot watch; the waiter polls");
+        sleep(WATCH_RETRY_DELAY).await;
+    }
+    advanced.ok()
+}
