@@ -1,5 +1,6 @@
 //! Heartbeats as one node hears them: pure, with the time as an argument.
 
+use crate::backlog::Arrival;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::time::Duration;
@@ -54,12 +55,25 @@ pub struct Heard {
 #[derive(Debug)]
 struct Sender {
     since: Instant,
-    last: Instant,
+    last: Arrival,
     distance: Option<Duration>,
     seq: Option<u64>,
     heard: Heard,
     /// When others were told last.
     told: Option<Instant>,
+    /// Set when a fresh heartbeat follows a delayed one, whose write may not have created the key.
+    is_urgent: bool,
+}
+
+/// A sender whose key is to be written.
+#[derive(Debug)]
+pub(crate) struct Renewal {
+    pub(crate) id: String,
+    pub(crate) heard: Heard,
+    /// Whether this node has not written the key yet.
+    pub(crate) is_new: bool,
+    /// Of the last heartbeat.
+    pub(crate) arrival: Arrival,
 }
 
 /// See the module.
@@ -89,22 +103,24 @@ impl Heartbeat {
 
 impl Beats {
     /// Notes a heartbeat; false where there is no room for another sender.
-    pub(crate) fn hear(&mut self, beat: Heartbeat, now: Instant) -> bool {
+    pub(crate) fn hear(&mut self, beat: Heartbeat, arrival: Arrival) -> bool {
+        let now = arrival.read_at;
         if self.0.len() >= SENDERS_MAX && !self.0.contains_key(&beat.id) {
             return false;
         }
         let new = || Sender {
             since: now,
-            last: now,
+            last: arrival,
             distance: None,
             seq: None,
             heard: Heard::default(),
             told: None,
+            is_urgent: false,
         };
         let sender = self.0.entry(beat.id).or_insert_with(new);
         let heard = &mut sender.heard;
         if heard.received > 0 {
-            let distance = now - sender.last;
+            let distance = now - sender.last.read_at;
             if let Some(before) = sender.distance.replace(distance) {
                 let variance = distance.abs_diff(before).as_secs_f64() * 1_000.0;
                 heard.jitter_ms += (variance - heard.jitter_ms) / JITTER_PART;
@@ -124,7 +140,8 @@ impl Beats {
         }
         heard.received += 1;
         heard.ttl_ms = beat.ttl_ms.unwrap_or(TTL_MS);
-        sender.last = now;
+        sender.is_urgent |= sender.last.is_delayed() && !arrival.is_delayed();
+        sender.last = arrival;
         true
     }
 
@@ -139,17 +156,19 @@ impl Beats {
 
     /// What others are to be told now: of those who are new, or were told of a third of their time ago and heard from since. Who was not heard
     /// from in time is forgotten.
-    pub(crate) fn news(&mut self, now: Instant) -> Vec<(String, Heard, bool)> {
+    pub(crate) fn news(&mut self, now: Instant) -> Vec<Renewal> {
         let ttl = |sender: &Sender| Duration::from_millis(sender.heard.ttl_ms);
-        self.0.retain(|_, sender| now - sender.last < ttl(sender));
+        self.0.retain(|_, sender| now - sender.last.read_at < ttl(sender));
         let due = self.0.iter_mut().filter(|(_, sender)| {
             let pace = (ttl(sender) / 3).min(PACE_MAX);
-            sender.told.is_none_or(|told| sender.last > told && now - told >= pace)
+            sender.is_urgent
+                || sender.told.is_none_or(|told| sender.last.read_at > told && now - told >= pace)
         });
         let tell = |(id, sender): (&String, &mut Sender)| {
             let is_new = sender.told.replace(now).is_none();
             sender.heard.for_ms = u64::try_from((now - sender.since).as_millis()).unwrap_or(u64::MAX);
-            (id.clone(), sender.heard.clone(), is_new)
+            sender.is_urgent = false;
+            Renewal { id: id.clone(), heard: sender.heard.clone(), is_new, arrival: sender.last }
         };
         due.map(tell).collect()
     }
@@ -171,20 +190,36 @@ mod tests {
         Heartbeat { id: "a".into(), seq: Some(seq), ttl_ms: Some(3_000) }
     }
 
+    fn fresh(now: Instant) -> Arrival {
+        Arrival { read_at: now, earliest: Some(now), pauses: 0 }
+    }
+
+    /// The first fresh heartbeat after delayed ones is written at once.
+    #[test]
+    fn a_fresh_heartbeat_after_a_pause_is_not_held_back() {
+        let (mut beats, now) = (Beats::default(), Instant::now());
+        beats.hear(beat(1), Arrival { earliest: None, ..fresh(now) });
+        assert!(beats.news(now)[0].arrival.is_delayed());
+        let soon = now + Duration::from_millis(100);
+        beats.hear(beat(2), fresh(soon));
+        assert!(!beats.news(soon)[0].arrival.is_delayed());
+        assert_eq!(beats.news(soon).len(), 0);
+    }
+
     #[test]
     fn losses_and_jitter_are_counted() {
         let (mut beats, began) = (Beats::default(), Instant::now());
         let at = |ms| began + Duration::from_millis(ms);
         for (seq, ms) in [(1, 0), (2, 1_000), (4, 2_000), (3, 2_100), (7, 3_000)] {
-            assert!(beats.hear(beat(seq), at(ms)));
+            assert!(beats.hear(beat(seq), fresh(at(ms))));
         }
-        let (_, heard, is_new) = beats.news(at(3_000)).remove(0);
+        let Renewal { heard, is_new, .. } = beats.news(at(3_000)).remove(0);
         assert_eq!((heard.received, heard.lost, heard.for_ms, is_new), (5, 2, 3_000, true));
         assert!(heard.jitter_ms > 0.0);
         // It has begun anew, and is told of again only when it was heard from for a while.
-        assert!(beats.hear(beat(1_000), at(3_100)) && beats.hear(beat(1), at(3_200)));
+        assert!(beats.hear(beat(1_000), fresh(at(3_100))) && beats.hear(beat(1), fresh(at(3_200))));
         assert_eq!(beats.news(at(3_900)).len(), 0);
-        let (_, heard, is_new) = beats.news(at(4_000)).remove(0);
+        let Renewal { heard, is_new, .. } = beats.news(at(4_000)).remove(0);
         assert_eq!((heard.lost, is_new), (2 + 992, false));
         assert_eq!(beats.news(at(5_500)).len(), 0);
         assert_eq!((beats.news(at(6_200)).len(), beats.0.len()), (0, 0));
@@ -211,7 +246,7 @@ mod tests {
             let (mut beats, mut now) = (Beats::default(), Instant::now());
             for (seq, ms) in steps {
                 now += Duration::from_millis(ms);
-                beats.hear(beat(seq), now);
+                beats.hear(beat(seq), fresh(now));
                 beats.news(now);
             }
         }

@@ -8,24 +8,29 @@
 //! Only a key that was not written in time says that somebody is gone: the cluster's own time decides, and not one node's view of the
 //! network.
 
+mod backlog;
 mod beats;
+mod events;
 mod gossip;
 mod page;
+mod renewal;
 mod routes;
+mod swim;
 
 pub use beats::Heard;
-pub use gossip::{EVENT_BYTES_MAX, Event, Gossip, Members, Standing};
+pub use gossip::{EVENT_BYTES_MAX, Gossip};
+pub use swim::{Event, Members, Standing};
 
+use backlog::Backlog;
 use beats::{Beats, Heartbeat};
 use client::{Client, Error, Range};
-use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use service_host::{Datagram, Door, Failure, Host, Page, Parts, Right, Service, Settings, Task};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::net::lookup_host;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 /// The service, which `flotilla/src/services.rs` lists.
 #[derive(Clone, Copy, Debug)]
@@ -39,12 +44,6 @@ const HEARD: &str = "heard/";
 
 /// A key for each node that takes part in the gossip, with its address.
 const NODES: &str = "gossip/";
-
-/// How often is looked for senders that others are to be told of.
-const PACE: Duration = Duration::from_millis(200);
-
-/// So many keys are written at once.
-const WRITES_AT_ONCE: usize = 32;
 
 /// How often a node says where it takes part, and for how long that holds.
 const ROLL_CALL: Duration = Duration::from_secs(3);
@@ -64,8 +63,23 @@ pub struct Noted {
 #[derive(Debug)]
 pub(crate) struct Ear {
     beats: Mutex<Beats>,
-    /// Set once the node takes part.
-    pub(crate) gossip: OnceLock<Gossip>,
+    backlog: Mutex<Backlog>,
+    /// Set once the node takes part, and replaced when its task starts again.
+    gossip: Mutex<Option<Gossip>>,
+}
+
+impl Ear {
+    fn beats(&self) -> MutexGuard<'_, Beats> {
+        self.beats.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn backlog(&self) -> MutexGuard<'_, Backlog> {
+        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn gossip(&self) -> MutexGuard<'_, Option<Gossip>> {
+        self.gossip.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl Service for Membership {
@@ -77,98 +91,85 @@ impl Service for Membership {
         Settings::listening("127.0.0.1:7400")
     }
 
-    fn parts(&self, _host: &Host) -> Parts {
-        let ear = Arc::new(Ear { beats: Mutex::default(), gossip: OnceLock::new() });
+    fn parts(&self, host: &Host) -> Parts {
+        let backlog = Mutex::new(Backlog::new(host.pause_count()));
+        let ear = Arc::new(Ear { beats: Mutex::default(), backlog, gossip: Mutex::default() });
         let (heard, noted, talked) = (ear.clone(), ear.clone(), ear.clone());
+        let note = move |host| {
+            let ear = noted.clone();
+            async move { renewal::note(&ear, &host).await }
+        };
         Parts::new()
             .routes(routes::routes(&ear))
-            .door(Door::udp("udp", Right::Write, move |_, datagram| hear(heard.clone(), datagram)))
-            .task(Task::on_every_node("heartbeats", move |host| note(noted.clone(), host)))
-            .task(Task::on_every_node("gossip", move |host| talk(talked.clone(), host)))
+            .door(Door::udp("udp", Right::Write, move |host, datagram| hear(heard.clone(), host, datagram)))
+            // Each write checks the age of its heartbeat. A restart would drop renewals that live senders depend on.
+            .task(Task::on_every_node("heartbeats", note).surviving_pauses())
+            // The gossip handles pauses itself, as it must in programs without a host.
+            .task(Task::on_every_node("gossip", move |host| talk(talked.clone(), host)).surviving_pauses())
             .page(Page::new("Members", move |host, _| page::page(host, ear.clone())))
     }
 }
 
 /// Takes in a datagram: heartbeats are JSON, and gossip never begins as that does.
-async fn hear(ear: Arc<Ear>, datagram: Datagram) -> Result<(), Failure> {
+async fn hear(ear: Arc<Ear>, host: Host, datagram: Datagram) -> Result<(), Failure> {
     if datagram.bytes.trim_ascii_start().first() != Some(&b'{') {
-        if let Some(gossip) = ear.gossip.get() {
+        if let Some(gossip) = &*ear.gossip() {
             gossip.hear(datagram.bytes);
         }
         return Ok(());
     }
     let beat = Heartbeat::read(&datagram.bytes)?;
-    match ear.beats.lock().unwrap_or_else(PoisonError::into_inner).hear(beat, Instant::now()) {
+    let arrival = ear.backlog().observe(|| host.pause_count());
+    match ear.beats().hear(beat, arrival) {
         true => Ok(()),
         false => Err("no more senders can be noted".into()),
     }
-}
-
-/// Has everybody see who was heard from.
-async fn note(ear: Arc<Ear>, host: Host) -> Result<(), Failure> {
-    let client = host.space();
-    loop {
-        let news = ear.beats.lock().unwrap_or_else(PoisonError::into_inner).news(Instant::now());
-        let writing = news.into_iter().map(|(id, heard, is_new)| {
-            let (client, ear, node) = (client.clone(), ear.clone(), host.node().0);
-            async move {
-                if let Err(error) = note_one(&client, &ear, &id, Noted { node, heard }, is_new).await {
-                    tracing::warn!(id, %error, "others do not hear yet that somebody is alive");
-                    ear.beats.lock().unwrap_or_else(PoisonError::into_inner).untold(&id);
-                }
-            }
-        });
-        let writing: Vec<_> = writing.collect();
-        stream::iter(writing).buffer_unordered(WRITES_AT_ONCE).collect::<Vec<()>>().await;
-        sleep(PACE).await;
-    }
-}
-
-async fn note_one(client: &Client, ear: &Ear, id: &str, mut noted: Noted, is_new: bool) -> Result<(), Error> {
-    let key = format!("{HEARD}{id}");
-    if is_new
-        && let Some(before) = client.get(&key).await?
-        && let Ok(before) = serde_json::from_slice::<Noted>(&before.bytes)
-    {
-        // Another node has heard of it until now, or this one before it started anew.
-        ear.beats.lock().unwrap_or_else(PoisonError::into_inner).resume(id, &before.heard);
-        noted.heard.for_ms += before.heard.for_ms;
-    }
-    let ttl = Duration::from_millis(noted.heard.ttl_ms);
-    let value = serde_json::to_vec(&noted).expect("strings and numbers are always JSON");
-    client.transaction().put_for(key, value, ttl).commit().await.map(drop)
 }
 
 /// Takes part in the gossip, and finds the other nodes by the cluster's keys.
 async fn talk(ear: Arc<Ear>, host: Host) -> Result<(), Failure> {
     let address = own_address(&host).await?;
     let name = host.node().to_string();
-    let (gossip, work) = Gossip::new(&name, address).await?;
-    let gossip = ear.gossip.get_or_init(|| gossip);
+    // Any number would do, but peers of earlier releases expect one above the Unix time of this node's last start.
+    let incarnation = host.time().await?.wall_ms();
+    let (gossip, work) = Gossip::with_incarnation(&name, address, incarnation).await?;
+    *ear.gossip() = Some(gossip.clone());
     let client = host.space();
     let roll = async {
         loop {
-            let key = format!("{NODES}{name}");
-            client.transaction().put_for(key, address.to_string(), ROLL_LIFETIME).commit().await?;
-            for record in client.scan(Range::prefix(NODES)).collect(usize::MAX).await? {
-                let other = std::str::from_utf8(&record.value).ok().and_then(|address| address.parse().ok());
-                let Some(other) = other.filter(|other: &SocketAddr| *other != address) else { continue };
-                let is_known = gossip
-                    .members()
-                    .borrow()
-                    .values()
-                    .any(|(known, standing)| *known == other && *standing != Standing::Gone);
-                if !is_known {
-                    gossip.meet(other).await;
-                }
+            // The gossip goes on while the cluster is unavailable.
+            if let Err(error) = call_roll(&client, &gossip, &name, address).await {
+                tracing::warn!(%error, "cannot list the nodes that gossip; retrying");
             }
             sleep(ROLL_CALL).await;
         }
     };
     tokio::select! {
         () = work => Err("the gossip has ended".into()),
-        failed = roll => failed,
+        never = roll => never,
     }
+}
+
+/// Lists this node, and announces it to the listed nodes that the gossip does not know as alive.
+async fn call_roll(client: &Client, gossip: &Gossip, name: &str, address: SocketAddr) -> Result<(), Error> {
+    client
+        .transaction()
+        .put_for(format!("{NODES}{name}"), address.to_string(), ROLL_LIFETIME)
+        .commit()
+        .await?;
+    for record in client.scan(Range::prefix(NODES)).collect(usize::MAX).await? {
+        let other = std::str::from_utf8(&record.value).ok().and_then(|address| address.parse().ok());
+        let Some(other) = other.filter(|other: &SocketAddr| *other != address) else { continue };
+        let is_known = gossip
+            .members()
+            .borrow()
+            .values()
+            .any(|(known, standing)| *known == other && *standing != Standing::Gone);
+        if !is_known {
+            gossip.meet(other).await;
+        }
+    }
+    Ok(())
 }
 
 /// Where others reach this node's door.

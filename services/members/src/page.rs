@@ -1,7 +1,7 @@
 //! `/members` in the console: by heartbeats and by gossip, side by side.
 
-use crate::gossip::Standing;
 use crate::routes::by_gossip;
+use crate::swim::Standing;
 use crate::{Ear, noted};
 use maud::html;
 use service_host::{Failure, Host, Markup};

@@ -1,0 +1,116 @@
+//! Dates datagrams that may have waited in the socket while this process was paused.
+//!
+//! A datagram carries no time of arrival. For a moment after a pause, each one therefore counts as having arrived when the pause
+//! began.
+
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long after a pause datagrams count as old. The endpoint empties its socket in far less.
+const DRAIN_TIME: Duration = Duration::from_secs(1);
+
+/// The host reports only longer pauses. If the monotonic clock shows less, it stood still and says nothing of their length.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+
+/// When a datagram arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Arrival {
+    /// When this process read it.
+    pub(crate) read_at: Instant,
+    /// It arrived no earlier than this; `None` if there is no bound.
+    pub(crate) earliest: Option<Instant>,
+    /// The host's pause count when it was read.
+    pub(crate) pauses: u64,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Backlog {
+    pauses: u64,
+    /// The process ran at this time, before any pause that `pauses` does not count.
+    last_running: Instant,
+    /// Datagrams that are read before this count as having arrived at `paused_at`.
+    drained_at: Instant,
+    paused_at: Option<Instant>,
+    /// The number of the last pause of unknown length.
+    unmeasured_pause: u64,
+}
+
+impl Backlog {
+    pub(crate) fn new(pauses: u64) -> Self {
+        let now = Instant::now();
+        Self { pauses, last_running: now, drained_at: now, paused_at: None, unmeasured_pause: 0 }
+    }
+
+    /// Notes that the process runs, and dates a datagram that is read now. The clock is read on both sides of `pause_count`,
+    /// since a pause can fall between any two lines.
+    pub(crate) fn observe(&mut self, pause_count: impl FnOnce() -> u64) -> Arrival {
+        let (before, pauses, after) = (Instant::now(), pause_count(), Instant::now());
+        if pauses != self.pauses {
+            if after - self.last_running < PAUSE_MIN {
+                (self.paused_at, self.unmeasured_pause) = (None, pauses);
+            } else if self.last_running >= self.drained_at {
+                self.paused_at = Some(self.last_running);
+            }
+            (self.pauses, self.drained_at) = (pauses, after + DRAIN_TIME);
+        }
+        self.last_running = before;
+        let earliest = if before < self.drained_at { self.paused_at } else { Some(before) };
+        Arrival { read_at: before, earliest, pauses }
+    }
+
+    /// How long a heartbeat is certainly still valid; `None` if its `ttl` may have passed.
+    pub(crate) fn time_left(
+        &mut self,
+        arrival: Arrival,
+        ttl: Duration,
+        pause_count: impl FnOnce() -> u64,
+    ) -> Option<Duration> {
+        self.observe(pause_count);
+        let earliest = arrival.earliest.filter(|_| arrival.pauses >= self.unmeasured_pause)?;
+        ttl.checked_sub(earliest.elapsed())
+    }
+}
+
+impl Arrival {
+    /// Whether the datagram may have waited through a pause.
+    pub(crate) fn is_delayed(&self) -> bool {
+        self.earliest != Some(self.read_at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::advance;
+
+    const TTL: Duration = Duration::from_secs(10);
+
+    /// A heartbeat that is read right after a pause, or was queued before it, is as old as the pause.
+    #[tokio::test(start_paused = true)]
+    async fn heartbeats_age_with_a_pause() {
+        let mut backlog = Backlog::new(0);
+        let queued = backlog.observe(|| 0);
+        advance(Duration::from_secs(3)).await;
+        let waited = backlog.observe(|| 1);
+        assert_eq!((queued.is_delayed(), waited.is_delayed()), (false, true));
+        for arrival in [queued, waited] {
+            assert_eq!(backlog.time_left(arrival, TTL, || 1), Some(Duration::from_secs(7)));
+        }
+        // A second pause begins before the socket is empty.
+        advance(Duration::from_secs(8)).await;
+        let waited = backlog.observe(|| 2);
+        assert_eq!(backlog.time_left(waited, TTL, || 2), None);
+        advance(DRAIN_TIME).await;
+        let fresh = backlog.observe(|| 2);
+        assert_eq!(backlog.time_left(fresh, TTL, || 2), Some(TTL));
+    }
+
+    /// After a pause in which the monotonic clock stood still, no earlier heartbeat counts as valid.
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_of_unknown_length_ends_all_heartbeats() {
+        let mut backlog = Backlog::new(0);
+        let (queued, waited) = (backlog.observe(|| 0), backlog.observe(|| 1));
+        assert_eq!([queued, waited].map(|arrival| backlog.time_left(arrival, TTL, || 1)), [None, None]);
+    }
+}

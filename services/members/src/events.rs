@@ -1,0 +1,61 @@
+//! Senders that come and go, from one watch that all listeners of a node share.
+
+use crate::HEARD;
+use axum::response::sse::Event;
+use client::{Change, ChangeKind, Client, Error, Version, Watch, Watched};
+use serde_json::json;
+use tokio::sync::{Mutex, broadcast};
+
+/// A listener that is more events behind than this loses its stream.
+const EVENTS_UNREAD_MAX: usize = 4_096;
+
+/// See the module. The watch runs while it has listeners.
+#[derive(Debug, Default)]
+pub(crate) struct SharedEvents(Mutex<Option<broadcast::WeakSender<Event>>>);
+
+impl SharedEvents {
+    /// Receives the events from now on. The channel closes if the watch fails.
+    pub(crate) async fn subscribe(&self, client: &Client) -> Result<broadcast::Receiver<Event>, Error> {
+        let mut running = self.0.lock().await;
+        // A watch that has lost its last listener is about to end.
+        let sender = running.as_ref().and_then(broadcast::WeakSender::upgrade);
+        if let Some(sender) = sender {
+            let receiver = sender.subscribe();
+            if sender.receiver_count() > 1 {
+                return Ok(receiver);
+            }
+        }
+        let watch = client.watch(Watched::prefix(HEARD)).await?;
+        let (sender, receiver) = broadcast::channel(EVENTS_UNREAD_MAX);
+        *running = Some(sender.downgrade());
+        tokio::spawn(forward(watch, sender));
+        Ok(receiver)
+    }
+}
+
+async fn forward(mut watch: Watch, sender: broadcast::Sender<Event>) {
+    loop {
+        let batch = tokio::select! {
+            batch = watch.next() => batch,
+            () = sender.closed() => return,
+        };
+        let changes = match batch {
+            Ok(batch) => batch.changes,
+            Err(error) => return tracing::debug!(%error, "cannot watch members; their event streams end"),
+        };
+        if changes.iter().filter_map(told).any(|event| sender.send(event).is_err()) {
+            return;
+        }
+    }
+}
+
+/// Heartbeats that go on are no news.
+fn told(change: &Change) -> Option<Event> {
+    let id = String::from_utf8_lossy(change.key.strip_prefix(HEARD.as_bytes())?);
+    let what = match (change.kind, change.version) {
+        (ChangeKind::Put, Some(Version(1))) => "up",
+        (ChangeKind::Delete, _) => "down",
+        _ => return None,
+    };
+    Some(Event::default().event(what).data(json!({ "id": id }).to_string()))
+}

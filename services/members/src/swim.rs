@@ -1,0 +1,309 @@
+//! One participant of the gossip as a state machine around `foca`: datagrams and the time go in, datagrams come out.
+//!
+//! It adds two things to `foca`.
+//!
+//! **Pauses.** Timers count only time in which the process ran, so a participant never suspects others for its own pause. After
+//! a long pause it takes a new identity: datagrams that waited in its socket name the old one and are ignored.
+//!
+//! **Identities without a clock.** Of two identities at one address the higher incarnation wins. A participant that receives a
+//! datagram from a losing identity answers with one addressed to the winner, and the sender continues above that number.
+
+use bytes::Bytes;
+use foca::{
+    AccumulatingRuntime, BroadcastHandler, Codec, Config, Foca, Header, Identity, Invalidates, Message,
+    PostcardCodec, State, Timer,
+};
+use rand_for_foca::RngCore;
+use rand_for_foca::rngs::StdRng;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::net::SocketAddr;
+use std::num::NonZeroU32;
+use std::time::Duration;
+use tokio::sync::broadcast;
+use tokio::time::Instant;
+
+/// So many programs are expected; it works with more.
+const EXPECTED: NonZeroU32 = NonZeroU32::new(20).expect("not zero");
+
+/// So many events are remembered, each to be told once.
+pub(crate) const EVENTS_MAX: usize = 1_000;
+
+/// The driver calls [`Swim::tick`] at least this often, so that a participant without timers notices a pause too.
+const TICK_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// A tick that is later than this shows a pause. Timers then wait this much longer, for the answers in the socket.
+const TICK_DELAY_MAX: Duration = Duration::from_millis(250);
+
+/// After a longer pause a participant takes a new identity. Others declare it down after about 6 s.
+const IDENTITY_PAUSE_MAX: Duration = Duration::from_secs(4);
+
+/// A participant acts on at most one notice that it is down in this time. A peer of an earlier release rejects each new
+/// identity below the one it knows with another notice.
+const DOWN_NOTICE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Who takes part.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Peer {
+    pub(crate) address: SocketAddr,
+    pub(crate) name: String,
+    /// Higher each time that it begins anew.
+    pub(crate) incarnation: u64,
+}
+
+impl fmt::Debug for Peer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} at {}", self.name, self.address)
+    }
+}
+
+impl Identity for Peer {
+    type Addr = SocketAddr;
+
+    fn renew(&self) -> Option<Self> {
+        Some(Self { incarnation: self.incarnation.checked_add(1)?, ..self.clone() })
+    }
+
+    fn addr(&self) -> SocketAddr {
+        self.address
+    }
+
+    fn win_addr_conflict(&self, other: &Self) -> bool {
+        self.incarnation > other.incarnation
+    }
+}
+
+/// What the others say of a program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Standing {
+    /// It answers.
+    Alive,
+    /// It did not answer, and may do so yet.
+    Suspected,
+    /// It has not answered for a while.
+    Gone,
+}
+
+/// What somebody has told all.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Event {
+    /// Who.
+    pub from: String,
+    /// Their events are numbered.
+    pub number: u64,
+    /// What it is about.
+    pub name: String,
+    /// The rest.
+    pub text: String,
+}
+
+/// All that is known of others: by name, where they are and how they stand.
+pub type Members = BTreeMap<String, (SocketAddr, Standing)>;
+
+/// An event as it is told on: each once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Told(String, u64);
+
+impl Invalidates for Told {
+    fn invalidates(&self, other: &Self) -> bool {
+        self == other
+    }
+}
+
+/// Hands on events, and remembers which.
+struct Herald {
+    known: VecDeque<Told>,
+    events: broadcast::Sender<Event>,
+}
+
+impl BroadcastHandler<Peer> for Herald {
+    type Key = Told;
+    type Error = serde_json::Error;
+
+    fn receive_item(&mut self, data: &[u8], _from: Option<&Peer>) -> Result<Option<Told>, serde_json::Error> {
+        let event: Event = serde_json::from_slice(data)?;
+        let told = Told(event.from.clone(), event.number);
+        if self.known.contains(&told) {
+            return Ok(None);
+        }
+        self.known.truncate(EVENTS_MAX - 1);
+        self.known.push_front(told.clone());
+        // Perhaps nobody here wants to know.
+        drop(self.events.send(event));
+        Ok(Some(told))
+    }
+}
+
+/// See the module.
+pub(crate) struct Swim {
+    foca: Foca<Peer, PostcardCodec, StdRng, Herald>,
+    runtime: AccumulatingRuntime<Peer>,
+    /// By their time and a serial number.
+    timers: BTreeMap<(Instant, u64), Timer<Peer>>,
+    timer_number: u64,
+    event_number: u64,
+    /// The time of the last input.
+    now: Instant,
+    last_down_notice: Option<Instant>,
+}
+
+impl Swim {
+    pub(crate) fn new(own: Peer, mut random: StdRng, events: broadcast::Sender<Event>, now: Instant) -> Self {
+        let mut config = Config::new_lan(EXPECTED);
+        config.notify_down_members = true;
+        // Others remember the numbers of an earlier run. 52 bits are exact in any JSON reader.
+        let event_number = random.next_u64() >> 12;
+        let herald = Herald { known: VecDeque::new(), events };
+        Self {
+            foca: Foca::with_custom_broadcast(own, config, random, PostcardCodec, herald),
+            runtime: AccumulatingRuntime::new(),
+            timers: BTreeMap::new(),
+            timer_number: 0,
+            event_number,
+            now,
+            last_down_notice: None,
+        }
+    }
+
+    /// When [`tick`](Self::tick) is due.
+    pub(crate) fn next_tick(&self) -> Instant {
+        let latest = self.now + TICK_INTERVAL_MAX;
+        self.timers.first_key_value().map_or(latest, |((at, _), _)| latest.min(*at))
+    }
+
+    /// Fires the timers that are due.
+    pub(crate) fn tick(&mut self, now: Instant) {
+        self.advance(now);
+        while let Some(timer) = self.timers.first_entry().filter(|timer| timer.key().0 <= now) {
+            let handled = self.foca.handle_timer(timer.remove(), &mut self.runtime);
+            self.finish(handled);
+        }
+    }
+
+    pub(crate) fn receive(&mut self, datagram: &[u8], now: Instant) {
+        self.advance(now);
+        if let Ok(header) = Codec::<Peer>::decode_header(&mut PostcardCodec, datagram) {
+            self.resolve_identities(&header);
+            if header.message == Message::TurnUndead && !self.accept_down_notice(&header) {
+                return;
+            }
+        }
+        let handled = self.foca.handle_data(datagram, &mut self.runtime);
+        self.finish(handled);
+    }
+
+    /// Announces this participant to the one at `address`.
+    pub(crate) fn meet(&mut self, address: SocketAddr, now: Instant) {
+        self.advance(now);
+        self.announce(Peer { address, name: String::new(), incarnation: 0 });
+    }
+
+    pub(crate) fn broadcast(&mut self, name: String, text: String, now: Instant) {
+        self.advance(now);
+        self.event_number += 1;
+        let event = Event { from: self.foca.identity().name.clone(), number: self.event_number, name, text };
+        let event = serde_json::to_vec(&event).expect("strings and numbers are always JSON");
+        let sent = self.foca.add_broadcast(&event).and_then(|_| self.foca.broadcast(&mut self.runtime));
+        self.finish(sent);
+    }
+
+    /// Tells the others that this participant leaves.
+    pub(crate) fn leave(&mut self) {
+        let left = self.foca.leave_cluster(&mut self.runtime);
+        self.finish(left);
+    }
+
+    /// The next datagram to send.
+    pub(crate) fn next_datagram(&mut self) -> Option<(SocketAddr, Bytes)> {
+        self.runtime.to_send().map(|(to, datagram)| (to.address, datagram))
+    }
+
+    pub(crate) fn members(&self) -> Members {
+        let known = self.foca.iter_membership_state().map(|member| {
+            let standing = match member.state() {
+                State::Alive => Standing::Alive,
+                State::Suspect => Standing::Suspected,
+                State::Down => Standing::Gone,
+            };
+            (member.id().name.clone(), (member.id().address, standing))
+        });
+        let own = self.foca.identity().address;
+        known.filter(|(name, (address, _))| !name.is_empty() && *address != own).collect()
+    }
+
+    /// Moves the clock on, and takes a pause out of all timers.
+    fn advance(&mut self, now: Instant) {
+        let pause = now.saturating_duration_since(self.next_tick());
+        self.now = now;
+        if pause <= TICK_DELAY_MAX {
+            return;
+        }
+        let timers = std::mem::take(&mut self.timers).into_iter();
+        self.timers =
+            timers.map(|((at, number), timer)| ((at + pause + TICK_DELAY_MAX, number), timer)).collect();
+        if pause > IDENTITY_PAUSE_MAX {
+            self.renew_identity(self.foca.identity().incarnation);
+        }
+    }
+
+    /// Handles a datagram whose sender or receiver has restarted with a lower incarnation than the other side remembers.
+    fn resolve_identities(&mut self, Header { src, dst, .. }: &Header<Peer>) {
+        let own = self.foca.identity();
+        if dst.address == own.address && dst.win_addr_conflict(own) {
+            self.renew_identity(dst.incarnation);
+            self.announce(src.clone());
+        }
+        let mut known = self.foca.iter_membership_state().map(foca::Member::id);
+        let winner =
+            known.find(|known| known.address == src.address && known.win_addr_conflict(src)).cloned();
+        drop(known);
+        if let Some(winner) = winner {
+            self.announce(winner);
+        }
+    }
+
+    fn accept_down_notice(&mut self, header: &Header<Peer>) -> bool {
+        let is_due = self.last_down_notice.is_none_or(|last| self.now - last >= DOWN_NOTICE_INTERVAL);
+        let is_accepted = is_due && header.dst == *self.foca.identity();
+        if is_accepted {
+            self.last_down_notice = Some(self.now);
+        }
+        is_accepted
+    }
+
+    /// Continues with an incarnation above `incarnation`. This cancels the probe and the suspicions under way.
+    fn renew_identity(&mut self, incarnation: u64) {
+        let Some(renewed) = Peer { incarnation, ..self.foca.identity().clone() }.renew() else { return };
+        let changed = self.foca.change_identity(renewed, &mut self.runtime);
+        self.finish(changed);
+        // The change has stopped foca's timers; any update starts them again.
+        let resumed = self.foca.apply_many(std::iter::empty(), false, &mut self.runtime);
+        self.finish(resumed);
+        // Others may have new identities too, and accept only an announcement under their old ones.
+        let others: Vec<Peer> = self.foca.iter_members().map(|member| member.id().clone()).collect();
+        others.into_iter().for_each(|other| self.announce(other));
+    }
+
+    fn announce(&mut self, to: Peer) {
+        let announced = self.foca.announce(to, &mut self.runtime);
+        self.finish(announced);
+    }
+
+    /// Takes over the timers that a call of foca has asked for.
+    fn finish(&mut self, result: Result<(), foca::Error>) {
+        if let Err(error) = result {
+            // Anybody can send anything here.
+            tracing::debug!(%error, "gossip was not understood");
+        }
+        while let Some((after, timer)) = self.runtime.to_schedule() {
+            self.timer_number += 1;
+            self.timers.insert((self.now + after, self.timer_number), timer);
+        }
+        while self.runtime.to_notify().is_some() {}
+    }
+}
+
+#[cfg(test)]
+mod tests;
