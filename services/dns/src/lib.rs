@@ -9,11 +9,12 @@
 mod answer;
 mod message;
 mod question;
+mod zone;
 
 use service_host::{Connection, Datagram, Door, Failure, Host, Parts, Right, Service, Settings, Task};
-use service_registry::{Catalogue, SPACE};
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use zone::Zone;
 
 /// No question is longer, in bytes. The first bytes of an HTTP request would be a longer one.
 const QUESTION_BYTES_MAX: u16 = 4_096;
@@ -32,29 +33,34 @@ impl Service for Dns {
     }
 
     fn parts(&self, _host: &Host) -> Parts {
-        let catalogue = Arc::new(Catalogue::default());
-        let (by_datagram, by_connection) = (catalogue.clone(), catalogue.clone());
+        let zone = Arc::new(Zone::default());
+        let (by_datagram, by_connection) = (zone.clone(), zone.clone());
         let follow = move |host: Host| {
-            let catalogue = catalogue.clone();
-            async move { Err(catalogue.follow(&host.client().space(SPACE)).await.into()) }
+            let zone = zone.clone();
+            async move { zone.follow(&host).await }
         };
-        let tcp = Door::tcp("tcp", Right::Read, move |_, connection| talk(by_connection.clone(), connection));
+        let tcp = Door::tcp("tcp", Right::Read, move |host, connection| {
+            talk(by_connection.clone(), host, connection)
+        });
         Parts::new()
             .task(Task::on_every_node("follow", follow))
-            .door(Door::udp("udp", Right::Read, move |_, datagram| answer(by_datagram.clone(), datagram)))
+            .door(Door::udp("udp", Right::Read, move |host, datagram| {
+                answer(by_datagram.clone(), host, datagram)
+            }))
             .door(tcp.for_the_public())
     }
 }
 
-async fn answer(catalogue: Arc<Catalogue>, datagram: Datagram) -> Result<(), Failure> {
-    if let Some(answer) = message::answered(&catalogue, &datagram.bytes, message::Limit::Datagram).await {
+async fn answer(zone: Arc<Zone>, host: Host, datagram: Datagram) -> Result<(), Failure> {
+    let catalogue = zone.catalogue_after(host.pause_count()).await;
+    if let Some(answer) = message::answered(catalogue, &datagram.bytes, message::Limit::Datagram).await {
         datagram.reply(&answer).await?;
     }
     Ok(())
 }
 
 /// Answers one question after the other, each with its length before it.
-async fn talk(catalogue: Arc<Catalogue>, mut connection: Connection) -> Result<(), Failure> {
+async fn talk(zone: Arc<Zone>, host: Host, mut connection: Connection) -> Result<(), Failure> {
     loop {
         let length = match connection.read_u16().await {
             Ok(length) if length <= QUESTION_BYTES_MAX => length,
@@ -63,7 +69,8 @@ async fn talk(catalogue: Arc<Catalogue>, mut connection: Connection) -> Result<(
         };
         let mut question = vec![0; length.into()];
         connection.read_exact(&mut question).await?;
-        let Some(answer) = message::answered(&catalogue, &question, message::Limit::Frame).await else {
+        let catalogue = zone.catalogue_after(host.pause_count()).await;
+        let Some(answer) = message::answered(catalogue, &question, message::Limit::Frame).await else {
             return Ok(());
         };
         let length = u16::try_from(answer.len()).expect("a frame's answer is as long as its length can say");

@@ -1,38 +1,46 @@
 //! The registry in a node's memory, for those who ask it all the time: behind by as long as news takes.
 
+use crate::check::{Check, Finding};
+use crate::check_id::CheckId;
 use crate::instance::{PREFIX, names, prefix};
+use crate::name_index::{NameIndex, NameKind, Target};
 use crate::program::{
-    CHECKS, Gathering, Item, MACHINES, Machine, OF_MACHINE, Program, Snapshot, checks, reports,
+    CHECKERS, CHECKS, Gathering, Item, MACHINES, Machine, OF_MACHINE, Program, REPORTS, Snapshot, checks,
+    reports,
 };
-use client::{Client, Error};
-use service_recipes::Mirror;
+use client::{Client, Error, NodeId, Revision};
+use service_recipes::{Mirror, MirrorCursor, Mirrored};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, PoisonError};
 use tokio::sync::watch;
 
 /// See the module.
 #[derive(Debug)]
-pub struct Catalogue(Mirror<Item>);
+pub struct Catalogue {
+    mirror: Mirror<Item>,
+    index: Mutex<NameIndex>,
+}
 
 impl Default for Catalogue {
     fn default() -> Self {
-        Self(Mirror::new(Item::of))
+        Self { mirror: Mirror::new(Item::of), index: Mutex::default() }
     }
 }
 
 impl Catalogue {
     /// Keeps it up to date, by a client of the registry's space, until something is wrong with that.
     pub async fn follow(&self, client: &Client) -> Error {
-        self.0.follow(client, "").await
+        self.mirror.follow(client, "").await
     }
 
     /// Whether anything is known: before that there seems to be nobody.
     pub fn is_known(&self) -> bool {
-        self.0.is_known()
+        self.mirror.is_known()
     }
 
     /// Tells of every change: the number that it holds rises.
     pub fn changes(&self) -> watch::Receiver<u64> {
-        self.0.changes()
+        self.mirror.changes()
     }
 
     /// All that serve `service`.
@@ -42,7 +50,7 @@ impl Catalogue {
     pub fn programs(&self, service: &str) -> Result<Vec<Program>, Error> {
         let mut gathering = Gathering::default();
         for prefix in [prefix(service)?, checks(service), reports(service)] {
-            self.0.each(&prefix, |key, item| gathering.add(key, &item.value, item.revision));
+            self.mirror.each(&prefix, |key, item| gathering.add(key, &item.value, item.revision));
         }
         Ok(gathering.finish().programs)
     }
@@ -51,7 +59,7 @@ impl Catalogue {
     pub fn machines(&self) -> BTreeMap<String, Machine> {
         let mut gathering = Gathering::default();
         for prefix in [MACHINES, &checks(OF_MACHINE), &reports(OF_MACHINE)] {
-            self.0.each(prefix, |key, item| gathering.add(key, &item.value, item.revision));
+            self.mirror.each(prefix, |key, item| gathering.add(key, &item.value, item.revision));
         }
         gathering.finish().machines
     }
@@ -61,7 +69,7 @@ impl Catalogue {
     pub fn some(&self, is_meant: impl Fn(&str, Option<&str>) -> bool) -> Snapshot {
         let mut places = BTreeSet::new();
         for (section, has_check) in [(PREFIX, false), (CHECKS, true)] {
-            self.0.each(section, |key, _| {
+            self.mirror.each(section, |key, _| {
                 let Some((service, rest)) = names(section, key) else { return };
                 let (of, check) = match rest.split_once('/').filter(|_| has_check) {
                     Some((of, check)) => (of, Some(check)),
@@ -72,16 +80,34 @@ impl Catalogue {
                 }
             });
         }
+        self.gather(places)
+    }
+
+    /// The instances of that name, in any service. The cost does not depend on how many others there are.
+    pub fn instances_named(&self, name: &str) -> Snapshot {
+        self.named(NameKind::Instance, name)
+    }
+
+    /// The instances and machines that have a check of that name. The cost does not depend on how many others there are.
+    pub fn with_check_named(&self, name: &str) -> Snapshot {
+        self.named(NameKind::Check, name)
+    }
+
+    fn named(&self, kind: NameKind, name: &str) -> Snapshot {
+        let targets =
+            self.index.lock().unwrap_or_else(PoisonError::into_inner).find(&self.mirror, kind, name);
+        self.gather(targets)
+    }
+
+    fn gather(&self, targets: impl IntoIterator<Item = Target>) -> Snapshot {
         let mut gathering = Gathering::default();
-        for (service, of) in places {
+        for (service, of) in targets {
             let program = format!("{PREFIX}{{{service}}}/{of}");
-            self.0.each(&program, |key, item| {
-                if key == program.as_bytes() {
-                    gathering.add(key, &item.value, item.revision);
-                }
-            });
+            if let Some(item) = self.mirror.get_with_revision(&program) {
+                gathering.add(program.as_bytes(), &item.value, item.revision);
+            }
             for prefix in [checks(&service), reports(&service)] {
-                self.0.each(&format!("{prefix}{of}/"), |key, item| {
+                self.mirror.each(&format!("{prefix}{of}/"), |key, item| {
                     gathering.add(key, &item.value, item.revision)
                 });
             }
@@ -92,7 +118,144 @@ impl Catalogue {
     /// All that is known.
     pub fn snapshot(&self) -> Snapshot {
         let mut gathering = Gathering::default();
-        self.0.each("", |key, item| gathering.add(key, &item.value, item.revision));
+        self.mirror.each("", |key, item| gathering.add(key, &item.value, item.revision));
         gathering.finish()
+    }
+
+    /// The checks whose definition, result or instance changed after `cursor`, which moves past the changes. `None` means that
+    /// any check may have changed.
+    pub fn changed_checks(&self, cursor: &mut MirrorCursor) -> Option<BTreeSet<CheckId>> {
+        let mut changed = BTreeSet::new();
+        for key in self.mirror.changed_keys(cursor)? {
+            match names(PREFIX, &key) {
+                Some((service, instance)) => {
+                    changed.extend(self.check_ids_under(&format!("{}{instance}/", checks(service))));
+                }
+                None => changed.extend(CheckId::parse(&key)),
+            }
+        }
+        Some(changed)
+    }
+
+    /// Whether `service` or a machine may have changed after `cursor`, which moves past the changes.
+    pub fn has_changed(&self, service: &str, cursor: &mut MirrorCursor) -> bool {
+        let is_relevant = |key: &Vec<u8>| {
+            let owner =
+                [PREFIX, CHECKS, REPORTS, MACHINES].into_iter().find_map(|section| names(section, key));
+            owner.is_some_and(|(owner, _)| owner == service || owner == OF_MACHINE)
+        };
+        self.mirror.changed_keys(cursor).is_none_or(|keys| keys.iter().any(is_relevant))
+    }
+
+    /// The nodes that run checks.
+    pub(crate) fn checkers(&self) -> BTreeSet<NodeId> {
+        let mut gathering = Gathering::default();
+        self.mirror.each(CHECKERS, |key, item| gathering.add(key, &item.value, item.revision));
+        gathering.finish().checkers
+    }
+
+    pub(crate) fn check_ids(&self) -> Vec<CheckId> {
+        self.check_ids_under(CHECKS)
+    }
+
+    fn check_ids_under(&self, prefix: &str) -> Vec<CheckId> {
+        let mut ids = Vec::new();
+        self.mirror.each(prefix, |key, _| ids.extend(CheckId::parse(key)));
+        ids
+    }
+
+    /// `None` if the check or its instance does not exist.
+    pub(crate) fn definition(&self, id: &CheckId) -> Option<Check> {
+        let Item::Check(stored) = self.mirror.get(&id.key())? else { return None };
+        id.instance_key().is_none_or(|key| self.mirror.get(&key).is_some()).then_some(stored.check)
+    }
+
+    /// The result of a check, and the revision of its key.
+    pub(crate) fn finding(&self, id: &CheckId) -> Option<(Finding, Revision)> {
+        let Mirrored { value: Item::Check(stored), revision } = self.mirror.get_with_revision(&id.key())?
+        else {
+            return None;
+        };
+        Some((stored.current_finding(self.mirror.get(&id.report_key()).is_some()), revision))
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use client::{Change, ChangeKind, Changes, ShardId, Version};
+
+    /// A catalogue that a test writes to in place of the cluster.
+    #[derive(Default)]
+    pub(crate) struct Fixture {
+        pub(crate) catalogue: Catalogue,
+        revision: u64,
+    }
+
+    impl Fixture {
+        /// Registers an instance with a TCP check called `service:<instance>`.
+        pub(crate) fn register(&mut self, service: &str, instance: &str) {
+            let entry = r#"{"registration":{"address":"a","port":1},"lease":0}"#;
+            let check = r#"{"check":{"tcp":"a:1"},"finding":{"status":"passing"},"tie":0}"#;
+            self.put(&format!("services/{{{service}}}/{instance}"), entry);
+            self.put(&format!("checks/{{{service}}}/{instance}/service:{instance}"), check);
+        }
+
+        pub(crate) fn put(&mut self, key: &str, value: &'static str) {
+            self.apply(ChangeKind::Put, key, value);
+        }
+
+        pub(crate) fn delete(&mut self, key: &str) {
+            self.apply(ChangeKind::Delete, key, "");
+        }
+
+        fn apply(&mut self, kind: ChangeKind, key: &str, value: &'static str) {
+            self.revision += 1;
+            let (shard, revision, version) = (ShardId(0), Revision(self.revision), Some(Version(1)));
+            let change = Change {
+                kind,
+                key: key.to_owned().into(),
+                shard,
+                revision,
+                version,
+                value: Some(value.into()),
+            };
+            self.catalogue.mirror.apply(Changes { changes: vec![change], compacted: false });
+        }
+    }
+
+    /// The index finds what a scan finds: after registrations, removals, and more changes than the mirror's journal holds.
+    #[test]
+    fn lookups_by_name_agree_with_a_scan() {
+        let agree = |Fixture { catalogue, .. }: &Fixture, count: usize| {
+            assert_eq!(catalogue.instances_named("1"), catalogue.some(|of, _| of == "1"));
+            assert_eq!(
+                catalogue.with_check_named("service:1"),
+                catalogue.some(|_, check| check == Some("service:1"))
+            );
+            assert_eq!(catalogue.instances_named("1").programs.len(), count);
+        };
+        let mut fixture = Fixture::default();
+        [("web", "1"), ("web", "10"), ("db", "1")]
+            .iter()
+            .for_each(|(service, id)| fixture.register(service, id));
+        agree(&fixture, 2);
+        fixture.delete("services/{db}/1");
+        agree(&fixture, 1);
+        fixture.register("mail", "1");
+        (0..5_000).for_each(|_| fixture.put("checkers/1", ""));
+        agree(&fixture, 2);
+    }
+
+    /// A watcher of one service has no work when another service changes.
+    #[test]
+    fn changes_concern_their_own_service() {
+        let (mut fixture, mut cursor) = (Fixture::default(), MirrorCursor::default());
+        fixture.register("db", "1");
+        assert!(!fixture.catalogue.has_changed("web", &mut cursor));
+        for key in ["reports/{web}/1/alive", "checks/{/}/n1/disk", "machines/{/}/n1"] {
+            fixture.delete(key);
+            assert!(fixture.catalogue.has_changed("web", &mut cursor), "{key}");
+        }
     }
 }

@@ -13,6 +13,9 @@ const INTERVAL_MS_MIN: u64 = 1_000;
 /// What is said of a check is no longer, in bytes.
 const OUTPUT_BYTES_MAX: usize = 4 << 10;
 
+/// Why a check is critical whose last report holds no longer.
+pub(crate) const SILENT: &str = "TTL expired";
+
 /// How well something is; the worst that is known of it counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -126,6 +129,35 @@ pub(crate) struct Stored {
     pub(crate) report: u64,
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub(crate) more: Map<String, Value>,
+    /// Set by the check's owner if the check has `gone_after_ms`. Every result that is not critical clears it. A release that
+    /// does not know the field drops it, which only delays a removal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) critical_since: Option<CriticalSince>,
+}
+
+/// The start of the period for which a check has been critical without a break.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CriticalSince {
+    pub(crate) cluster_ms: u64,
+    /// The revision of the instance's key: a new registration starts a new period.
+    pub(crate) instance_revision: u64,
+}
+
+impl Stored {
+    pub(crate) fn set_finding(&mut self, finding: Finding) {
+        if finding.status != Status::Critical {
+            self.critical_since = None;
+        }
+        self.finding = finding;
+    }
+
+    /// The stored result, or a critical one if this is a TTL check whose last report has expired.
+    pub(crate) fn current_finding(&self, is_reported: bool) -> Finding {
+        match self.check.ttl_ms.is_none() || is_reported || self.finding.status == Status::Critical {
+            true => self.finding.clone(),
+            false => Finding::new(Status::Critical, SILENT),
+        }
+    }
 }
 
 impl Check {

@@ -1,6 +1,8 @@
 //! The checks of programs and machines in the registry: how they come, what is found, and how they go.
 
 use crate::check::{Check, Finding, Status, Stored};
+use crate::check_id::{CheckId, Subject};
+use crate::check_state::CheckState;
 use crate::instance::{Entry, check as check_name, key, refused};
 use crate::program::{MACHINES, OF_MACHINE, checks, reports};
 use crate::registry::{RETRY_PAUSE, Registry};
@@ -12,32 +14,8 @@ use tokio::time::sleep;
 /// No program has more checks.
 const CHECKS_MAX: usize = 64;
 
-/// What is checked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Subject<'a> {
-    /// A program in the registry, by its service and its name there.
-    Program(&'a str, &'a str),
-    /// A machine.
-    Machine(&'a str),
-}
-
-impl Subject<'_> {
-    /// The keys of a check, and of its last report.
-    fn keys(self, check: &str) -> Result<(String, String), Error> {
-        let (service, of) = match self {
-            Self::Program(service, instance) => {
-                key(service, instance)?;
-                (service, instance)
-            }
-            Self::Machine(machine) => {
-                check_name("machine", machine)?;
-                (OF_MACHINE, machine)
-            }
-        };
-        check_name("check", check)?;
-        Ok((format!("{}{of}/{check}", checks(service)), format!("{}{of}/{check}", reports(service))))
-    }
-}
+/// One transaction removes at most this many keys.
+const REMOVAL_KEYS_MAX: usize = 512;
 
 impl Registry {
     /// Has something be checked from now on, and by that name no other way. Until the first check, it is as `finding` says.
@@ -53,26 +31,59 @@ impl Registry {
         finding: Finding,
         more: Map<String, serde_json::Value>,
     ) -> Result<bool, Error> {
+        self.put_check(subject, name, check, more, |_| finding.clone()).await
+    }
+
+    /// Like [`check`](Self::check), but an equal check that exists keeps its current result.
+    ///
+    /// # Errors
+    /// As [`check`](Self::check).
+    pub async fn ensure_check(
+        &self,
+        subject: Subject<'_>,
+        name: &str,
+        check: &Check,
+        finding: Finding,
+        more: Map<String, serde_json::Value>,
+    ) -> Result<bool, Error> {
+        self.put_check(subject, name, check, more, |state| {
+            let is_equal = state.stored.as_ref().is_some_and(|(stored, _)| stored.check == *check);
+            state.finding().filter(|_| is_equal).unwrap_or_else(|| finding.clone())
+        })
+        .await
+    }
+
+    async fn put_check(
+        &self,
+        subject: Subject<'_>,
+        name: &str,
+        check: &Check,
+        more: Map<String, serde_json::Value>,
+        first_finding: impl Fn(&CheckState) -> Finding,
+    ) -> Result<bool, Error> {
         check.validate()?;
         let (key, report) = subject.keys(name)?;
         loop {
-            let mut write = self.client.transaction();
-            let mut tie = 0;
-            if let Subject::Program(service, instance) = subject {
-                let program = crate::instance::key(service, instance)?;
-                let Some(found) = self.client.get(&program).await? else { return Ok(false) };
-                tie = serde_json::from_slice::<Entry>(&found.bytes).map_or(0, |entry| entry.lease);
-                write = write.when(&program, Value::unchanged(Some(&found)));
-                let prefix = format!("{}{instance}/", checks(service));
-                if self.records(&prefix).await?.len() >= CHECKS_MAX && self.client.get(&key).await?.is_none()
-                {
-                    return Err(refused(format!("a program has at most {CHECKS_MAX} checks")));
-                }
+            let state = self.check_state(&CheckId::new(subject, name)).await?;
+            if !state.has_subject() {
+                return Ok(false);
             }
-            let (check, finding, more) = (check.clone(), finding.clone(), more.clone());
-            let lease = self.report_lease(&key, &check, &finding, 0).await?;
-            let stored = Stored { check, finding, tie, report: lease.map_or(0, |lease| lease.0), more };
-            match stored.put(write, &key, &report).commit().await {
+            if let (Subject::Program(service, instance), None) = (subject, &state.stored)
+                && self.records(&format!("{}{instance}/", checks(service))).await?.len() >= CHECKS_MAX
+            {
+                return Err(refused(format!("a program has at most {CHECKS_MAX} checks")));
+            }
+            let finding = first_finding(&state);
+            let lease = self.report_lease(&key, check, &finding, 0).await?;
+            let stored = Stored {
+                check: check.clone(),
+                finding,
+                tie: state.instance.as_ref().map_or(0, |(entry, _)| entry.lease),
+                report: lease.map_or(0, |lease| lease.0),
+                more: more.clone(),
+                critical_since: None,
+            };
+            match stored.put(state.guard(self.client.transaction()), &key, &report).commit().await {
                 Ok(written) if written.held => return Ok(true),
                 // The program has changed meanwhile, or gone: look again.
                 Ok(_) | Err(Error::Rejected { code: Code::LeaseEnded, .. }) => {}
@@ -96,7 +107,8 @@ impl Registry {
             if stored.finding == *finding && stored.report == lease {
                 return Ok(true);
             }
-            (stored.finding, stored.report) = (finding.clone(), lease);
+            stored.set_finding(finding.clone());
+            stored.report = lease;
             let write = self.client.transaction().when(&key, Value::unchanged(Some(&found)));
             match stored.put(write, &key, &report).commit().await {
                 Ok(written) if written.held => return Ok(true),
@@ -142,25 +154,37 @@ impl Registry {
         }
     }
 
-    /// Removes all checks of a program.
+    /// Removes the checks of an instance or machine that was removed, unless it has been registered again.
     pub(crate) async fn remove_checks(&self, service: &str, instance: &str) -> Result<(), Error> {
+        let subject = if service == OF_MACHINE { machine(instance)? } else { key(service, instance)? };
         for prefix in [checks(service), reports(service)] {
-            for record in self.records(&format!("{prefix}{instance}/")).await? {
-                gone(&self.client, &record.key).await?;
+            for records in self.records(&format!("{prefix}{instance}/")).await?.chunks(REMOVAL_KEYS_MAX) {
+                let removal = self.client.transaction().when(&subject, Expect::Absent);
+                let removal = records.iter().fold(removal, |removal, record| removal.delete(&record.key));
+                while let Err(error) = removal.clone().commit().await {
+                    let Error::Indeterminate { .. } = error else { return Err(error) };
+                    sleep(RETRY_PAUSE).await;
+                }
             }
         }
         Ok(())
     }
 
     /// Has the checks of a program go with the lease that it has come to have.
-    pub(crate) async fn tie_checks(&self, service: &str, instance: &str, lease: u64) -> Result<(), Error> {
-        for record in self.records(&format!("{}{instance}/", checks(service))).await? {
+    pub(crate) async fn tie_checks(&self, service: &str, instance: &str) -> Result<(), Error> {
+        let records = self.records(&format!("{}{instance}/", checks(service))).await?;
+        for id in records.iter().filter_map(|record| CheckId::parse(&record.key)) {
             loop {
-                let Some(found) = self.client.get(&record.key).await? else { break };
-                let Some(mut stored) = read(&found).filter(|stored| stored.tie != lease) else { break };
-                stored.tie = lease;
-                let write = self.client.transaction().when(&record.key, Value::unchanged(Some(&found)));
-                if stored.put_tied(write, &record.key).commit().await?.held {
+                let state = self.check_state(&id).await?;
+                let (Some((Entry { lease, .. }, _)), Some((stored, _))) = (&state.instance, &state.stored)
+                else {
+                    break;
+                };
+                if stored.tie == *lease {
+                    break;
+                }
+                let (stored, write) = (Stored { tie: *lease, ..stored.clone() }, self.client.transaction());
+                if stored.put_tied(state.guard(write), id.key().as_bytes()).commit().await?.held {
                     break;
                 }
             }
@@ -177,6 +201,18 @@ impl Registry {
         self.client.put(machine(name)?, value).await.map(drop)
     }
 
+    /// What [`set_machine`](Self::set_machine) has stored for a machine.
+    ///
+    /// # Errors
+    /// As [`Client::get`].
+    pub async fn machine_fields(&self, name: &str) -> Result<Option<Map<String, serde_json::Value>>, Error> {
+        match self.client.get(machine_key(name)).await {
+            Ok(found) => Ok(found.and_then(|found| serde_json::from_slice(&found.bytes).ok())),
+            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Forgets a machine and its own checks.
     ///
     /// # Errors
@@ -189,7 +225,11 @@ impl Registry {
 
 fn machine(name: &str) -> Result<String, Error> {
     check_name("machine", name)?;
-    Ok(format!("{MACHINES}{{{OF_MACHINE}}}/{name}"))
+    Ok(machine_key(name))
+}
+
+fn machine_key(name: &str) -> String {
+    format!("{MACHINES}{{{OF_MACHINE}}}/{name}")
 }
 
 /// Removes a key, where it is there.
@@ -214,7 +254,7 @@ impl Stored {
         }
     }
 
-    fn put_tied(&self, write: Transaction, key: &[u8]) -> Transaction {
+    pub(crate) fn put_tied(&self, write: Transaction, key: &[u8]) -> Transaction {
         let value = serde_json::to_vec(self).expect("strings and numbers are always JSON");
         match self.tie {
             0 => write.put(key, value),

@@ -3,11 +3,16 @@
 //!
 //! Any node serves all of it, and none remembers anything: `/v1/registry`, `flotilla registry`, and the console's page.
 
+mod assignment;
 mod catalogue;
 mod check;
+mod check_id;
+mod check_runner;
+mod check_state;
 mod checking;
 mod checks;
 mod instance;
+mod name_index;
 mod probe;
 mod program;
 mod registry;
@@ -15,11 +20,13 @@ mod routes;
 
 pub use catalogue::Catalogue;
 pub use check::{Check, Checked, Finding, Status};
-pub use checks::Subject;
+pub use check_id::{CheckId, Subject};
+pub use check_state::CheckState;
 pub use instance::{Instance, Registration};
 pub use probe::Prober;
 pub use program::{Machine, Program, Snapshot};
 pub use registry::Registry;
+pub use service_recipes::MirrorCursor;
 
 use client::Client;
 use maud::html;
@@ -79,9 +86,15 @@ async fn tell(client: Client, words: Vec<String>) -> Result<String, Failure> {
         let health = health.to_string();
         words.extend(Some(&*health).filter(|health| *health != "passing"));
         let line = format!("{service}  {instance}  {}  {}", registration.endpoint(), words.join(","));
-        writeln!(text, "{}", line.trim_end()).expect("text can be written to a string");
+        writeln!(text, "{}", escape_controls(line.trim_end())).expect("text can be written to a string");
     }
     Ok(text)
+}
+
+/// Registration refuses control characters, but a key that was written directly may hold them.
+fn escape_controls(text: &str) -> String {
+    let escape = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
+    text.chars().map(escape).collect()
 }
 
 /// `/registry` in the console.
@@ -114,4 +127,15 @@ async fn page(host: Host, _request: PageRequest) -> Result<Markup, Failure> {
             }
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A registration can neither start a line of its own nor send commands to a terminal.
+    #[test]
+    fn control_characters_are_escaped() {
+        assert_eq!(escape_controls("wéb\n\x1b[2J\u{9b}"), r"wéb\n\u{1b}[2J\u{9b}");
+    }
 }

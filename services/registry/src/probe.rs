@@ -4,9 +4,19 @@ use crate::check::{Check, Finding, Status};
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Method, StatusCode};
 use service_host::{Failure, deepest};
+use std::pin::pin;
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
+
+/// A probe's timeout is counted in steps of at most this length.
+const TIMEOUT_STEP: Duration = Duration::from_millis(250);
+
+/// A step that ends later than this after its time shows that the process did not run.
+const TIMER_DELAY_MAX: Duration = Duration::from_millis(100);
+
+/// At most this many steps of one probe are not counted, so that a probe on an overloaded node ends too.
+const STALLS_MAX: u32 = 20;
 
 /// Makes checks. Clones are cheap and the same.
 #[derive(Clone, Debug)]
@@ -21,7 +31,8 @@ impl Prober {
         Ok(Self(service_host::web().build()?))
     }
 
-    /// What is found now; `None` where others report.
+    /// What is found now; `None` where others report. Time in which this process does not run does not count towards the
+    /// check's timeout.
     pub async fn ask(&self, check: &Check) -> Option<Finding> {
         ask(&self.0, check).await
     }
@@ -31,10 +42,10 @@ async fn ask(http: &reqwest::Client, check: &Check) -> Option<Finding> {
     let limit = Duration::from_millis(check.timeout_ms);
     let critical = |why: String| Finding::new(Status::Critical, why);
     if let Some(address) = &check.tcp {
-        return Some(match timeout(limit, TcpStream::connect(address.as_str())).await {
-            Ok(Ok(_)) => Finding::new(Status::Passing, format!("TCP connect {address}: Success")),
-            Ok(Err(error)) => critical(format!("TCP connect {address}: {error}")),
-            Err(_) => critical(format!("TCP connect {address}: no answer in {limit:?}")),
+        return Some(match running_timeout(limit, TcpStream::connect(address.as_str())).await {
+            Some(Ok(_)) => Finding::new(Status::Passing, format!("TCP connect {address}: Success")),
+            Some(Err(error)) => critical(format!("TCP connect {address}: {error}")),
+            None => critical(format!("TCP connect {address}: no answer in {limit:?}")),
         });
     }
     let url = check.http.as_ref()?;
@@ -44,8 +55,8 @@ async fn ask(http: &reqwest::Client, check: &Check) -> Option<Finding> {
         let request = http.request(method, url).headers(headers(check)?);
         Ok::<StatusCode, Failure>(request.send().await?.status())
     };
-    Some(match timeout(limit, answered).await {
-        Ok(Ok(status)) => {
+    Some(match running_timeout(limit, answered).await {
+        Some(Ok(status)) => {
             let word = match status {
                 StatusCode::TOO_MANY_REQUESTS => Status::Warning,
                 status if status.is_success() => Status::Passing,
@@ -53,9 +64,26 @@ async fn ask(http: &reqwest::Client, check: &Check) -> Option<Finding> {
             };
             Finding::new(word, format!("HTTP {method} {url}: {status}"))
         }
-        Ok(Err(error)) => critical(format!("HTTP {method} {url}: {}", deepest(&*error))),
-        Err(_) => critical(format!("HTTP {method} {url}: no answer in {limit:?}")),
+        Some(Err(error)) => critical(format!("HTTP {method} {url}: {}", deepest(&*error))),
+        None => critical(format!("HTTP {method} {url}: no answer in {limit:?}")),
     })
+}
+
+/// The output of `probe`; `None` once this process has run for `limit` without one.
+async fn running_timeout<T>(limit: Duration, probe: impl Future<Output = T>) -> Option<T> {
+    let (mut probe, mut left, mut stalls) = (pin!(probe), limit, 0);
+    while !left.is_zero() {
+        let (step, started) = (left.min(TIMEOUT_STEP), Instant::now());
+        if let Ok(output) = timeout(step, &mut probe).await {
+            return Some(output);
+        }
+        if started.elapsed() > step + TIMER_DELAY_MAX && stalls < STALLS_MAX {
+            stalls += 1;
+        } else {
+            left -= step;
+        }
+    }
+    None
 }
 
 fn headers(check: &Check) -> Result<HeaderMap, Failure> {
@@ -66,4 +94,34 @@ fn headers(check: &Check) -> Result<HeaderMap, Failure> {
         }
     }
     Ok(headers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use tokio::sync::oneshot;
+    use tokio::time::advance;
+
+    const LIMIT: Duration = Duration::from_millis(200);
+
+    /// An answer that is read only after a pause of this process is no timeout.
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_is_no_timeout() {
+        let (answer, answered) = oneshot::channel();
+        let mut probe = pin!(running_timeout(LIMIT, answered));
+        assert_eq!((&mut probe).now_or_never(), None);
+        advance(Duration::from_millis(900)).await;
+        assert_eq!((&mut probe).now_or_never(), None);
+        answer.send("ok").unwrap();
+        assert_eq!(probe.await, Some(Ok("ok")));
+    }
+
+    /// A probe without an answer ends at its timeout.
+    #[tokio::test(start_paused = true)]
+    async fn silence_is_a_timeout() {
+        let started = Instant::now();
+        assert_eq!(running_timeout(3 * LIMIT, std::future::pending::<()>()).await, None);
+        assert_eq!(started.elapsed(), 3 * LIMIT);
+    }
 }

@@ -1,6 +1,6 @@
 //! The registry's keys put together: each program with its checks, and how well it is.
 
-use crate::check::{Checked, Finding, Status, Stored};
+use crate::check::{Checked, Status, Stored};
 use crate::instance::{Entry, Instance, PREFIX, names};
 use client::{NodeId, Record, Revision};
 use serde::Serialize;
@@ -29,9 +29,6 @@ pub(crate) fn checks(service: &str) -> String {
 pub(crate) fn reports(service: &str) -> String {
     format!("{REPORTS}{{{service}}}/")
 }
-
-/// Why a check is critical whose last report holds no longer.
-const SILENT: &str = "TTL expired";
 
 /// A program that serves something, and how well it is.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -144,12 +141,8 @@ impl Gathering {
     pub(crate) fn finish(mut self) -> Snapshot {
         for (service, of, name, stored) in std::mem::take(&mut self.checks) {
             let key = format!("{{{service}}}/{of}/{name}");
-            let holds = stored.check.ttl_ms.is_none() || self.reported.contains(key.as_bytes());
-            let Stored { check, finding, more, .. } = stored;
-            let finding = match holds || finding.status == Status::Critical {
-                true => finding,
-                false => Finding::new(Status::Critical, SILENT),
-            };
+            let finding = stored.current_finding(self.reported.contains(key.as_bytes()));
+            let Stored { check, more, .. } = stored;
             let checked = Checked { check, finding, more };
             if service == OF_MACHINE {
                 self.machines.entry(of).or_default().checks.insert(name, checked);
@@ -166,7 +159,7 @@ impl Gathering {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::Check;
+    use crate::check::{Check, SILENT};
     use serde_json::json;
 
     fn gathered(records: &[(&str, Value)]) -> Snapshot {

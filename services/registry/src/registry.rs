@@ -82,7 +82,7 @@ impl Registry {
             match write.commit().await {
                 Ok(written) if written.held => {
                     if before.is_some_and(|before| before.lease != entry.lease) {
-                        self.tie_checks(service, instance, entry.lease).await?;
+                        self.tie_checks(service, instance).await?;
                     }
                     return Ok(registered());
                 }
@@ -190,6 +190,25 @@ impl Registry {
         Ok(gathering.finish().programs)
     }
 
+    /// One program, and how well it is. The cost does not depend on how many others serve the same.
+    ///
+    /// # Errors
+    /// As [`Client::scan`].
+    pub async fn program(&self, service: &str, instance: &str) -> Result<Option<Program>, Error> {
+        let (key, mut gathering) = (key(service, instance)?, Gathering::default());
+        let Value { bytes, revision, .. } = match self.client.get(&key).await {
+            Ok(Some(found)) => found,
+            Ok(None) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let Ok(entry) = serde_json::from_slice(&bytes) else { return Ok(None) };
+        gathering.add(key.as_bytes(), &Item::Program(entry), revision);
+        for prefix in [checks(service), reports(service)] {
+            self.gather(&format!("{prefix}{instance}/"), &mut gathering).await?;
+        }
+        Ok(gathering.finish().programs.pop())
+    }
+
     /// All that is known.
     ///
     /// # Errors
@@ -234,7 +253,7 @@ impl Registry {
 fn known(record: &Record) -> Option<Instance> {
     let instance = Instance::of(record);
     if instance.is_none() {
-        tracing::warn!(key = %String::from_utf8_lossy(&record.key), "this key holds no registration");
+        tracing::warn!(key = ?String::from_utf8_lossy(&record.key), "this key holds no registration");
     }
     instance
 }

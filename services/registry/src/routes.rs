@@ -12,6 +12,7 @@ use futures_util::{Stream, stream};
 use serde::{Deserialize, Serialize};
 use serde_json::Map;
 use service_host::{Host, Problem, Right, Routes};
+use service_recipes::MirrorCursor;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,9 +116,12 @@ fn lists(
                     return Ok(Some((event, (changes, told))));
                 }
                 // What this node has heard may be older than what was read: only a difference is worth another look.
+                let mut cursor = MirrorCursor::default();
                 while told.as_ref() == Some(&wanted.of(catalogue.programs(&service)?)) {
-                    if changes.changed().await.is_err() {
-                        return Ok(None);
+                    while !catalogue.has_changed(&service, &mut cursor) {
+                        if changes.changed().await.is_err() {
+                            return Ok(None);
+                        }
                     }
                 }
                 if !changes.has_changed().unwrap_or(false) {
@@ -143,8 +147,7 @@ async fn instance(
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
 ) -> Result<Json<Program>, Problem> {
-    let found = registry(&host).programs(&service).await?;
-    let found = found.into_iter().find(|program| program.instance.instance == instance);
+    let found = registry(&host).program(&service, &instance).await?;
     found.map(Json).ok_or_else(|| unknown(&service, &instance))
 }
 

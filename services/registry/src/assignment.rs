@@ -1,0 +1,121 @@
+//! Which checks this node runs. A change of the registry costs work for the checks that it touches, not for all.
+
+use crate::catalogue::Catalogue;
+use crate::check::Check;
+use crate::check_id::CheckId;
+use client::NodeId;
+use service_recipes::{MirrorCursor, draw};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The checks of one node, each with the handle `H` of its runner. Dropping a handle stops the runner.
+pub(crate) struct Assignment<H> {
+    node: NodeId,
+    cursor: MirrorCursor,
+    checkers: BTreeSet<NodeId>,
+    running: BTreeMap<CheckId, (Check, H)>,
+}
+
+impl<H> Assignment<H> {
+    pub(crate) fn new(node: NodeId) -> Self {
+        Self { node, cursor: MirrorCursor::default(), checkers: BTreeSet::new(), running: BTreeMap::new() }
+    }
+
+    /// Starts and stops runners to match the catalogue.
+    pub(crate) fn update(&mut self, catalogue: &Catalogue, mut start: impl FnMut(&CheckId, &Check) -> H) {
+        for id in self.outdated(catalogue) {
+            let is_own = owner(&id, &self.checkers) == Some(self.node);
+            let wanted = is_own.then(|| catalogue.definition(&id)).flatten().filter(needs_runner);
+            if self.running.get(&id).map(|(check, _)| check) == wanted.as_ref() {
+                continue;
+            }
+            self.running.remove(&id);
+            if let Some(check) = wanted {
+                let handle = start(&id, &check);
+                self.running.insert(id, (check, handle));
+            }
+        }
+    }
+
+    /// The checks whose owner or definition may have changed since the last call.
+    fn outdated(&mut self, catalogue: &Catalogue) -> BTreeSet<CheckId> {
+        let changed = catalogue.changed_checks(&mut self.cursor);
+        let checkers_before = std::mem::replace(&mut self.checkers, catalogue.checkers());
+        match changed {
+            Some(changed) if checkers_before == self.checkers => changed,
+            _ => catalogue.check_ids().into_iter().chain(self.running.keys().cloned()).collect(),
+        }
+    }
+}
+
+/// A TTL check expires by its lease. It needs a runner only to remove its instance.
+fn needs_runner(check: &Check) -> bool {
+    check.ttl_ms.is_none() || check.gone_after_ms.is_some()
+}
+
+/// Whose a check is: the node that draws the highest number for it, so that only a lost node's checks change hands.
+fn owner(id: &CheckId, checkers: &BTreeSet<NodeId>) -> Option<NodeId> {
+    let key = [id.service.as_deref().unwrap_or_default(), &id.target, &id.name].join("/");
+    checkers.iter().copied().max_by_key(|node| draw(key.as_bytes(), node.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalogue::tests::Fixture;
+    use crate::check_id::Subject;
+
+    /// Checks are spread over the nodes, and only a lost node's go to others.
+    #[test]
+    fn checks_are_shared_out() {
+        let place = |n: u32| CheckId::new(Subject::Program("web", &n.to_string()), "alive");
+        let all: BTreeSet<NodeId> = (1..=3).map(NodeId).collect();
+        let left: BTreeSet<NodeId> = [1, 3].map(NodeId).into();
+        let mut counts = BTreeMap::new();
+        for n in 0..3000 {
+            let before = owner(&place(n), &all).unwrap();
+            *counts.entry(before).or_insert(0) += 1;
+            let after = owner(&place(n), &left).unwrap();
+            assert!(before == after || before == NodeId(2));
+        }
+        assert!(counts.values().all(|count| (800..1200).contains(count)), "{counts:?}");
+        assert_eq!(owner(&place(1), &BTreeSet::new()), None);
+    }
+
+    /// A registration makes a node look at one check, however many there are.
+    #[test]
+    fn a_registration_costs_the_same_with_ten_times_as_many() {
+        for count in [50, 500] {
+            let (mut fixture, mut assignment) = (Fixture::default(), Assignment::new(NodeId(1)));
+            fixture.put("checkers/1", "");
+            (0..count).for_each(|n| fixture.register("web", &n.to_string()));
+            assignment.update(&fixture.catalogue, |_, _| ());
+            assert_eq!(assignment.running.len(), count);
+            fixture.register("web", "new");
+            assert_eq!(assignment.outdated(&fixture.catalogue).len(), 1);
+        }
+    }
+
+    /// Runners stop with their instance and move with the checkers; a new result restarts none.
+    #[test]
+    fn runners_follow_the_catalogue() {
+        let (mut fixture, mut assignment) = (Fixture::default(), Assignment::new(NodeId(1)));
+        let mut update = |fixture: &Fixture| {
+            let mut started = 0;
+            assignment.update(&fixture.catalogue, |_, _| started += 1);
+            (started, assignment.running.len())
+        };
+        (0..20).for_each(|n| fixture.register("web", &n.to_string()));
+        assert_eq!(update(&fixture), (0, 0));
+        fixture.put("checkers/1", "");
+        assert_eq!(update(&fixture), (20, 20));
+        fixture.register("web", "3");
+        assert_eq!(update(&fixture), (0, 20));
+        fixture.delete("services/{web}/3");
+        assert_eq!(update(&fixture), (0, 19));
+        fixture.put("checkers/2", "");
+        let (started, shared) = update(&fixture);
+        assert!(started == 0 && (1..19).contains(&shared), "{started} {shared}");
+        fixture.delete("checkers/2");
+        assert_eq!(update(&fixture), (19 - shared, 19));
+    }
+}

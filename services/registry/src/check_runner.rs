@@ -1,0 +1,135 @@
+//! Runs one check on its owner: probes, stores changed results, and removes an instance that stays critical.
+//!
+//! The catalogue only says when to look at the cluster. Every write is conditional on a [`CheckState`] and on the lease that
+//! this node held before the probe, so that neither a stale catalogue nor a pause leads to a wrong write.
+
+use crate::catalogue::Catalogue;
+use crate::check::{Check, Finding, Status};
+use crate::check_id::CheckId;
+use crate::check_state::CheckState;
+use crate::probe::Prober;
+use crate::registry::Registry;
+use client::{Error, LeaseId, Revision};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// The delay after a round whose result could not be stored.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// What the runners of one node share.
+#[derive(Clone)]
+pub(crate) struct RunnerContext {
+    pub(crate) registry: Registry,
+    pub(crate) catalogue: Arc<Catalogue>,
+    pub(crate) prober: Prober,
+    /// The lease by which this node is a checker; `None` until it has one.
+    pub(crate) lease: watch::Receiver<Option<LeaseId>>,
+}
+
+/// See the module.
+pub(crate) struct CheckRunner {
+    context: RunnerContext,
+    id: CheckId,
+    check: Check,
+    /// The newest result that this runner has seen in the catalogue or the cluster, and the revision of its key.
+    known: (Finding, Revision),
+    /// The start of the critical period as the previous round saw it. A removal needs two rounds that agree, so that reports
+    /// which waited for a paused or unavailable cluster arrive first.
+    critical_since_ms: Option<u64>,
+}
+
+impl CheckRunner {
+    pub(crate) fn new(context: RunnerContext, id: CheckId, check: Check) -> Self {
+        Self { context, id, check, known: (Finding::default(), Revision(0)), critical_since_ms: None }
+    }
+
+    /// Runs until this node stops being a checker.
+    pub(crate) async fn run(mut self) {
+        while let Ok(Some(fence)) = self.context.lease.wait_for(Option::is_some).await.map(|lease| *lease) {
+            let is_complete = self.round(fence).await.unwrap_or_else(|error| {
+                tracing::warn!(check = ?self.id, %error, "cannot store the result of a check; retrying");
+                false
+            });
+            sleep(if is_complete { Duration::from_millis(self.check.interval_ms) } else { RETRY_DELAY })
+                .await;
+        }
+    }
+
+    /// False if the check changed during the round, whose result was therefore discarded.
+    async fn round(&mut self, fence: LeaseId) -> Result<bool, Error> {
+        let previous_since_ms = self.critical_since_ms.take();
+        let Some(cached) = self.context.catalogue.finding(&self.id) else { return Ok(false) };
+        let cached_status = cached.0.status;
+        if cached.1 > self.known.1 {
+            self.known = cached;
+        }
+        let probed = self.context.prober.ask(&self.check).await;
+        let status = probed.as_ref().map_or(cached_status, |finding| finding.status);
+        let gone_after_ms = self.check.gone_after_ms.filter(|_| status == Status::Critical);
+        let gone_after_ms = gone_after_ms.filter(|_| self.id.service.is_some());
+        if let Some(finding) = probed.filter(|finding| *finding != self.known.0)
+            && !self.store(finding, fence).await?
+        {
+            return Ok(false);
+        }
+        match gone_after_ms {
+            Some(gone_after_ms) => self.expire(gone_after_ms, previous_since_ms, fence).await,
+            None => Ok(true),
+        }
+    }
+
+    /// Stores a probe's result, unless the check has changed since the probe began.
+    async fn store(&mut self, finding: Finding, fence: LeaseId) -> Result<bool, Error> {
+        let before_probe = self.known.1;
+        let Some(state) = self.read().await?.filter(|_| self.known.1 == before_probe) else {
+            return Ok(false);
+        };
+        let is_stored = self.context.registry.store_finding(&state, finding, fence).await?;
+        // The catalogue may not show this write for a long time.
+        self.read().await?;
+        Ok(is_stored)
+    }
+
+    /// Records the start of a critical period, and removes the instance once that has lasted `gone_after_ms`.
+    async fn expire(
+        &mut self,
+        gone_after_ms: u64,
+        previous_since_ms: Option<u64>,
+        fence: LeaseId,
+    ) -> Result<bool, Error> {
+        let Some(state) = self.read().await?.filter(|_| self.known.0.status == Status::Critical) else {
+            return Ok(true);
+        };
+        let registry = &self.context.registry;
+        let now = registry.client.time().await?;
+        let Some(since_ms) = state.critical_since_ms() else {
+            self.critical_since_ms = Some(now.latest_ms());
+            return registry.mark_critical(&state, now.latest_ms(), fence).await;
+        };
+        self.critical_since_ms = Some(since_ms);
+        if previous_since_ms != Some(since_ms) || !now.has_passed(since_ms.saturating_add(gone_after_ms)) {
+            return Ok(true);
+        }
+        let is_removed = registry.remove_critical(&state, fence).await?;
+        if is_removed {
+            let CheckId { service, target: instance, name: check } = &self.id;
+            tracing::info!(service, instance, check, "program is critical for too long: taken out");
+        }
+        Ok(is_removed)
+    }
+
+    /// Reads the check from the cluster into `known`; `None` if it is gone or has another definition.
+    async fn read(&mut self) -> Result<Option<CheckState>, Error> {
+        let state = self.context.registry.check_state(&self.id).await?;
+        let (Some((stored, revision)), Some(finding)) = (&state.stored, state.finding()) else {
+            return Ok(None);
+        };
+        if stored.check != self.check {
+            return Ok(None);
+        }
+        self.known = (finding, *revision);
+        Ok(Some(state))
+    }
+}

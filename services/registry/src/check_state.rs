@@ -1,0 +1,180 @@
+//! A check as the cluster has it, and writes that take effect only while it is unchanged.
+//!
+//! A [`Catalogue`](crate::Catalogue) may be arbitrarily far behind, and a node may pause between a read and a write. Whatever
+//! removes something because of a check therefore reads a [`CheckState`] and [guards](CheckState::guard) its write with it.
+
+use crate::check::{CriticalSince, Finding, Status, Stored};
+use crate::check_id::CheckId;
+use crate::instance::Entry;
+use crate::registry::Registry;
+use client::{Code, Error, Expect, LeaseId, Revision, Transaction, Value};
+use serde_json::Map;
+
+/// One check with its instance and its last report, from linearizable reads.
+#[derive(Clone, Debug)]
+pub struct CheckState {
+    id: CheckId,
+    /// The checked instance; `None` for a machine, and if it is not registered.
+    pub(crate) instance: Option<(Entry, Revision)>,
+    pub(crate) stored: Option<(Stored, Revision)>,
+    /// Whether the last report of a TTL check is valid.
+    is_reported: bool,
+    /// The keys that were read, as they were.
+    conditions: Vec<(String, Expect)>,
+}
+
+impl CheckState {
+    /// The current result; `None` if the check or its instance does not exist.
+    pub fn finding(&self) -> Option<Finding> {
+        let (stored, _) = self.stored.as_ref().filter(|_| self.has_subject())?;
+        Some(stored.current_finding(self.is_reported))
+    }
+
+    /// What an endpoint stores beside the checked instance, as [`Program::more`](crate::Program::more).
+    pub fn instance_fields(&self) -> Option<&Map<String, serde_json::Value>> {
+        self.instance.as_ref().map(|(entry, _)| &entry.more)
+    }
+
+    /// Makes `transaction` conditional on this state. Its current space must be the registry's.
+    pub fn guard(&self, transaction: Transaction) -> Transaction {
+        self.conditions.iter().fold(transaction, |transaction, (key, expect)| transaction.when(key, *expect))
+    }
+
+    pub(crate) fn has_subject(&self) -> bool {
+        self.id.service.is_none() || self.instance.is_some()
+    }
+
+    /// The cluster time since which the check of this registration has been critical, if a node has recorded that.
+    pub(crate) fn critical_since_ms(&self) -> Option<u64> {
+        let ((stored, _), (_, registered)) = (self.stored.as_ref()?, self.instance.as_ref()?);
+        let since = stored.critical_since.filter(|since| since.instance_revision == registered.0)?;
+        Some(since.cluster_ms)
+    }
+}
+
+impl Registry {
+    /// Reads a check from the cluster.
+    ///
+    /// # Errors
+    /// As [`Client::get`](client::Client::get).
+    pub async fn check_state(&self, id: &CheckId) -> Result<CheckState, Error> {
+        let mut conditions = Vec::new();
+        let instance = match id.instance_key() {
+            Some(key) => parsed(self.read_guarded(key, &mut conditions).await?),
+            None => None,
+        };
+        let stored: Option<(Stored, _)> = parsed(self.read_guarded(id.key(), &mut conditions).await?);
+        // The report is read last, so that one which arrives meanwhile counts.
+        let has_ttl = stored.as_ref().is_some_and(|(stored, _)| stored.check.ttl_ms.is_some());
+        let is_reported = has_ttl && self.read_guarded(id.report_key(), &mut conditions).await?.is_some();
+        Ok(CheckState { id: id.clone(), instance, stored, is_reported, conditions })
+    }
+
+    async fn read_guarded(
+        &self,
+        key: String,
+        conditions: &mut Vec<(String, Expect)>,
+    ) -> Result<Option<Value>, Error> {
+        let found = match self.client.get(&key).await {
+            // A transaction cannot name a key of a space that does not exist.
+            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => return Ok(None),
+            found => found?,
+        };
+        conditions.push((key, Value::unchanged(found.as_ref())));
+        Ok(found)
+    }
+
+    /// Stores the result of a probe. Here and below, `fence` is the lease that made this node the check's owner before the
+    /// probe, and false means that the state has changed or that lease has ended.
+    pub(crate) async fn store_finding(
+        &self,
+        state: &CheckState,
+        finding: Finding,
+        fence: LeaseId,
+    ) -> Result<bool, Error> {
+        self.update(state, fence, |stored| stored.set_finding(finding)).await
+    }
+
+    /// Records that a check has been critical since `cluster_ms` or earlier.
+    pub(crate) async fn mark_critical(
+        &self,
+        state: &CheckState,
+        cluster_ms: u64,
+        fence: LeaseId,
+    ) -> Result<bool, Error> {
+        let Some((_, Revision(instance_revision))) = state.instance else { return Ok(false) };
+        let since = CriticalSince { cluster_ms, instance_revision };
+        self.update(state, fence, |stored| stored.critical_since = Some(since)).await
+    }
+
+    /// Removes the instance of a check that is critical.
+    pub(crate) async fn remove_critical(&self, state: &CheckState, fence: LeaseId) -> Result<bool, Error> {
+        let CheckId { service: Some(service), target, .. } = &state.id else { return Ok(false) };
+        let is_critical = state.finding().is_some_and(|finding| finding.status == Status::Critical);
+        assert!(is_critical, "only a critical check removes its instance");
+        let removal = self.client.transaction().delete(crate::instance::key(service, target)?);
+        let is_removed = commit(state, removal.delete(state.id.key()), fence).await?;
+        if is_removed {
+            self.remove_checks(service, target).await?;
+        }
+        Ok(is_removed)
+    }
+
+    async fn update(
+        &self,
+        state: &CheckState,
+        fence: LeaseId,
+        change: impl FnOnce(&mut Stored),
+    ) -> Result<bool, Error> {
+        let Some((mut stored, _)) = state.stored.clone() else { return Ok(false) };
+        change(&mut stored);
+        commit(state, stored.put_tied(self.client.transaction(), state.id.key().as_bytes()), fence).await
+    }
+}
+
+async fn commit(state: &CheckState, write: Transaction, fence: LeaseId) -> Result<bool, Error> {
+    match state.guard(write).while_alive(fence).commit().await {
+        Ok(committed) => Ok(committed.held),
+        Err(Error::Rejected { code: Code::LeaseEnded, .. }) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// `None` also for a key that holds something else, which listings omit too.
+fn parsed<T: serde::de::DeserializeOwned>(found: Option<Value>) -> Option<(T, Revision)> {
+    let found = found?;
+    Some((serde_json::from_slice(&found.bytes).ok()?, found.revision))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check_id::Subject;
+    use serde_json::json;
+
+    /// The time for which a check is critical continues across critical results, and starts again after any other result and
+    /// with a new registration.
+    #[test]
+    fn only_an_unbroken_critical_period_counts() {
+        let stored = json!({
+            "check": {"ttl_ms": 1_000}, "finding": {"status": "critical"}, "tie": 0,
+            "critical_since": {"cluster_ms": 500, "instance_revision": 7},
+        });
+        let entry = json!({"registration": {"address": "a", "port": 1}, "lease": 0});
+        let since_after = |statuses: &[Status], registered: u64| {
+            let mut stored: Stored = serde_json::from_value(stored.clone()).unwrap();
+            statuses.iter().for_each(|status| stored.set_finding(Finding::new(*status, "output")));
+            let state = CheckState {
+                id: CheckId::new(Subject::Program("web", "1"), "alive"),
+                instance: Some((serde_json::from_value(entry.clone()).unwrap(), Revision(registered))),
+                stored: Some((stored, Revision(9))),
+                is_reported: false,
+                conditions: Vec::new(),
+            };
+            state.critical_since_ms()
+        };
+        assert_eq!(since_after(&[Status::Critical], 7), Some(500));
+        assert_eq!(since_after(&[Status::Warning, Status::Critical], 7), None);
+        assert_eq!(since_after(&[], 8), None);
+    }
+}
