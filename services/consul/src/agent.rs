@@ -179,7 +179,7 @@ async fn register(
     let checks = checks_of(checks, Some((&name, &id)))?;
     let (registration, more) = registration_of(&mut told, &visitor.peer.ip().to_canonical().to_string())?;
     // What had this id before under another name is replaced.
-    let known = state.catalogue.some(|of, _| of == id);
+    let known = state.catalogue.instances_named(&id);
     for program in local(&known).filter(|program| id_of(program) == id && program.instance.service != name) {
         state.registry.deregister(&program.instance.service, &program.instance.instance).await?;
     }
@@ -187,24 +187,15 @@ async fn register(
     let subject = Subject::Program(&name, &id);
     if asked.says("replace-existing-checks") {
         let named: BTreeSet<&str> = checks.iter().map(|check| check.id.as_str()).collect();
-        for program in state.known(Of::Service(&name)).await?.programs {
-            for check in program
-                .checks
-                .keys()
-                .filter(|check| program.instance.instance == id && !named.contains(&***check))
-            {
-                state.registry.remove_check(subject, check).await?;
-            }
+        let existing =
+            state.registry.program(&name, &id).await?.map(|program| program.checks).unwrap_or_default();
+        for check in existing.keys().filter(|check| !named.contains(check.as_str())) {
+            state.registry.remove_check(subject, check).await?;
         }
     }
     for Described { id, check, finding, more } in checks {
         // A program that registers anew, as many do every minute, is as well as it was.
-        let before = known.programs.iter().find(|program| Place::of(program).subject() == subject);
-        let finding = before
-            .and_then(|program| program.checks.get(&id))
-            .filter(|checked| checked.check == check)
-            .map_or(finding, |checked| checked.finding.clone());
-        state.registry.check(subject, &id, &check, finding, more).await?;
+        state.registry.ensure_check(subject, &id, &check, finding, more).await?;
     }
     Ok(())
 }
@@ -214,10 +205,7 @@ async fn programs_called(state: &State, id: &str) -> Result<Vec<Place>, Refusal>
     let places = |known: &Snapshot| {
         local(known).filter(|program| id_of(program) == id).map(Place::of).collect::<Vec<_>>()
     };
-    match places(&state.catalogue.some(|of, _| of == id)) {
-        heard if heard.is_empty() => Ok(places(&state.known(Of::All).await?)),
-        heard => Ok(heard),
-    }
+    Ok(state.locate(|catalogue| catalogue.instances_named(id), places).await?)
 }
 
 fn unknown_service(id: &str) -> Refusal {
@@ -283,10 +271,7 @@ async fn checked(state: &State, id: &str) -> Result<Vec<Place>, Refusal> {
         let programs = local(known).filter(|program| program.checks.contains_key(id)).map(Place::of);
         own.into_iter().chain(programs).collect::<Vec<_>>()
     };
-    match places(&state.catalogue.some(|_, check| check == Some(id))) {
-        heard if heard.is_empty() => Ok(places(&state.known(Of::All).await?)),
-        heard => Ok(heard),
-    }
+    Ok(state.locate(|catalogue| catalogue.with_check_named(id), places).await?)
 }
 
 fn unknown_check(id: &str) -> Refusal {

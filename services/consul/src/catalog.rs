@@ -5,6 +5,7 @@ use crate::answer::{Indexed, Refusal};
 use crate::asked::Asked;
 use crate::fields::Fields;
 use crate::health::{filtered, has_meta, is_asked_for, nobody};
+use crate::place::Place;
 use crate::rows::{
     AT_NODE, DATACENTER, ID, NODE, agent_service, by_id, catalog_service, id_of, node, node_of, nodes,
 };
@@ -15,7 +16,7 @@ use axum::routing::{get, put};
 use axum::{Json, Router};
 use serde_json::{Map, Value, json};
 use service_host::Visitor;
-use service_registry::{Snapshot, Subject};
+use service_registry::{Program, Snapshot, Subject};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -46,8 +47,7 @@ async fn register(Given(state): Given<State>, _asked: Asked, body: Bytes) -> Res
     if node == NODE {
         return Err(Refusal::bad_request(format!("{NODE} is this cluster: register there by /v1/agent")));
     }
-    let known = state.known(Of::All).await?;
-    if !told.flag("skipnodeupdate")? || !known.machines.contains_key(&node) {
+    if !told.flag("skipnodeupdate")? || state.registry.machine_fields(&node).await?.is_none() {
         let mut more = Map::from_iter([("Address".to_owned(), json!(address))]);
         more.insert("Meta".to_owned(), json!(told.meta("nodemeta")?));
         if let Some(id) = told.text("id")? {
@@ -59,7 +59,7 @@ async fn register(Given(state): Given<State>, _asked: Asked, body: Bytes) -> Res
         }
         state.registry.set_machine(&node, &more).await?;
     }
-    let mut programs = BTreeMap::new();
+    let mut registered = None;
     if let Some(mut service) = told.fields("service")? {
         let Some(name) = service.text("service")? else {
             return Err(Refusal::bad_request("Must provide service name"));
@@ -70,28 +70,30 @@ async fn register(Given(state): Given<State>, _asked: Asked, body: Bytes) -> Res
         more.insert(ID.to_owned(), json!(id));
         let instance = instance_at(&node, &id);
         state.registry.register_beside(&name, &instance, &registration, more).await?;
-        programs.insert(id, (name, instance));
+        registered = Some((id, Place { service: Some(name), of: instance }));
     }
-    let others = known.programs.iter().filter(|program| node_of(program) == node);
-    programs.extend(others.map(|program| {
-        (id_of(program).to_owned(), (program.instance.service.clone(), program.instance.instance.clone()))
-    }));
     let mut checks = told.list("checks")?;
     checks.extend(told.fields("check")?);
     for mut fields in checks {
-        let of = fields.text("serviceid")?;
-        let subject = match &of {
-            None => Subject::Machine(&node),
-            Some(id) => match programs.get(id) {
-                Some((service, instance)) => Subject::Program(service, instance),
-                None => return Err(Refusal::failed(format!("Missing service registration: {id}"))),
-            },
+        let place = match (fields.text("serviceid")?, &registered) {
+            (None, _) => Place { service: None, of: node.clone() },
+            (Some(id), Some((registered_id, place))) if id == *registered_id => place.clone(),
+            (Some(id), _) => program_at(&state, &node, &id).await?,
         };
         for found in checks_of(vec![fields], None)? {
-            state.registry.check(subject, &found.id, &found.check, found.finding, found.more).await?;
+            state.registry.check(place.subject(), &found.id, &found.check, found.finding, found.more).await?;
         }
     }
     Ok(Json(true))
+}
+
+/// The program with that id at `node`.
+async fn program_at(state: &State, node: &str, id: &str) -> Result<Place, Refusal> {
+    let is_meant = |program: &&Program| node_of(program) == node && id_of(program) == id;
+    let places = |known: &Snapshot| known.programs.iter().filter(is_meant).map(Place::of).collect();
+    let mut found =
+        state.locate(|catalogue| catalogue.instances_named(&instance_at(node, id)), places).await?;
+    found.pop().ok_or_else(|| Refusal::failed(format!("Missing service registration: {id}")))
 }
 
 async fn deregister(Given(state): Given<State>, _asked: Asked, body: Bytes) -> Result<Json<bool>, Refusal> {

@@ -5,6 +5,7 @@ use crate::asked::Asked;
 use crate::entry::{About, Entry, KEYS, REMOVALS, done, entry, key_of, removing};
 use crate::sessions::{self, Lock};
 use crate::state::State;
+use crate::waiters::Scope;
 use axum::Json;
 use axum::Router;
 use axum::body::Bytes;
@@ -13,7 +14,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use client::{Client, Range, Record, Watched};
+use client::{Client, Range, Record};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{sleep, timeout_at};
@@ -83,20 +84,19 @@ async fn read(
     }
     let found = match asked.waits()? {
         None => find(&keys, &key, below).await?,
-        Some(waiting) => loop {
-            let at = key_of(&key);
-            let watched = if below { Watched::prefix(at) } else { Watched::key(at) };
-            // What changes from here on is told.
-            let mut watch = keys.watch(watched).await?;
-            let found = find(&keys, &key, below).await?;
-            if found.index > waiting.index {
-                break found;
+        Some(waiting) => {
+            let scope = if below { Scope::Prefix } else { Scope::Key };
+            let mut subscription = state.waiters.subscribe(scope, &key_of(&key));
+            loop {
+                let found = find(&keys, &key, below).await?;
+                if found.index > waiting.index {
+                    break found;
+                }
+                if timeout_at(waiting.until, subscription.changed()).await.is_err() {
+                    break Found { index: waiting.index, ..found };
+                }
             }
-            match timeout_at(waiting.until, watch.next()).await {
-                Ok(told) => drop(told?),
-                Err(_) => break Found { index: waiting.index, ..found },
-            }
-        },
+        }
     };
     let Found { index, entries } = found;
     if entries.is_empty() {

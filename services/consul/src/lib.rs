@@ -19,9 +19,12 @@ mod health;
 mod kv;
 mod place;
 mod rows;
+mod session_checks;
 mod sessions;
 mod state;
 mod status;
+mod sweeper;
+mod waiters;
 
 use axum::Router;
 use axum::response::IntoResponse;
@@ -62,11 +65,20 @@ impl Service for Consul {
             let state = state.clone();
             move |_| {
                 let state = state.clone();
-                async move { sessions::sweep(&state).await }
+                async move { Ok(sweeper::sweep(&state).await.map_err(|refusal| refusal.to_string())?) }
+            }
+        };
+        let watch = {
+            let state = state.clone();
+            move |_| {
+                let state = state.clone();
+                async move { Ok(state.waiters.follow(&state.keys()).await?) }
             }
         };
         Parts::new()
             .task(Task::on_every_node("follow", follow))
+            // The watch resumes from its token and decides nothing; a restart would wake every blocking query.
+            .task(Task::on_every_node("watch", watch).surviving_pauses())
             .task(Task::on_one_node("sessions", sweep))
             .door(Door::http("http", Right::Write, router(state)))
     }

@@ -7,22 +7,22 @@ use crate::answer::{Indexed, Refusal};
 use crate::asked::{Asked, index_of};
 use crate::entry::{About, Entry, done, entry, key_of, removing};
 use crate::fields::{Fields, ms};
-use crate::rows::{ALIVE, NODE, nodes, uuid};
-use crate::state::{Of, State};
+use crate::rows::{ALIVE, NODE, uuid};
+use crate::session_checks::SessionCheck;
+use crate::state::State;
+use crate::waiters::Scope;
 use axum::body::Bytes;
 use axum::extract::{Path, State as Given};
 use axum::routing::{get, put};
 use axum::{Json, Router};
-use client::{Client, Error, Expect, LeaseId, Range, Record, Watched};
+use client::{Client, Error, Expect, LeaseId, Range, Record};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use service_host::Failure;
-use service_registry::{Snapshot, Status};
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::time::Duration;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::timeout_at;
 
-const SESSIONS: &str = "{consul}/sessions/";
+pub(crate) const SESSIONS: &str = "{consul}/sessions/";
 
 /// A key for each that a session holds, below its name, with what becomes of it.
 const HELD: &str = "{consul}/held/";
@@ -40,9 +40,6 @@ const DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// Clients in other languages mean seconds by numbers below this.
 const SECONDS_MAX: u64 = 1_000;
-
-/// How often is looked for what a lost session holds where no news say so.
-const PACE: Duration = Duration::from_secs(10);
 
 pub(crate) fn routes() -> Router<State> {
     Router::new()
@@ -64,7 +61,7 @@ struct Terms {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Session {
+pub(crate) struct Session {
     name: String,
     node: String,
     /// Checks of that node's with which it ends.
@@ -76,6 +73,10 @@ struct Session {
 }
 
 impl Session {
+    pub(crate) fn checks(&self) -> impl Iterator<Item = SessionCheck> {
+        self.checks.iter().map(|name| SessionCheck { name: name.clone(), node: self.node.clone() })
+    }
+
     fn row(&self, id: &str, revision: u64) -> Value {
         json!({
             "ID": id, "Name": self.name, "Node": self.node, "LockDelay": self.terms.delay_ms * 1_000_000,
@@ -88,18 +89,20 @@ impl Session {
 
 async fn create(Given(state): Given<State>, _asked: Asked, body: Bytes) -> Result<Json<Value>, Refusal> {
     let mut told = Fields::read(&body)?;
-    let known = state.known(Of::All).await?;
     let node = told.text("node")?.unwrap_or_else(|| NODE.to_owned());
-    if !nodes(&known).any(|name| name == node) {
+    if node != NODE && state.registry.machine_fields(&node).await?.is_none_or(|fields| fields.is_empty()) {
         return Err(Refusal::failed("Missing node registration"));
     }
-    let checks = match [told.any("checks"), told.any("nodechecks")].into_iter().flatten().next() {
+    let checks: Vec<String> = match [told.any("checks"), told.any("nodechecks")].into_iter().flatten().next()
+    {
         None => vec![ALIVE.to_owned()],
         Some(checks) => serde_json::from_value(checks)
             .map_err(|_| Refusal::bad_request("Request decode failed: checks must be a list of strings"))?,
     };
-    if let Some(check) = checks.iter().find(|check| !holds(&known, &node, check)) {
-        return Err(Refusal::failed(format!("Missing check '{check}' registration, or it is critical")));
+    for check in &checks {
+        if !(SessionCheck { name: check.clone(), node: node.clone() }).is_healthy(&state).await? {
+            return Err(Refusal::failed(format!("Missing check '{check}' registration, or it is critical")));
+        }
     }
     let deletes = match told.text("behavior")?.as_deref() {
         None | Some("release") => false,
@@ -154,14 +157,6 @@ fn stored(session: &Session) -> Vec<u8> {
     serde_json::to_vec(session).expect("numbers and strings are always JSON")
 }
 
-/// Whether a check of a node's, or of what is there, is not critical.
-fn holds(known: &Snapshot, node: &str, check: &str) -> bool {
-    let own = known.machines.get(node).and_then(|machine| machine.checks.get(check));
-    let mut others = known.programs.iter().filter(|program| crate::rows::node_of(program) == node);
-    let found = own.or_else(|| others.find_map(|program| program.checks.get(check)));
-    (check == ALIVE && node == NODE) || found.is_some_and(|found| found.finding.status != Status::Critical)
-}
-
 async fn find(keys: &Client, id: &str) -> Result<Option<(Session, u64)>, Refusal> {
     let found = keys.get(format!("{SESSIONS}{id}")).await?;
     let session = found.map(|found| Ok((serde_json::from_slice(&found.bytes)?, found.revision.0)));
@@ -195,7 +190,7 @@ async fn renew(
     Ok(Json(json!([session.row(&id, revision)])))
 }
 
-async fn all(keys: &Client) -> Result<Vec<(String, Session, u64)>, Refusal> {
+pub(crate) async fn all(keys: &Client) -> Result<Vec<(String, Session, u64)>, Refusal> {
     let records = keys.scan(Range::prefix(SESSIONS)).collect(usize::MAX).await?;
     let session = |Record { key, value, revision, .. }: Record| {
         let id = String::from_utf8_lossy(&key[SESSIONS.len()..]).into_owned();
@@ -204,32 +199,40 @@ async fn all(keys: &Client) -> Result<Vec<(String, Session, u64)>, Refusal> {
     Ok(records.into_iter().filter_map(session).collect())
 }
 
-/// The sessions that are meant, once that is news to the caller.
+/// The sessions that are meant, among all or the one with that `id`, once that is news to the caller.
 async fn rows(
     state: &State,
     asked: &Asked,
-    is_meant: impl Fn(&str, &Session) -> bool,
+    id: Option<&str>,
+    is_meant: impl Fn(&Session) -> bool,
 ) -> Result<Indexed, Refusal> {
     let (keys, waits) = (state.keys(), asked.waits()?);
-    let mut watch = keys.watch(Watched::prefix(SESSIONS)).await?;
+    let mut subscription = match id {
+        Some(id) => state.waiters.subscribe(Scope::Key, &format!("{SESSIONS}{id}")),
+        None => state.waiters.subscribe(Scope::Prefix, SESSIONS),
+    };
     loop {
-        let all = all(&keys).await?;
-        let meant = all.iter().filter(|(id, session, _)| is_meant(id, session));
+        let found = match id {
+            Some(id) => Vec::from_iter(
+                find(&keys, id).await?.map(|(session, revision)| (id.to_owned(), session, revision)),
+            ),
+            None => all(&keys).await?,
+        };
+        let meant = found.iter().filter(|(_, session, _)| is_meant(session));
         let value =
             json!(meant.map(|(id, session, revision)| session.row(id, *revision)).collect::<Vec<_>>());
         let Some(waiting) = waits.filter(|waiting| waiting.knows(&value)) else {
             let count = *state.catalogue.changes().borrow();
             return Ok(Indexed::new(index_of(&value, count), value));
         };
-        match timeout_at(waiting.until, watch.next()).await {
-            Ok(told) => drop(told?),
-            Err(_) => return Ok(Indexed::new(waiting.index, value)),
+        if timeout_at(waiting.until, subscription.changed()).await.is_err() {
+            return Ok(Indexed::new(waiting.index, value));
         }
     }
 }
 
 async fn info(Given(state): Given<State>, Path(id): Path<String>, asked: Asked) -> Result<Indexed, Refusal> {
-    rows(&state, &asked, |known, _| known == id).await
+    rows(&state, &asked, Some(&id), |_| true).await
 }
 
 async fn of_node(
@@ -237,11 +240,11 @@ async fn of_node(
     Path(node): Path<String>,
     asked: Asked,
 ) -> Result<Indexed, Refusal> {
-    rows(&state, &asked, |_, session| session.node == node).await
+    rows(&state, &asked, None, |session| session.node == node).await
 }
 
 async fn list(Given(state): Given<State>, asked: Asked) -> Result<Indexed, Refusal> {
-    rows(&state, &asked, |_, _| true).await
+    rows(&state, &asked, None, |_| true).await
 }
 
 /// What is wanted of a lock.
@@ -313,6 +316,11 @@ async fn end(keys: &Client, id: &str) -> Result<(), Refusal> {
         Ok(_) | Err(Error::NotFound) => {}
         Err(error) => return Err(error.into()),
     }
+    release_all(keys, id).await
+}
+
+/// Releases the keys of a session that has ended.
+pub(crate) async fn release_all(keys: &Client, id: &str) -> Result<(), Refusal> {
     let prefix = format!("{HELD}{id}/");
     for record in keys.scan(Range::prefix(&prefix)).collect(usize::MAX).await? {
         let_go(keys, id, &String::from_utf8_lossy(&record.key[prefix.len()..])).await?;
@@ -349,41 +357,8 @@ async fn let_go(keys: &Client, id: &str, key: &str) -> Result<(), Refusal> {
     }
 }
 
-/// Ends sessions whose checks are critical, and lets go what ended sessions hold.
-pub(crate) async fn sweep(state: &State) -> Result<(), Failure> {
-    let keys = state.keys();
-    let mut watch = keys.watch(Watched::prefix(SESSIONS)).await?;
-    let mut changes = state.catalogue.changes();
-    loop {
-        changes.borrow_and_update();
-        sweep_once(state, &keys).await.map_err(|refusal| refusal.to_string())?;
-        tokio::select! {
-            told = watch.next() => drop(told?),
-            changed = changes.changed() => changed?,
-            () = sleep(PACE) => {}
-        }
-    }
-}
-
-async fn sweep_once(state: &State, keys: &Client) -> Result<(), Refusal> {
-    let mut alive = HashSet::new();
-    let heard = state.catalogue.is_known().then(|| state.catalogue.snapshot());
-    let mut known = None;
-    for (id, session, _) in all(keys).await? {
-        let is_well =
-            |known: &Snapshot| session.checks.iter().all(|check| holds(known, &session.node, check));
-        if heard.as_ref().is_some_and(|heard| !is_well(heard)) {
-            // What this node has heard may be older than the session: only the registry itself ends one.
-            if known.is_none() {
-                known = Some(state.known(Of::All).await?);
-            }
-            if known.as_ref().is_some_and(|known| !is_well(known)) {
-                end(keys, &id).await?;
-                continue;
-            }
-        }
-        alive.insert(id);
-    }
+/// Releases the keys of all sessions that have ended. Those in `alive` were just listed and are not read again.
+pub(crate) async fn release_orphans(keys: &Client, alive: &BTreeSet<String>) -> Result<(), Refusal> {
     for record in keys.scan(Range::prefix(HELD)).collect(usize::MAX).await? {
         let name = String::from_utf8_lossy(&record.key[HELD.len()..]).into_owned();
         let Some((id, key)) = name.split_once('/') else { continue };

@@ -3,13 +3,15 @@
 use crate::answer::{Indexed, Refusal};
 use crate::asked::{Asked, index_of};
 use crate::place::Place;
+use crate::waiters::Waiters;
 use client::{Client, Error};
 use serde_json::Value;
 use service_host::Host;
-use service_registry::{Catalogue, Program, Registry, SPACE, Snapshot};
+use service_registry::{Catalogue, MirrorCursor, Program, Registry, SPACE, Snapshot};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
-use tokio::time::timeout_at;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
 /// See the module. Clones are cheap and the same.
 #[derive(Clone, Debug)]
@@ -18,12 +20,16 @@ pub(crate) struct State {
     pub(crate) registry: Registry,
     /// What this node has heard of the registry.
     pub(crate) catalogue: Arc<Catalogue>,
+    pub(crate) waiters: Arc<Waiters>,
     /// Where checks were that somebody reported lately: most report again and again.
     places: Arc<Mutex<HashMap<String, Place>>>,
 }
 
 /// So many places are remembered; then all are looked for anew.
 const PLACES_MAX: usize = 100_000;
+
+/// How long a lookup waits for the catalogue to show a new registration before it lists the whole registry.
+const CATALOGUE_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// Which programs an answer is about.
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +41,13 @@ pub(crate) enum Of<'a> {
 impl State {
     pub(crate) fn new(host: &Host) -> Self {
         let registry = Registry::new(host.client().space(SPACE));
-        Self { host: host.clone(), registry, catalogue: Arc::default(), places: Arc::default() }
+        Self {
+            host: host.clone(),
+            registry,
+            catalogue: Arc::default(),
+            waiters: Arc::default(),
+            places: Arc::default(),
+        }
     }
 
     /// Where a check was when it was reported last.
@@ -73,6 +85,31 @@ impl State {
         }
     }
 
+    /// What `find` finds in the catalogue, now or in a moment.
+    pub(crate) async fn await_cached<T>(&self, find: impl Fn(&Catalogue) -> Option<T>) -> Option<T> {
+        let (mut changes, deadline) = (self.catalogue.changes(), Instant::now() + CATALOGUE_WAIT_MAX);
+        loop {
+            if let Some(found) = find(&self.catalogue) {
+                return Some(found);
+            }
+            timeout_at(deadline, changes.changed()).await.ok()?.ok()?;
+        }
+    }
+
+    /// The `places` in the part of the catalogue that `select` returns or, if it has none, in a listing of the registry.
+    pub(crate) async fn locate(
+        &self,
+        select: impl Fn(&Catalogue) -> Snapshot,
+        places: impl Fn(&Snapshot) -> Vec<Place>,
+    ) -> Result<Vec<Place>, Error> {
+        let cached =
+            |catalogue: &Catalogue| Some(places(&select(catalogue))).filter(|found| !found.is_empty());
+        match self.await_cached(cached).await {
+            Some(found) => Ok(found),
+            None => Ok(places(&self.known(Of::All).await?)),
+        }
+    }
+
     /// The registry as this node has heard of it.
     fn heard(&self, of: Of<'_>) -> Result<Snapshot, Error> {
         match of {
@@ -95,7 +132,7 @@ impl State {
     ) -> Result<Indexed, Refusal> {
         let waits = asked.waits()?;
         let is_stale = asked.says("stale") && self.catalogue.is_known();
-        let mut changes = self.catalogue.changes();
+        let (mut changes, mut cursor) = (self.catalogue.changes(), MirrorCursor::default());
         loop {
             let count = *changes.borrow_and_update();
             let known = if is_stale { self.heard(of)? } else { self.known(of).await? };
@@ -107,6 +144,9 @@ impl State {
                 match timeout_at(waiting.until, changes.changed()).await {
                     Ok(changed) => changed.map_err(|_| Refusal::failed("this node is about to stop"))?,
                     Err(_) => return Ok(Indexed::new(waiting.index, value)),
+                }
+                if matches!(of, Of::Service(service) if !self.catalogue.has_changed(service, &mut cursor)) {
+                    continue;
                 }
                 // Only what makes another answer is worth a look at the cluster.
                 if tell(&self.heard(of)?)? != value {

@@ -1,0 +1,106 @@
+//! The health of the checks that a session depends on. A session names a check by its id and node only.
+
+use crate::rows::{ALIVE, AT_NODE, NODE, node_of};
+use crate::state::{Of, State};
+use client::{Error, Transaction};
+use serde_json::Value;
+use service_registry::{Catalogue, CheckId, CheckState, SPACE, Snapshot, Status, Subject};
+use std::collections::BTreeSet;
+
+/// A check as a session names it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SessionCheck {
+    pub(crate) name: String,
+    pub(crate) node: String,
+}
+
+/// What linearizable reads have found out about a [`SessionCheck`].
+pub(crate) struct CheckReading {
+    /// `None` if the check exists in none of the places that were read.
+    pub(crate) status: Option<Status>,
+    states: Vec<CheckState>,
+}
+
+impl SessionCheck {
+    /// The agent's own check passes for as long as the cluster exists.
+    pub(crate) fn always_passes(&self) -> bool {
+        self.name == ALIVE && self.node == NODE
+    }
+
+    /// The status in this node's catalogue, which may be old.
+    pub(crate) fn cached_status(&self, catalogue: &Catalogue) -> Option<Status> {
+        let known = catalogue.with_check_named(&self.name);
+        let own = known.machines.get(&self.node).and_then(|machine| machine.checks.get(&self.name));
+        let mut programs = known.programs.iter().filter(|program| node_of(program) == self.node);
+        let found = own.or_else(|| programs.find_map(|program| program.checks.get(&self.name)));
+        found.map(|checked| checked.finding.status)
+    }
+
+    /// Whether a new session may depend on this check.
+    pub(crate) async fn is_healthy(&self, state: &State) -> Result<bool, Error> {
+        if self.always_passes() {
+            return Ok(true);
+        }
+        state.await_cached(|catalogue| self.cached_status(catalogue)).await;
+        Ok(is_healthy(self.read(state, None, &mut None).await?.status))
+    }
+
+    /// Reads the check where the catalogue has it and at `last_seen`. Only if it is not there does this list the whole registry,
+    /// into `listing`, which several calls may share.
+    pub(crate) async fn read(
+        &self,
+        state: &State,
+        last_seen: Option<&CheckId>,
+        listing: &mut Option<Snapshot>,
+    ) -> Result<CheckReading, Error> {
+        let places = self.places(&state.catalogue.with_check_named(&self.name), last_seen);
+        let reading = self.read_first(state, places).await?;
+        if reading.status.is_some() {
+            return Ok(reading);
+        }
+        let listing = match listing {
+            Some(listing) => listing,
+            None => listing.insert(state.known(Of::All).await?),
+        };
+        self.read_first(state, self.places(listing, last_seen)).await
+    }
+
+    /// Where the check may be: at its node, which sorts first, or at an instance on that node.
+    fn places(&self, known: &Snapshot, last_seen: Option<&CheckId>) -> BTreeSet<CheckId> {
+        let programs = known.programs.iter().filter(|program| node_of(program) == self.node);
+        let programs = programs.filter(|program| program.checks.contains_key(&self.name));
+        let subjects =
+            programs.map(|program| Subject::Program(&program.instance.service, &program.instance.instance));
+        let ids =
+            subjects.chain([Subject::Machine(&self.node)]).map(|subject| CheckId::new(subject, &self.name));
+        ids.chain(last_seen.filter(|id| id.service.is_some()).cloned()).collect()
+    }
+
+    async fn read_first(&self, state: &State, places: BTreeSet<CheckId>) -> Result<CheckReading, Error> {
+        let mut states = Vec::new();
+        for id in places {
+            let found = state.registry.check_state(&id).await?;
+            let is_at_node = found.instance_fields().is_none_or(|fields| {
+                fields.get(AT_NODE).and_then(Value::as_str).unwrap_or(NODE) == self.node
+            });
+            let status = found.finding().filter(|_| is_at_node).map(|finding| finding.status);
+            states.push(found);
+            if status.is_some() {
+                return Ok(CheckReading { status, states });
+            }
+        }
+        Ok(CheckReading { status: None, states })
+    }
+}
+
+impl CheckReading {
+    /// Makes `transaction` conditional on what was read.
+    pub(crate) fn guard(&self, transaction: Transaction) -> Transaction {
+        self.states.iter().fold(transaction.space(SPACE), |transaction, state| state.guard(transaction))
+    }
+}
+
+/// A session lasts while its checks exist and are not critical.
+pub(crate) fn is_healthy(status: Option<Status>) -> bool {
+    status.is_some_and(|status| status != Status::Critical)
+}

@@ -1,0 +1,157 @@
+//! Blocking queries on keys and sessions. All of a node's share one watch, and a change wakes only those that it concerns.
+//!
+//! A query subscribes, then reads, then waits. A wakeup only says that it should read again.
+
+use client::{Client, Error, Watched};
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// All keys of this service start with this.
+const ROOT: &str = "{consul}/";
+
+/// While queries wait, the watch is requested again at this interval: the node that serves it may be paused.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Which keys a query waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Scope {
+    Key,
+    Prefix,
+}
+
+/// See the module. Each subscription belongs to a request, so the endpoint's `connections_max` bounds their number.
+#[derive(Debug, Default)]
+pub(crate) struct Waiters(Mutex<Subscriptions>);
+
+#[derive(Debug, Default)]
+struct Subscriptions {
+    /// Every sender has at least one receiver.
+    senders: BTreeMap<(Scope, Vec<u8>), watch::Sender<()>>,
+    /// How many prefixes of each length `senders` has.
+    prefix_lengths: BTreeMap<usize, usize>,
+}
+
+/// One query's subscription, which ends when it is dropped.
+pub(crate) struct Subscription<'a> {
+    waiters: &'a Waiters,
+    selector: (Scope, Vec<u8>),
+    /// `None` only while it is dropped.
+    receiver: Option<watch::Receiver<()>>,
+}
+
+impl Waiters {
+    pub(crate) fn subscribe(&self, scope: Scope, key: &str) -> Subscription<'_> {
+        let selector = (scope, key.as_bytes().to_vec());
+        let Subscriptions { senders, prefix_lengths } = &mut *self.lock();
+        let sender = senders.entry(selector.clone()).or_insert_with(|| {
+            if scope == Scope::Prefix {
+                *prefix_lengths.entry(key.len()).or_default() += 1;
+            }
+            watch::Sender::new(())
+        });
+        Subscription { waiters: self, selector, receiver: Some(sender.subscribe()) }
+    }
+
+    /// Runs the shared watch until it fails.
+    pub(crate) async fn follow(&self, keys: &Client) -> Result<(), Error> {
+        let mut watch = keys.watch(Watched::prefix(ROOT)).await?;
+        // Keys may have changed while no watch ran.
+        self.wake_all();
+        loop {
+            let batch = tokio::select! {
+                batch = watch.next() => batch?,
+                () = self.request_due() => continue,
+            };
+            if batch.compacted {
+                self.wake_all();
+            }
+            batch.changes.iter().for_each(|change| self.wake(&change.key));
+        }
+    }
+
+    async fn request_due(&self) {
+        loop {
+            sleep(REQUEST_INTERVAL).await;
+            if !self.lock().senders.is_empty() {
+                return;
+            }
+        }
+    }
+
+    fn wake(&self, key: &[u8]) {
+        let subscriptions = self.lock();
+        let lengths = subscriptions.prefix_lengths.range(..=key.len());
+        let prefixes = lengths.map(|(length, _)| (Scope::Prefix, key[..*length].to_vec()));
+        let selectors = prefixes.chain([(Scope::Key, key.to_vec())]);
+        selectors
+            .filter_map(|selector| subscriptions.senders.get(&selector))
+            .for_each(|sender| sender.send_replace(()));
+    }
+
+    fn wake_all(&self) {
+        self.lock().senders.values().for_each(|sender| sender.send_replace(()));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Subscriptions> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Subscription<'_> {
+    /// Ends once the keys may have changed since the subscription began or this last ended.
+    pub(crate) async fn changed(&mut self) {
+        let receiver = self.receiver.as_mut().expect("a subscription has its receiver until it is dropped");
+        receiver.changed().await.expect("a sender stays while it has receivers");
+    }
+}
+
+impl Drop for Subscription<'_> {
+    fn drop(&mut self) {
+        let Subscriptions { senders, prefix_lengths } = &mut *self.waiters.lock();
+        // Under the lock, so that of two subscriptions that end together one finds itself the last.
+        self.receiver = None;
+        if senders.get(&self.selector).is_some_and(|sender| sender.receiver_count() > 0) {
+            return;
+        }
+        senders.remove(&self.selector);
+        if let (Scope::Prefix, prefix) = &self.selector
+            && let Some(count) = prefix_lengths.get_mut(&prefix.len())
+        {
+            *count -= 1;
+            if *count == 0 {
+                prefix_lengths.remove(&prefix.len());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A change wakes the queries for its key and its prefixes and no others; queries that end leave nothing behind.
+    #[test]
+    fn a_change_wakes_only_its_own_waiters() {
+        let waiters = Waiters::default();
+        let mut all: Vec<_> =
+            (0..500).map(|n| waiters.subscribe(Scope::Key, &format!("locks/{n}"))).collect();
+        all.extend(
+            ["locks/", "locks/7", "locks/70", "jobs/"].map(|prefix| waiters.subscribe(Scope::Prefix, prefix)),
+        );
+        drop(waiters.subscribe(Scope::Prefix, "locks/"));
+        waiters.wake(b"locks/7");
+        let is_woken = |one: &&Subscription<'_>| one.receiver.as_ref().unwrap().has_changed().unwrap();
+        let woken: Vec<_> =
+            all.iter().filter(is_woken).map(|one| (one.selector.0, &one.selector.1[..])).collect();
+        assert_eq!(
+            woken,
+            [(Scope::Key, &b"locks/7"[..]), (Scope::Prefix, b"locks/"), (Scope::Prefix, b"locks/7")]
+        );
+        drop(all);
+        let left = waiters.lock();
+        assert_eq!((left.senders.len(), left.prefix_lengths.len()), (0, 0));
+    }
+}
