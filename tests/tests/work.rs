@@ -1,10 +1,12 @@
 //! Tasks over real nodes and real workers: what holds when workers die, sleep, and programs misbehave.
 
+use client::{Client, Error};
 use serde_json::{Value, json};
+use service_work::{Fence, Order, Orders, State};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use tempfile::TempDir;
-use tests::{Cluster, Shape, binary, eventually, http, run};
+use tests::{Cluster, Shape, WallClock, binary, eventually, http, run};
 use tokio::process::{Child, Command};
 
 /// A cluster, a folder that programs write to, and workers.
@@ -250,4 +252,69 @@ async fn a_workers_token_is_its_own() {
     site.hand_in("env", "only", script, json!({})).await;
     site.at("env", "only", "done").await;
     assert_eq!(site.log("env", "only").await, ["token= file=/programs/token shared=yes"]);
+}
+
+/// The times of a task and of its log are the cluster's, although its worker's clock is a day ahead.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_workers_clock_has_no_say() {
+    let site = Site::start().await;
+    let clock = WallClock::new(site.cluster.directory(), "worker");
+    clock.set(86_400_000);
+    let _worker = site.worker_with("ahead", |command| {
+        command.envs(clock.program().environment);
+    });
+    site.hand_in("a", "only", "echo said", json!({})).await;
+    let task = site.at("a", "only", "done").await;
+    let log = site.get("a/tasks/only/log").await.expect("a log");
+    for time in [&task["until_ms"], &log[0]["at_ms"]] {
+        let distance_ms = time.as_u64().zip(task["since_ms"].as_u64()).map(|(at, since)| at.abs_diff(since));
+        assert!(distance_ms.is_some_and(|ms| ms < 3_600_000), "{task} {log}");
+    }
+}
+
+/// A worker that is paused past a task's time limit does not report its pause as the program's timeout.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_workers_pause_is_no_timeout() {
+    let site = Site::start().await;
+    let _worker = site.worker("paused");
+    // The program is the worker's child: it pauses the worker, and ends directly after waking it.
+    let script = "kill -STOP $PPID; sleep 1.6; kill -CONT $PPID; sleep 0.1";
+    site.hand_in("a", "only", script, json!({"time_max_ms": 1500, "attempts_max": 1})).await;
+    let task = eventually("the task is over", || async {
+        site.get("a/tasks/only").await.filter(|task| !task["until_ms"].is_null())
+    })
+    .await;
+    assert_eq!(task["state"], "done", "{task}");
+}
+
+/// A process that acts on an old read neither submits, cancels, reopens nor forgets a task.
+#[tokio::test(flavor = "multi_thread")]
+async fn old_decisions_have_no_effect() {
+    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let client = Client::connect(cluster.seeds()).await.expect("connected");
+    let (orders, order) = (Orders::new(&client), |name| [Order::new("job", name, "program", json!({}))]);
+    let states = async || {
+        let tasks = orders.look("job").await.expect("listed");
+        tasks.into_iter().map(|task| task.state).collect::<Vec<_>>()
+    };
+    client.put("record", "1").await.expect("written");
+    let read = client.get("record").await.expect("read").expect("it is there");
+    let fenced = orders.fenced(Fence::new("default", "record".to_owned(), &read));
+    fenced.hand_in(&order("first")).await.expect("the fence holds");
+    client.put("record", "2").await.expect("written");
+    for result in
+        [fenced.hand_in(&order("second")).await, fenced.cancel("job", None).await, fenced.forget("job").await]
+    {
+        assert!(matches!(result, Err(Error::VersionMismatch { .. })), "{result:?}");
+    }
+    assert_eq!(states().await, [State::Waiting]);
+
+    orders.cancel("job", None).await.expect("cancelled");
+    let mut seen = orders.one("job", "first").await.expect("read").expect("it is there");
+    let current = seen.clone();
+    seen.state = State::Failed { why: "the worker was lost".to_owned() };
+    orders.again_if_unchanged(&seen).await.expect("answered");
+    assert_eq!(states().await, [State::Cancelled]);
+    orders.again_if_unchanged(&current).await.expect("answered");
+    assert_eq!(states().await, [State::Waiting]);
 }

@@ -1,6 +1,7 @@
 //! One attempt at a task from its claim to its end, as a worker makes it.
 
 use crate::claim::{self, Claim, Ending};
+use crate::clock::WorkerClock;
 use crate::environment::Environment;
 use crate::hand::{Hand, Trouble};
 use crate::journal::Journal;
@@ -8,6 +9,7 @@ use crate::laying::Workshop;
 use crate::order::State;
 use crate::queue::{Free, Queue};
 use crate::tenure::{Tenure, Tenures};
+use crate::time_limit::time_limit;
 use crate::turn::{Cause, News, Turn};
 use client::{Client, Error};
 use serde_json::Value;
@@ -43,6 +45,8 @@ pub(crate) struct Bench {
     pub(crate) tenures: Tenures,
     /// The longest value that the cluster takes, once that is known.
     pub(crate) value_bytes_max: OnceCell<usize>,
+    /// Cluster time, from the first attempt on.
+    pub(crate) clock: OnceCell<Arc<WorkerClock>>,
     /// `None` where no hand needs a folder.
     pub(crate) workshop: Option<Workshop>,
     /// What people's programs find in theirs.
@@ -56,6 +60,14 @@ impl Bench {
     async fn journal(&self) -> Result<Journal, Error> {
         let ask = || async { Ok(self.client.cluster().await?.limits.value_bytes_max) };
         Ok(Journal::new(*self.value_bytes_max.get_or_try_init(ask).await?))
+    }
+
+    /// The worker's clock, with a recent reading.
+    async fn clock(&self) -> Result<Arc<WorkerClock>, Error> {
+        let start = || async { Ok::<_, Error>(Arc::new(WorkerClock::new(self.client.time().await?))) };
+        let clock = self.clock.get_or_try_init(start).await?;
+        clock.refresh(&self.client).await?;
+        Ok(clock.clone())
     }
 }
 
@@ -73,10 +85,10 @@ impl Drop for Wanted {
 /// # Errors
 /// Where the cluster did not take what became of it: another worker will have the task.
 pub(crate) async fn attempt(bench: &Bench, free: &Free) -> Result<(), Error> {
-    let journal = bench.journal().await?;
+    let (journal, clock) = (bench.journal().await?, bench.clock().await?);
     let near = free.place.open();
     let tenure = bench.tenures.of(&bench.space, &free.place.job, &near).await?;
-    let Some(claim) = claim::take(&bench.space, free, &bench.name, tenure.lease()).await? else {
+    let Some(claim) = claim::take(&bench.space, free, &bench.name, tenure.lease(), clock).await? else {
         return Ok(());
     };
     let (tell, over) = watch::channel(None);
@@ -91,17 +103,19 @@ pub(crate) async fn attempt(bench: &Bench, free: &Free) -> Result<(), Error> {
     let (worker, client) = ((bench.name.clone(), bench.environment.clone()), bench.client.clone());
     let turn = Turn::new(claim, worker, client, folder, over, journal);
     let time_max = turn.order().time_max_ms.map_or(Duration::MAX, Duration::from_millis);
-    let mut work = begin(bench, &turn);
+    let mut work = begin(bench, &turn, tenure.clone());
     let wanted = Wanted(work.abort_handle());
     let cause = async {
         tokio::select! {
             () = tenure.lost() => Cause::Lost,
             () = taken_away(bench, turn.claim()) => Cause::Lost,
-            () = sleep(time_max) => Cause::Late,
+            () = time_limit(time_max), if turn.order().time_max_ms.is_some() => Cause::Late,
             () = stopped(bench) => Cause::Stopped,
         }
     };
     let ended = tokio::select! {
+        // After a pause several branches are ready, and finished work must not be repeated.
+        biased;
         ended = &mut work => Ok(ended),
         cause = cause => Err(cause),
         never = tell_on(bench, &turn) => match never {},
@@ -168,7 +182,7 @@ async fn surely<F: Future<Output = Result<(), Error>>>(
 }
 
 /// Has the hand work in a task of its own: one that keeps its thread does not keep others from being told.
-fn begin(bench: &Bench, turn: &Turn) -> JoinHandle<Result<Value, Trouble>> {
+fn begin(bench: &Bench, turn: &Turn, tenure: Arc<Tenure>) -> JoinHandle<Result<Value, Trouble>> {
     let hand = bench.hands.get(&*turn.order().kind).cloned();
     let (turn, space) = (turn.clone(), bench.space.clone());
     let shelf = bench.workshop.as_ref().map(Workshop::shelf);
@@ -178,6 +192,10 @@ fn begin(bench: &Bench, turn: &Turn) -> JoinHandle<Result<Value, Trouble>> {
             for file in &turn.order().files {
                 shelf.lay(&space, file, turn.folder()).await?;
             }
+        }
+        // The worker may have been paused since it claimed the task, and another worker may have run it.
+        if tenure.is_lost() {
+            return Err(Trouble::Again("the worker's lease ended before the attempt started".to_owned()));
         }
         hand.work(turn).await
     })
@@ -225,6 +243,9 @@ async fn tell_on(bench: &Bench, turn: &Turn) -> std::convert::Infallible {
         let news = turn.news();
         if news.progress.is_none() && news.piece.is_none() {
             continue;
+        }
+        if let Err(error) = turn.claim().clock.refresh(&bench.client).await {
+            tracing::debug!(%error, "cannot read cluster time; log lines use the last reading");
         }
         match turn.claim().tell(&bench.space, news.progress.as_ref(), news.piece.as_ref()).await {
             Ok(()) => turn.heard(news),

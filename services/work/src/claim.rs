@@ -1,6 +1,7 @@
 //! What a worker says to the cluster about a task: that it takes it, what it hears from it, and how it ended. Each is one
 //! transaction that rests on what the worker believes, and may therefore be sent again where no answer came.
 
+use crate::clock::WorkerClock;
 use crate::journal::Piece;
 use crate::names::{Part, Place};
 use crate::order::State;
@@ -8,7 +9,7 @@ use crate::queue::Free;
 use crate::record::{Begun, End, Holder, Open, Record, read, text};
 use client::{Client, Error, Expect, LeaseId, Operation, Reply, Transaction, Value};
 use serde_json::Value as Json;
-use service_recipes::now_ms;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -25,6 +26,7 @@ pub(crate) struct Claim {
     pub(crate) record: Record,
     pub(crate) key: String,
     pub(crate) expect: Expect,
+    pub(crate) clock: Arc<WorkerClock>,
     /// What the key holds.
     own: String,
 }
@@ -55,13 +57,16 @@ pub(crate) async fn take(
     free: &Free,
     worker: &str,
     lease: LeaseId,
+    clock: Arc<WorkerClock>,
 ) -> Result<Option<Claim>, Error> {
     let Free { place, open, expect } = free;
+    let time = clock.now();
     if open.left == 0 {
-        return bury(client, free).await.map(|()| None);
+        return bury(client, free, time.wall_ms()).await.map(|()| None);
     }
     let (attempt, left) = (open.attempt + 1, open.left - 1);
-    let begun = Begun { attempt, worker: worker.to_owned(), since_ms: now_ms() };
+    let (since_ms, cluster_ms) = (time.wall_ms(), Some(time.latest_ms()));
+    let begun = Begun { attempt, worker: worker.to_owned(), since_ms, cluster_ms };
     let (next, key) = (Open { attempt, left, ..open.clone() }, place.part(Part::Running));
     // What this worker has written is told from what another has, which may have been as fast.
     let own = text(&Holder { worker: worker.to_owned(), lease: lease.0, draw: rand::random() });
@@ -86,19 +91,18 @@ pub(crate) async fn take(
         record.and_then(|record| read::<Record>(&record.bytes)).filter(|record| record.end.is_none());
     Ok(running.zip(record).map(|(running, record)| {
         let expect = Value::unchanged(Some(&running));
-        Claim { place: place.clone(), attempt, left, record, key, expect, own }
+        Claim { place: place.clone(), attempt, left, record, key, expect, clock, own }
     }))
 }
 
 /// Says that a task has failed whose last attempt was lost with its worker.
-async fn bury(client: &Client, Free { place, open, expect }: &Free) -> Result<(), Error> {
+async fn bury(client: &Client, Free { place, open, expect }: &Free, at_ms: u64) -> Result<(), Error> {
     let key = place.part(Part::Record);
     let found = client.get(&key).await?;
     let Some(record) = found.as_ref().and_then(|found| read::<Record>(&found.bytes)) else { return Ok(()) };
     let why = "the worker was lost".to_owned();
     let state = State::Failed { why: why.clone() };
-    let record =
-        Record { end: Some(End { at_ms: now_ms(), state }), why: Some(why), attempt: open.attempt, ..record };
+    let record = Record { end: Some(End { at_ms, state }), why: Some(why), attempt: open.attempt, ..record };
     let transaction = || {
         let free = client.transaction().when(place.open(), *expect).when(place.taken(), Expect::Absent);
         finish(free.when(&key, Value::unchanged(found.as_ref())), place, &record)
@@ -204,7 +208,7 @@ impl Claim {
     ) -> Result<(), Error> {
         let Self { place, attempt, .. } = self;
         let mut record = Record { attempt: *attempt, progress: progress.clone(), ..self.record.clone() };
-        let over = |state| Some(End { at_ms: now_ms(), state });
+        let over = |state| Some(End { at_ms: self.clock.now().wall_ms(), state });
         let mut pause = None;
         match ending {
             Ending::Again(why, after) => {

@@ -13,9 +13,8 @@ use crate::names;
 use crate::order::{Order, Sent, refused};
 use crate::record::{read, text};
 use bytes::Bytes;
-use client::{Client, Error, Expect, Operation, Range, Reply, Value, Written};
+use client::{Client, ClusterTime, Error, Expect, Operation, Range, Reply, Value, Written};
 use serde::{Deserialize, Serialize};
-use service_recipes::now_ms;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -39,9 +38,24 @@ pub(crate) const SENT: &str = "sent/";
 struct Head {
     bytes: u64,
     pieces: usize,
+    /// When the file was last sent or needed, in agreed wall time: workers of older releases compare it with their clocks.
     sent_ms: u64,
+    /// The same in cluster time; older releases do not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cluster_ms: Option<u64>,
     /// In which life the pieces are; `None` until all of them are there, which are then in that of the head's own revision.
     life: Option<u64>,
+}
+
+impl Head {
+    fn new(bytes: u64, pieces: usize, life: Option<u64>, time: ClusterTime) -> Self {
+        Self { bytes, pieces, sent_ms: time.wall_ms(), cluster_ms: Some(time.latest_ms()), life }
+    }
+
+    /// Whether the file has stayed long enough for its sender to submit a job that needs it.
+    fn is_past_grace_period(&self, time: ClusterTime) -> bool {
+        time.has_passed(self.cluster_ms.unwrap_or(self.sent_ms).saturating_add(PATIENCE_MS))
+    }
 }
 
 fn head_key(digest: &str) -> String {
@@ -96,7 +110,7 @@ pub(crate) async fn send(
             }
             (found, head) => {
                 let life = head.and_then(|head| head.life);
-                let begun = Head { bytes: sent.bytes, pieces: pieces.len(), sent_ms: now_ms(), life };
+                let begun = Head::new(sent.bytes, pieces.len(), life, client.fresh_time().await?);
                 match client.put_if(&key, text(&begun), Value::unchanged(found.as_ref())).await {
                     Ok(_) if life.is_some() => return Ok(sent),
                     Ok(Written { version, revision, .. }) => {
@@ -146,7 +160,7 @@ pub(crate) async fn stay(client: &Client, digest: &str, of: &str) -> Result<(), 
             return Err(refused(format!("file was not sent, or is gone since: {digest}")));
         };
         // Whoever is about to remove the file notices that it has changed.
-        let head = text(&Head { sent_ms: now_ms(), ..head });
+        let head = text(&Head::new(head.bytes, head.pieces, head.life, client.fresh_time().await?));
         let unchanged = client.transaction().when(&key, Value::unchanged(found.as_ref()));
         match unchanged.put(&key, head).put(&own, "").commit().await {
             Ok(transacted) if transacted.held => return Ok(()),
@@ -180,11 +194,16 @@ pub(crate) async fn fetch(client: &Client, digest: &str) -> Result<Option<Vec<u8
 
 /// Removes the files that no job needs.
 pub(crate) async fn sweep(client: &Client) -> Result<(), Error> {
-    for found in client.scan(Range::prefix(SENT)).collect(usize::MAX).await? {
+    let heads = client.scan(Range::prefix(SENT)).collect(usize::MAX).await?;
+    if heads.is_empty() {
+        return Ok(());
+    }
+    let time = client.time().await?;
+    for found in heads {
         let key = String::from_utf8_lossy(&found.key).into_owned();
         let digest = key.strip_prefix(SENT).and_then(|rest| rest.strip_prefix('{')?.strip_suffix('}'));
         let (Some(digest), Some(head)) = (digest, read::<Head>(&found.value)) else { continue };
-        if head.sent_ms + PATIENCE_MS > now_ms() || is_needed(client, digest).await? {
+        if !head.is_past_grace_period(time) || is_needed(client, digest).await? {
             continue;
         }
         let unchanged = Expect::Exactly { version: found.version, revision: found.revision };
@@ -234,5 +253,20 @@ mod tests {
     #[test]
     fn digests_are_those_of_others() {
         assert_eq!(digest_of(b"abc"), "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
+    }
+
+    /// A file that no job needs yet stays for its grace period in cluster time, however wall time steps.
+    #[test]
+    fn the_grace_period_ignores_wall_time() {
+        const DAY_MS: i64 = 86_400_000;
+        let at = |elapsed_ms: u64, offset_ms| {
+            let cluster_ms = 1_900_000_000_000 + elapsed_ms;
+            ClusterTime::new(cluster_ms, cluster_ms, offset_ms)
+        };
+        for (sent_offset_ms, swept_offset_ms) in [(-DAY_MS, 0), (0, DAY_MS), (DAY_MS, 0)] {
+            let head = Head::new(1, 1, Some(1), at(0, sent_offset_ms));
+            assert!(!head.is_past_grace_period(at(PATIENCE_MS - 1, swept_offset_ms)));
+            assert!(head.is_past_grace_period(at(PATIENCE_MS + 1, swept_offset_ms)));
+        }
     }
 }

@@ -280,7 +280,7 @@ mod tests {
     use crate::names::Place;
     use crate::order::{Order, State};
     use crate::record::{End, text};
-    use client::{Revision, ShardId, Version};
+    use client::{ClusterTime, Revision, ShardId, Version};
     use serde_json::json;
 
     fn change(key: String, revision: u64, value: Option<String>) -> Change {
@@ -299,7 +299,7 @@ mod tests {
     #[test]
     fn a_life_is_told() {
         let place = Place::new("a", "b");
-        let record = Record::new(Order::new("a", "b", "program", json!(1)), 5);
+        let record = Record::new(Order::new("a", "b", "program", json!(1)), ClusterTime::exactly(5));
         let found = Found {
             key: place.part(Part::Record).into(),
             value: text(&record).into(),
@@ -308,7 +308,7 @@ mod tests {
         };
         let mut tasks = Tasks::listed("a", &[found]);
         assert_eq!((tasks.known()[0].state.word(), tasks.revision), ("waiting", 3));
-        let begun = text(&Begun { attempt: 1, worker: "w".into(), since_ms: 7 });
+        let begun = text(&Begun { attempt: 1, worker: "w".into(), since_ms: 7, cluster_ms: None });
         let end = End { at_ms: 9, state: State::Done { result: json!(2) } };
         let over = text(&Record { end: Some(end), attempt: 1, ..record });
         let mut words = Vec::new();

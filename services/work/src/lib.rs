@@ -40,10 +40,13 @@
 
 mod attempt;
 mod claim;
+mod clock;
 mod environment;
+mod fence;
 mod files;
 mod following;
 mod hand;
+mod job_watch;
 mod journal;
 mod laying;
 mod names;
@@ -56,16 +59,20 @@ mod record;
 mod routes;
 mod service;
 mod tenure;
+mod time_limit;
 mod turn;
 mod worker;
 
 pub use environment::Environment;
+pub use fence::Fence;
 pub use hand::{Hand, Trouble};
+pub use job_watch::{JobSubscription, JobWatch};
 pub use journal::Line;
 pub use order::{Known, Order, Sent, State};
 pub use orders::{Job, Orders, Present};
 pub use program::Program;
 pub use service::Work;
+pub use time_limit::time_limit;
 pub use turn::{Cause, Turn};
 pub use worker::{Worker, WorkerConfig};
 

@@ -73,6 +73,17 @@ pub(crate) fn states(job: &str) -> String {
     format!("states/{{{job}}}/")
 }
 
+/// The prefix of the [`states`] of all jobs whose names begin with `prefix`.
+pub(crate) fn states_of_jobs(prefix: &str) -> String {
+    format!("states/{{{prefix}")
+}
+
+/// The job and the part of a key below [`states`].
+pub(crate) fn job_and_part(key: &[u8]) -> Option<(&str, Part)> {
+    let (job, rest) = str::from_utf8(key).ok()?.strip_prefix("states/{")?.split_once("}/")?;
+    Some((job, part_of(rest.as_bytes())?.0))
+}
+
 /// What begins keys of a job, all but [`job`] itself, in the order in which they are removed: then nobody claims a task any more, what
 /// is still sent by workers takes no effect, and nothing comes to be that was removed already.
 pub(crate) fn all(job: &str) -> [String; 4] {

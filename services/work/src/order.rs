@@ -86,6 +86,17 @@ pub struct Known {
     /// The job's shard's revision at the last change that this shows.
     #[serde(skip)]
     pub(crate) revision: u64,
+    /// See [`attempt_started_ms`](Self::attempt_started_ms).
+    #[serde(skip)]
+    pub(crate) attempt_started_ms: Option<u64>,
+}
+
+impl Known {
+    /// When the running attempt started, in cluster time; `None` unless the task runs. Use it to measure how long the attempt takes:
+    /// the other times here are wall time, which can step.
+    pub fn attempt_started_ms(&self) -> Option<u64> {
+        self.attempt_started_ms
+    }
 }
 
 /// What has become of a task.

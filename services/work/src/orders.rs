@@ -2,6 +2,7 @@
 
 use crate::SPACE;
 use crate::claim::call_off;
+use crate::fence::Fence;
 use crate::files;
 use crate::following::{Following, Tasks, list};
 use crate::journal::{self, Line};
@@ -10,11 +11,10 @@ use crate::order::{Known, Order, Sent, State, check_name};
 use crate::record::{Begun, End, Record, read, text};
 use crate::worker::Badge;
 use bytes::Bytes;
-use client::{Client, Code, Error, Expect, Operation, Range, Reply, Transaction, Value};
+use client::{Client, Code, Error, Expect, Operation, Range, Reply, Transacted, Transaction, Value};
 use futures_util::{TryStreamExt, stream};
 use serde::Serialize;
 use service_host::found_space;
-use service_recipes::now_ms;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -38,6 +38,7 @@ pub struct Orders {
     root: Client,
     space: Client,
     following: Following,
+    fence: Option<Fence>,
 }
 
 /// A job.
@@ -63,7 +64,44 @@ pub struct Present {
 impl Orders {
     /// The tasks of a cluster, whatever space `client` has its keys in.
     pub fn new(client: &Client) -> Self {
-        Self { root: client.clone(), space: client.space(SPACE), following: Following::default() }
+        Self {
+            root: client.clone(),
+            space: client.space(SPACE),
+            following: Following::default(),
+            fence: None,
+        }
+    }
+
+    /// A handle that submits, cancels, reopens and forgets tasks only while `fence` holds. Once it does not, these calls fail with
+    /// [`Error::VersionMismatch`]: read again, and decide again.
+    #[must_use]
+    pub fn fenced(&self, fence: Fence) -> Self {
+        Self { fence: Some(fence), ..self.clone() }
+    }
+
+    /// Begins a transaction in the space of tasks that carries the fence.
+    fn transaction(&self) -> Transaction {
+        let fenced = self.fence.as_ref().map(|fence| fence.transaction(&self.space, SPACE));
+        fenced.unwrap_or_else(|| self.space.transaction())
+    }
+
+    /// Commits a transaction; fails if the fence is among the conditions that did not hold.
+    async fn commit(&self, transaction: Transaction) -> Result<Transacted, Error> {
+        let transacted = transaction.commit().await?;
+        if let Some(fence) = self.fence.as_ref().filter(|_| !transacted.held) {
+            fence.check(&self.space).await?;
+        }
+        Ok(transacted)
+    }
+
+    /// Commits a transaction that may be applied twice, and repeats it while its outcome is unknown.
+    async fn commit_idempotent(&self, transaction: Transaction) -> Result<(), Error> {
+        loop {
+            match self.commit(transaction.clone()).await {
+                Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
+                result => return result.map(drop),
+            }
+        }
     }
 
     /// Hands tasks in. Those that were handed in before, by job and name, stay as they are.
@@ -83,19 +121,20 @@ impl Orders {
     }
 
     async fn hand_in_once(&self, orders: &[Order]) -> Result<(), Error> {
-        let since_ms = now_ms();
+        if orders.is_empty() {
+            return Ok(());
+        }
+        let time = self.root.time().await?;
         // First, so that files are not taken for those of a job that is gone.
         for job in orders.iter().map(|order| &*order.job).collect::<BTreeSet<_>>() {
-            match self.space.put_if(names::job(job), since_ms.to_string(), Expect::Absent).await {
-                Ok(_) | Err(Error::VersionMismatch { .. } | Error::Indeterminate { .. }) => {}
-                Err(error) => return Err(error),
-            }
+            let absent = self.transaction().when(names::job(job), Expect::Absent);
+            self.commit_idempotent(absent.put(names::job(job), time.wall_ms().to_string())).await?;
         }
         files::need(&self.space, orders).await?;
         let mut some = Vec::new();
         let (mut bytes, mut job) = (0, "");
         for order in orders {
-            let record = Record::new(order.clone(), since_ms);
+            let record = Record::new(order.clone(), time);
             let (place, record, open) =
                 (Place::new(&order.job, &order.name), text(&record), text(&record.open()));
             let length = record.len() + open.len();
@@ -123,17 +162,16 @@ impl Orders {
         if !order.files.is_empty() {
             files::need(&self.space, std::slice::from_ref(order)).await?;
         }
-        let (place, since_ms) = (Place::new(&order.job, &order.name), now_ms());
-        let (record, key_of_record) = (Record::new(order.clone(), since_ms), place.part(Part::Record));
+        let (place, time) = (Place::new(&order.job, &order.name), self.root.time().await?);
+        let (record, key_of_record) = (Record::new(order.clone(), time), place.part(Part::Record));
         loop {
-            let held =
-                self.space.transaction().when(&key_of_record, Expect::Absent).space(space).when(key, expect);
+            let held = self.transaction().when(&key_of_record, Expect::Absent).space(space).when(key, expect);
             let held = held
                 .space(SPACE)
-                .put(names::job(&order.job), since_ms.to_string())
+                .put(names::job(&order.job), record.since_ms.to_string())
                 .put(&key_of_record, text(&record))
                 .put(place.open(), text(&record.open()));
-            match held.otherwise().get(&key_of_record).commit().await {
+            match self.commit(held.otherwise().get(&key_of_record)).await {
                 Ok(done) => return Ok(done.held || done.results.iter().any(Option::is_some)),
                 Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
                 Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
@@ -150,7 +188,7 @@ impl Orders {
         let mut seen = BTreeSet::new();
         tasks.retain(|(place, ..)| seen.insert(place.clone()));
         while !tasks.is_empty() {
-            let mut all = self.space.transaction();
+            let mut all = self.transaction();
             for (place, record, open) in &tasks {
                 let key = place.part(Part::Record);
                 all = all.when(&key, Expect::Absent).put(&key, record).put(place.open(), open);
@@ -159,7 +197,7 @@ impl Orders {
             for (place, ..) in &tasks {
                 all = all.get(place.part(Part::Record));
             }
-            match all.commit().await {
+            match self.commit(all).await {
                 Ok(added) if added.held => return Ok(()),
                 Ok(found) => {
                     let mut found = found.results.iter();
@@ -212,7 +250,8 @@ impl Orders {
     /// Where some may not have been called off: do it again.
     pub async fn cancel(&self, job: &str, name: Option<&str>) -> Result<(), Error> {
         let places = self.places(job, name).await?.into_iter().map(Ok);
-        stream::iter(places).try_for_each_concurrent(SIDE_BY_SIDE, |place| self.call_off(place)).await
+        let at_ms = self.root.time().await?.wall_ms();
+        stream::iter(places).try_for_each_concurrent(SIDE_BY_SIDE, |place| self.call_off(place, at_ms)).await
     }
 
     /// Has tasks of a job that have failed or were called off be tried anew; one of that name in any case, once it is over. None begins
@@ -226,6 +265,20 @@ impl Orders {
         stream::iter(places).try_for_each_concurrent(SIDE_BY_SIDE, reopen).await
     }
 
+    /// Reopens a task that is over, unless it has been reopened since it was `seen`.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] if the task was forgotten; after any other error, call again.
+    pub async fn again_if_unchanged(&self, seen: &Known) -> Result<(), Error> {
+        self.change(&Place::new(&seen.order.job, &seen.order.name), |record| {
+            let End { at_ms, state } = record.end.as_ref()?;
+            let is_unchanged =
+                (record.attempt, state, Some(*at_ms)) == (seen.attempt, &seen.state, seen.until_ms);
+            is_unchanged.then(|| Record { end: None, ..record.clone() })
+        })
+        .await
+    }
+
     /// The tasks of a job, or the one of that name.
     async fn places(&self, job: &str, name: Option<&str>) -> Result<Vec<Place>, Error> {
         check_name("job", job)?;
@@ -235,9 +288,9 @@ impl Orders {
         }
     }
 
-    async fn call_off(&self, place: Place) -> Result<(), Error> {
+    async fn call_off(&self, place: Place, at_ms: u64) -> Result<(), Error> {
         self.change(&place, |record| {
-            let end = Some(End { at_ms: now_ms(), state: State::Cancelled });
+            let end = Some(End { at_ms, state: State::Cancelled });
             record.end.is_none().then(|| Record { end, ..record.clone() })
         })
         .await
@@ -285,7 +338,6 @@ impl Orders {
             let attempt = attempt.map_or(0, |begun| begun.attempt).max(record.attempt);
             let Some(next) = change(&Record { attempt, ..record }) else { return Ok(()) };
             let unchanged = self
-                .space
                 .transaction()
                 .when(key, Value::unchanged(found.as_ref()))
                 .when(running_key, Value::unchanged(running.as_ref()));
@@ -293,7 +345,7 @@ impl Orders {
                 Some(_) => call_off(unchanged, place, &next, running.as_ref()),
                 None => unchanged.put(key, text(&next)).put(place.open(), text(&next.open())),
             };
-            match transaction.commit().await {
+            match self.commit(transaction).await {
                 Ok(changed) if changed.held => return Ok(()),
                 Ok(_) => {}
                 // Of a worker that has just lost its lease, the claim goes in a moment.
@@ -315,8 +367,8 @@ impl Orders {
             self.remove(&prefix).await?;
         }
         // Last, so that what was left is found again.
-        match self.space.delete(names::job(job)).await {
-            Ok(_) | Err(Error::NotFound | Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(()),
+        match self.commit(self.transaction().delete(names::job(job))).await {
+            Ok(_) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
@@ -336,10 +388,8 @@ impl Orders {
         }
         self.remove(&place.logs()).await?;
         // Last, so that what was left is found again. All else went when it was over.
-        match self.space.delete_if(&keys[0], Value::unchanged(found.as_ref())).await {
-            Ok(_) | Err(Error::NotFound | Error::VersionMismatch { .. }) => Ok(()),
-            Err(error) => Err(error),
-        }
+        let unchanged = self.transaction().when(&keys[0], Value::unchanged(found.as_ref()));
+        self.commit_idempotent(unchanged.delete(&keys[0])).await
     }
 
     async fn remove(&self, prefix: &str) -> Result<(), Error> {
@@ -354,8 +404,8 @@ impl Orders {
                 Err(error) => return Err(error),
             };
             if !page.records.is_empty() {
-                let all = self.space.transaction();
-                page.records.iter().fold(all, |all, found| all.delete(&found.key)).commit().await?;
+                let all = page.records.iter().fold(self.transaction(), |all, found| all.delete(&found.key));
+                self.commit(all).await?;
             }
         }
     }

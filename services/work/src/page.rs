@@ -92,7 +92,8 @@ pub(crate) async fn tell(client: Client, words: Vec<String>) -> Result<String, F
         [job] => {
             for task in orders.look(job).await? {
                 let line = format!("{}  {}  {}", task.order.name, task.state.word(), telling(&task));
-                writeln!(text, "{}", line.trim_end())?;
+                // A result or a reason must not pass for the line of another task.
+                writeln!(text, "{}", line.trim_end().replace('\n', "\\n").replace('\t', "\\t"))?;
             }
         }
         _ => {
@@ -291,7 +292,7 @@ mod tests {
     use crate::record::Record;
 
     fn known(name: &str, state: State) -> Known {
-        let record = Record::new(Order::new("a", name, "program", json!(1)), 5);
+        let record = Record::new(Order::new("a", name, "program", json!(1)), client::ClusterTime::exactly(5));
         Known { state, ..record.known(None, None, false) }
     }
 

@@ -1,6 +1,7 @@
 //! What the keys of a task hold, as JSON, and what it all comes to.
 
 use crate::order::{Known, Order, State};
+use client::ClusterTime;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -8,7 +9,11 @@ use serde_json::Value;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) order: Order,
+    /// When the task was submitted, in agreed wall time.
     pub(crate) since_ms: u64,
+    /// The same in cluster time; older releases do not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster_ms: Option<u64>,
     /// The last attempt, once one has failed or the task is over.
     #[serde(default)]
     pub(crate) attempt: u32,
@@ -34,7 +39,11 @@ pub(crate) struct End {
 pub(crate) struct Begun {
     pub(crate) attempt: u32,
     pub(crate) worker: String,
+    /// When the attempt started, in agreed wall time.
     pub(crate) since_ms: u64,
+    /// The same in cluster time; older releases do not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster_ms: Option<u64>,
 }
 
 /// Who has a task.
@@ -57,14 +66,15 @@ pub(crate) struct Open {
     pub(crate) attempt: u32,
     /// How many more may begin.
     pub(crate) left: u32,
-    /// When the task was handed in: the oldest are done first.
+    /// When the task was handed in, in cluster time: the oldest are done first.
     #[serde(default)]
     pub(crate) since_ms: u64,
 }
 
 impl Record {
-    pub(crate) fn new(order: Order, since_ms: u64) -> Self {
-        Self { order, since_ms, attempt: 0, progress: Value::Null, why: None, end: None }
+    pub(crate) fn new(order: Order, time: ClusterTime) -> Self {
+        let (since_ms, cluster_ms) = (time.wall_ms(), Some(time.latest_ms()));
+        Self { order, since_ms, cluster_ms, attempt: 0, progress: Value::Null, why: None, end: None }
     }
 
     /// What workers know of it, where `attempt` was its last one and all that it may have are ahead.
@@ -75,24 +85,35 @@ impl Record {
             on: on.clone(),
             attempt: self.attempt,
             left: *attempts_max,
-            since_ms: self.since_ms,
+            since_ms: self.cluster_ms.unwrap_or(self.since_ms),
         }
     }
 
     /// The task as its keys tell of it.
     pub(crate) fn known(self, begun: Option<Begun>, progress: Option<Value>, is_running: bool) -> Known {
         let attempt = begun.as_ref().map_or(0, |begun| begun.attempt).max(self.attempt);
-        let (state, until_ms) = match (self.end, begun) {
-            (Some(End { at_ms, state }), _) => (state, Some(at_ms)),
-            (None, Some(Begun { worker, since_ms, .. })) if is_running => {
-                (State::Running { worker, since_ms }, None)
+        let (state, until_ms, attempt_started_ms) = match (self.end, begun) {
+            (Some(End { at_ms, state }), _) => (state, Some(at_ms), None),
+            (None, Some(Begun { worker, since_ms, cluster_ms, .. })) if is_running => {
+                (State::Running { worker, since_ms }, None, cluster_ms.or(Some(since_ms)))
             }
-            (None, _) => (State::Waiting, None),
+            (None, _) => (State::Waiting, None, None),
         };
         let is_ending = is_running && state == State::Cancelled;
         let progress = progress.unwrap_or(self.progress);
         let Self { order, since_ms, why, .. } = self;
-        Known { order, state, is_ending, attempt, progress, why, since_ms, until_ms, revision: 0 }
+        Known {
+            order,
+            state,
+            is_ending,
+            attempt,
+            progress,
+            why,
+            since_ms,
+            until_ms,
+            revision: 0,
+            attempt_started_ms,
+        }
     }
 }
 
@@ -114,8 +135,8 @@ mod tests {
     /// A task runs as long as its claim is there and it is not over, and its attempts are never counted down.
     #[test]
     fn what_keys_come_to() {
-        let record = Record::new(Order::new("a", "b", "program", json!(1)), 5);
-        let begun = Begun { attempt: 2, worker: "w".into(), since_ms: 7 };
+        let record = Record::new(Order::new("a", "b", "program", json!(1)), ClusterTime::exactly(5));
+        let begun = Begun { attempt: 2, worker: "w".into(), since_ms: 7, cluster_ms: None };
         let running = State::Running { worker: "w".into(), since_ms: 7 };
         assert_eq!(record.clone().known(None, None, false).state, State::Waiting);
         let known = record.clone().known(Some(begun.clone()), Some(json!(0.5)), true);
@@ -133,5 +154,22 @@ mod tests {
             known.map(|known| (known.state.word(), known.is_ending)),
             [("cancelled", true), ("cancelled", false)]
         );
+    }
+
+    /// People see wall time, while the queue's order and an attempt's duration use cluster time. Records of older releases have only
+    /// the first, which then serves for both.
+    #[test]
+    fn order_and_durations_use_cluster_time() {
+        let record = Record::new(Order::new("a", "b", "program", json!(1)), ClusterTime::new(5, 5, 1_000));
+        let begun = Begun { attempt: 1, worker: "w".into(), since_ms: 1_007, cluster_ms: Some(7) };
+        assert_eq!(record.open().since_ms, 5);
+        let known = record.clone().known(Some(begun), None, true);
+        assert_eq!((known.since_ms, known.attempt_started_ms()), (1_005, Some(7)));
+
+        let record: Record =
+            read(json!({"order": record.order, "since_ms": 3}).to_string().as_bytes()).unwrap();
+        let begun = read(br#"{"attempt":1,"worker":"w","since_ms":4}"#);
+        assert_eq!(record.open().since_ms, 3);
+        assert_eq!(record.known(begun, None, true).attempt_started_ms(), Some(4));
     }
 }

@@ -47,7 +47,8 @@ impl Service for Work {
             return parts;
         }
         let hands = self.hands;
-        parts.task(Task::on_every_node("worker", move |host| work(host, hands())))
+        // A restart would kill the worker's programs. Its leases decide whether it keeps its tasks after a pause.
+        parts.task(Task::on_every_node("worker", move |host| work(host, hands())).surviving_pauses())
     }
 }
 

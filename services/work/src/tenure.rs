@@ -12,8 +12,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 /// For how long a worker that is not heard from keeps its tasks.
 pub(crate) const LEASE_TIME: Duration = Duration::from_secs(6);
 
-/// Of that time, the part after which a lease is kept alive, and the part that is left when the worker gives its tasks up.
-const RENEWAL: u32 = 3;
+/// Of that time, the part after which a lease is kept alive, and the part that is left when the worker gives its tasks up. The
+/// rest, 3 s, is the longest pause that a worker always survives with its tasks.
+const RENEWAL: u32 = 4;
 const WARNING: u32 = 4;
 
 /// How long a lease is kept for a next task.
@@ -26,7 +27,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) struct Tenure {
     lease: LeaseId,
-    lost: watch::Receiver<bool>,
+    /// When the worker gives its tasks up unless the lease is renewed; `None` once it has.
+    deadline: watch::Receiver<Option<Instant>>,
     /// Dropped, it has the lease be revoked.
     _end: oneshot::Sender<()>,
 }
@@ -34,13 +36,13 @@ pub(crate) struct Tenure {
 impl Tenure {
     async fn begin(client: &Client, near: &str) -> Result<Self, Error> {
         let lease = client.lease_near(near, LEASE_TIME).await?;
-        let (id, (tell, lost)) = (lease.id(), watch::channel(false));
+        let (id, (tell, deadline)) = (lease.id(), watch::channel(Some(deadline_of(&lease))));
         let (end, ended) = oneshot::channel();
         tokio::spawn(async move {
             let mut lease = lease;
             tokio::select! {
-                () = keep(&mut lease) => {
-                    tell.send_replace(true);
+                () = keep(&mut lease, &tell) => {
+                    tell.send_replace(None);
                 }
                 // Nobody sends anything: the other end was dropped.
                 _ = ended => {}
@@ -49,28 +51,33 @@ impl Tenure {
                 tracing::debug!(lease = %id, %error, "a lease that nobody wants ends by itself");
             }
         });
-        Ok(Self { lease: id, lost, _end: end })
+        Ok(Self { lease: id, deadline, _end: end })
     }
 
     pub(crate) fn lease(&self) -> LeaseId {
         self.lease
     }
 
-    fn is_lost(&self) -> bool {
-        *self.lost.borrow()
+    /// Reads the clock, so it is right directly after a pause, before the task that renews the lease has run.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.deadline.borrow().is_none_or(|deadline| deadline <= Instant::now())
     }
 
     /// Resolves when the lease has ended, or will in a moment.
     pub(crate) async fn lost(&self) {
         // An error says that nothing keeps the lease alive any more.
-        drop(self.lost.clone().wait_for(|lost| *lost).await);
+        drop(self.deadline.clone().wait_for(Option::is_none).await);
     }
 }
 
+fn deadline_of(lease: &Lease) -> Instant {
+    lease.until() - lease.ttl() / WARNING
+}
+
 /// Keeps a lease alive; returns once it has ended or is about to.
-async fn keep(lease: &mut Lease) {
+async fn keep(lease: &mut Lease, deadline: &watch::Sender<Option<Instant>>) {
     loop {
-        let (ttl, until) = (lease.ttl(), lease.until());
+        let (ttl, until, give_up_at) = (lease.ttl(), lease.until(), deadline_of(lease));
         sleep_until(until - ttl + ttl / RENEWAL).await;
         let renewed = async {
             loop {
@@ -86,12 +93,13 @@ async fn keep(lease: &mut Lease) {
         };
         let is_kept = tokio::select! {
             is_kept = renewed => is_kept,
-            () = sleep_until(until - ttl / WARNING) => false,
+            () = sleep_until(give_up_at) => false,
         };
         // A process that was paused finds out here, too: its timers are late.
         if !is_kept || Instant::now() >= lease.until() {
             return;
         }
+        deadline.send_replace(Some(deadline_of(lease)));
     }
 }
 
@@ -125,5 +133,20 @@ impl Tenures {
         let tenure = Arc::new(Tenure::begin(client, near).await?);
         jobs.insert(job.to_owned(), (tenure.clone(), now));
         Ok(tenure)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A worker that wakes after its lease's deadline knows that it has lost its tasks, although no other task has run yet.
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_past_the_deadline_loses_the_lease() {
+        let (_renewals, deadline) = watch::channel(Some(Instant::now() + LEASE_TIME));
+        let tenure = Tenure { lease: LeaseId(1), deadline, _end: oneshot::channel().0 };
+        assert!(!tenure.is_lost());
+        tokio::time::advance(LEASE_TIME).await;
+        assert!(tenure.is_lost());
     }
 }

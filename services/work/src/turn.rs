@@ -7,7 +7,6 @@ use crate::journal::{Journal, Piece};
 use crate::order::Order;
 use client::{Client, Expect, Transaction};
 use serde_json::Value;
-use service_recipes::now_ms;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
@@ -104,7 +103,7 @@ impl Turn {
 
     /// Adds lines to the attempt's log. Where they are too many, the newest are kept.
     pub fn say(&self, line: &str) {
-        self.told().journal.say(now_ms(), line);
+        self.told().journal.say(self.0.claim.clock.now().wall_ms(), line);
     }
 
     /// Says how far the attempt is, in whatever form. Others are told at most once a second.

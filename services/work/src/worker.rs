@@ -113,6 +113,7 @@ impl Worker {
             queue: Queue::new(),
             tenures: Tenures::default(),
             value_bytes_max: OnceCell::new(),
+            clock: OnceCell::new(),
             workshop,
             environment: Arc::new(environment),
             stop: watch::Sender::new(false),

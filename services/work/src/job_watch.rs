@@ -1,0 +1,129 @@
+//! One watch for any number of jobs. A node limits the watches of each caller, so a service that waits for thousands of jobs cannot
+//! open one for each. Subscribers learn only that their job may have changed, and read it themselves.
+
+use crate::SPACE;
+use crate::names::{self, Part};
+use client::{Changes, Client, Code, Error, Watched};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// The delay before the watch is opened again after a failure, or while the space does not exist.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Notifies subscribers when a task of their job is submitted, claimed, released or finished; progress reports do not count. Clones
+/// share the subscribers.
+#[derive(Clone, Debug, Default)]
+pub struct JobWatch(Arc<Mutex<HashMap<String, watch::Sender<()>>>>);
+
+/// A subscription to one job. It holds at most one pending notification.
+#[derive(Debug)]
+pub struct JobSubscription {
+    watch: JobWatch,
+    job: String,
+    changes: watch::Receiver<()>,
+}
+
+impl JobWatch {
+    /// Subscribes to a job. Read the job after this call: every later change causes a notification.
+    pub fn subscribe(&self, job: &str) -> JobSubscription {
+        let changes = self.jobs().entry(job.to_owned()).or_default().subscribe();
+        JobSubscription { watch: self.clone(), job: job.to_owned(), changes }
+    }
+
+    /// Watches the jobs whose names begin with `prefix`, until the cluster refuses that.
+    pub async fn follow(&self, client: &Client, prefix: &str) -> Error {
+        let space = client.space(SPACE);
+        loop {
+            match self.follow_once(&space, prefix).await {
+                Error::Rejected { code: Code::UnknownSpace, .. } => {}
+                error if error.retryable() => tracing::debug!(prefix, %error, "cannot watch jobs; retrying"),
+                error => return error,
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn follow_once(&self, space: &Client, prefix: &str) -> Error {
+        let mut watch = match space.watch(Watched::prefix(names::states_of_jobs(prefix))).await {
+            Ok(watch) => watch,
+            Err(error) => return error,
+        };
+        // Any job may have changed while no watch was open.
+        self.notify(&Changes { changes: Vec::new(), compacted: true });
+        loop {
+            match watch.next().await {
+                Ok(changes) => self.notify(&changes),
+                Err(error) => return error,
+            }
+        }
+    }
+
+    fn notify(&self, Changes { changes, compacted }: &Changes) {
+        let jobs = self.jobs();
+        if *compacted {
+            jobs.values().for_each(|subscribers| subscribers.send_replace(()));
+        }
+        for (job, part) in changes.iter().filter_map(|change| names::job_and_part(&change.key)) {
+            if let Some(subscribers) = jobs.get(job).filter(|_| part != Part::Progress) {
+                subscribers.send_replace(());
+            }
+        }
+    }
+
+    fn jobs(&self) -> MutexGuard<'_, HashMap<String, watch::Sender<()>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl JobSubscription {
+    /// Waits until the job may have changed since the subscription began, or since this last returned.
+    pub async fn changed(&mut self) {
+        self.changes.changed().await.expect("a job's sender stays while it has a subscriber");
+    }
+}
+
+impl Drop for JobSubscription {
+    fn drop(&mut self) {
+        let mut jobs = self.watch.jobs();
+        // Releases the receiver under the lock, so that exactly one subscriber finds that it was the last.
+        self.changes = watch::channel(()).1;
+        if jobs.get(&self.job).is_some_and(watch::Sender::is_closed) {
+            jobs.remove(&self.job);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::names::Place;
+    use client::{Change, ChangeKind, Revision, ShardId};
+    use futures_util::FutureExt;
+
+    fn change_of(job: &str, part: Part) -> Changes {
+        let key = Place::new(job, "run").part(part).into();
+        let (kind, shard, revision) = (ChangeKind::Put, ShardId(1), Revision(1));
+        let change = Change { kind, key, shard, revision, version: None, value: None };
+        Changes { changes: vec![change], compacted: false }
+    }
+
+    /// A change wakes only its job's subscribers, a gap in the watch wakes all, and ended subscriptions leave nothing behind.
+    #[test]
+    fn changes_reach_their_subscribers() {
+        let watch = JobWatch::default();
+        let mut subscriptions = ["s/a", "s/a", "s/b"].map(|job| watch.subscribe(job));
+        let mut woken_by = |changes: Changes| {
+            watch.notify(&changes);
+            subscriptions.each_mut().map(|subscription| subscription.changed().now_or_never().is_some())
+        };
+        assert_eq!(woken_by(change_of("s/a", Part::Record)), [true, true, false]);
+        assert_eq!(woken_by(change_of("s/b", Part::Running)), [false, false, true]);
+        assert_eq!(woken_by(change_of("s/a", Part::Progress)), [false; 3]);
+        assert_eq!(woken_by(Changes { changes: Vec::new(), compacted: true }), [true; 3]);
+        drop(subscriptions);
+        assert!(watch.jobs().is_empty());
+    }
+}
