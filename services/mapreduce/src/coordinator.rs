@@ -1,13 +1,16 @@
 //! Drives all jobs, on one node at a time. It remembers nothing: the node that takes over reads what the cluster knows and goes on.
+//!
+//! What it submits, cancels and removes for a job is fenced by the job's record as it was read. A coordinator that was paused therefore
+//! changes nothing of a job that has ended since, or of a later job with the same id.
 
 use crate::SPACE;
 use crate::course::{Moment, Next, Told, next, plan};
 use crate::record::{Counters, End, Output, Record, Runs, State, Step, What};
-use crate::store::{Kept, Store, work_name};
+use crate::store::{Kept, Store, WORK_PREFIX, work_name};
 use client::Error;
 use service_host::{Failure, Host};
-use service_recipes::{Duty, now_ms};
-use service_work::{Known, Order, Orders};
+use service_recipes::Duty;
+use service_work::{Fence, JobWatch, Known, Order, Orders};
 use std::collections::HashSet;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -43,6 +46,8 @@ const JOBS_KEPT_MAX: usize = 200;
 struct Coordinator {
     store: Store,
     orders: Orders,
+    /// One watch for the tasks of all jobs.
+    tasks: JobWatch,
 }
 
 /// The service's task: all nodes take part, and one of them drives the jobs.
@@ -52,12 +57,18 @@ pub(crate) async fn coordinate(host: Host) -> Result<(), Failure> {
     while !matches!(jobs.get(DUTY).await, Ok(_) | Err(Error::NotFound)) {
         sleep(USE_PACE).await;
     }
+    let coordinator = Coordinator {
+        store: Store::on(&host),
+        orders: Orders::new(host.client()),
+        tasks: JobWatch::default(),
+    };
     let duty = Duty::new(&jobs, DUTY, host.node().to_string());
     loop {
         let mut turn = duty.begin().await;
         let work = async {
             tokio::select! {
-                ended = drive_all(&host) => ended,
+                ended = drive_all(&host, &coordinator) => ended,
+                error = coordinator.tasks.follow(host.client(), WORK_PREFIX) => Err(error.into()),
                 () = host.stopping() => Ok(()),
             }
         };
@@ -68,8 +79,7 @@ pub(crate) async fn coordinate(host: Host) -> Result<(), Failure> {
     }
 }
 
-async fn drive_all(host: &Host) -> Result<(), Failure> {
-    let coordinator = Coordinator { store: Store::on(host), orders: Orders::new(host.client()) };
+async fn drive_all(host: &Host, coordinator: &Coordinator) -> Result<(), Failure> {
     let (mut driven, mut driving) = (HashSet::new(), JoinSet::new());
     let mut watch = coordinator.store.watch().await?;
     loop {
@@ -77,9 +87,12 @@ async fn drive_all(host: &Host) -> Result<(), Failure> {
         coordinator.forget_old(&jobs).await?;
         for (id, record) in jobs {
             if !record.end.is_some_and(|end| end.is_tidy) && driven.insert(id.clone()) {
-                let coordinator = coordinator.clone();
+                let (coordinator, host) = (coordinator.clone(), host.clone());
                 driving.spawn(async move {
-                    coordinator.see_through(&id).await;
+                    // A spawned task could run once more after a pause, before the host has dropped this one.
+                    if host.unless_paused(coordinator.see_through(&id)).await.is_err() {
+                        tracing::debug!(id, "this node was paused; it reads the job again");
+                    }
                     id
                 });
             }
@@ -96,18 +109,24 @@ impl Coordinator {
     /// Drives a job until nothing is left to do for it.
     async fn see_through(&self, id: &str) {
         while let Err(error) = self.drive(id).await {
-            tracing::warn!(id, %error, "a job's next step failed, it is tried again");
-            sleep(RETRY_PAUSE).await;
+            // A fence that does not hold only means that the job has changed.
+            if !matches!(error, Error::VersionMismatch { .. }) {
+                tracing::warn!(id, %error, "a job's next step failed, it is tried again");
+                sleep(RETRY_PAUSE).await;
+            }
         }
     }
 
     async fn drive(&self, id: &str) -> Result<(), Error> {
         let work = work_name(id);
         loop {
-            let Some(record) = self.store.job(id).await? else { return Ok(()) };
+            let Some((record, fence)) = self.store.fenced_job(id).await? else { return Ok(()) };
             if record.end.is_some() {
-                return self.tidy(id, &record).await;
+                return self.tidy(id, &record, fence).await;
             }
+            // Before the tasks are read: a pause in between must not make them look slow.
+            let now_ms = self.store.time().await?.earliest_ms();
+            let mut subscription = self.tasks.subscribe(&work);
             let orders = self.orders.look(&work).await?;
             let runs = self.store.kept::<Runs>(id, Kept::Maps).await?;
             let outputs = self.store.kept::<Output>(id, Kept::Outputs).await?;
@@ -115,18 +134,16 @@ impl Coordinator {
                 orders: &Told::all(&orders),
                 runs: &runs.iter().map(|(number, runs)| (*number, runs.name.clone())).collect(),
                 outputs: &outputs.keys().copied().collect(),
-                now_ms: now_ms(),
+                now_ms,
             });
             if !steps.is_empty() {
                 let counters = runs.values().map(|runs| &runs.counters);
                 let counters = counters.chain(outputs.values().map(|output| &output.counters));
-                self.take(id, &record, steps, &sum(counters)).await?;
+                self.take(id, (&record, fence), steps, &sum(counters)).await?;
                 continue;
             }
-            match timeout(PACE, self.orders.changed(&work, &orders)).await {
-                Ok(Err(error)) => return Err(error),
-                Ok(Ok(_)) => sleep(PAUSE_PER_TASK * u32::try_from(orders.len()).unwrap_or(u32::MAX)).await,
-                Err(_) => {}
+            if timeout(PACE, subscription.changed()).await.is_ok() {
+                sleep(PAUSE_PER_TASK * u32::try_from(orders.len()).unwrap_or(u32::MAX)).await;
             }
         }
     }
@@ -134,61 +151,68 @@ impl Coordinator {
     async fn take(
         &self,
         id: &str,
-        record: &Record,
+        (record, fence): (&Record, Fence),
         steps: Vec<Next>,
         counters: &Counters,
     ) -> Result<(), Error> {
-        let mut orders = Vec::new();
+        let (fenced, mut orders) = (self.orders.fenced(fence), Vec::new());
         for step in steps {
             match step {
                 Next::HandIn { name, what } => orders.push(order(id, record, name, what)),
-                Next::CallOff(name) => self.orders.cancel(&work_name(id), Some(&name)).await?,
+                Next::CallOff(name) => fenced.cancel(&work_name(id), Some(&name)).await?,
                 Next::Lose(number, name) => {
                     tracing::info!(id, number, "what a map task has left is gone, it is done again");
                     self.store.lose(id, number, &name).await?;
                 }
-                Next::End(state, why) => {
-                    let end = End { counters: counters.clone(), ..End::now(state, why) };
-                    let finish = |record: &Record| {
-                        record.end.is_none().then(|| Record { end: Some(end.clone()), ..record.clone() })
-                    };
-                    return self.store.change(id, finish).await;
-                }
+                Next::End(state, why) => return self.end(id, record, (state, why), counters).await,
             }
         }
-        match self.orders.hand_in(&orders).await {
+        match fenced.hand_in(&orders).await {
             // It would be refused again: a file is gone, say.
             Err(Error::Rejected { message, .. }) => {
-                let end = End::now(State::Failed, Some(message));
-                self.store
-                    .change(id, |record| Some(Record { end: Some(end.clone()), ..record.clone() }))
-                    .await
+                self.end(id, record, (State::Failed, Some(message)), counters).await
             }
             handed_in => handed_in,
         }
     }
 
+    /// Ends the job that was read as `record`, unless it has ended.
+    async fn end(
+        &self,
+        id: &str,
+        record: &Record,
+        (state, why): (State, Option<String>),
+        counters: &Counters,
+    ) -> Result<(), Error> {
+        let end = End { counters: counters.clone(), ..End::now(state, why, self.store.time().await?) };
+        let finish = |current: &Record| {
+            let is_running = current.secret == record.secret && current.end.is_none();
+            is_running.then(|| Record { end: Some(end.clone()), ..current.clone() })
+        };
+        self.store.change(id, finish).await
+    }
+
     /// Has nothing go on for a job that is over, and removes what was only for that.
-    async fn tidy(&self, id: &str, record: &Record) -> Result<(), Error> {
+    async fn tidy(&self, id: &str, record: &Record, fence: Fence) -> Result<(), Error> {
         let Some(end) = record.end.as_ref().filter(|end| !end.is_tidy) else { return Ok(()) };
-        let work = work_name(id);
+        let (work, fenced) = (work_name(id), self.orders.fenced(fence.clone()));
         let orders = self.orders.look(&work).await?;
         // Another node may have come further with this.
         if orders.iter().all(|known| known.order.name != TIDY) {
-            self.orders.cancel(&work, None).await?;
+            fenced.cancel(&work, None).await?;
             // What is still at work may be giving the output's files their names.
             self.until(&work, |known| !known.is_ending).await?;
         }
         if end.state != State::Done {
             let what = What { step: Step::Tidy, number: 0, plan: plan(&Told::all(&orders)) };
-            self.orders.hand_in(&[order(id, record, TIDY.to_owned(), what)]).await?;
+            fenced.hand_in(&[order(id, record, TIDY.to_owned(), what)]).await?;
             // Who waits for the job may want to use the output's folder again. Without a worker it is left as it is.
             self.until(&work, |known| known.order.name != TIDY || known.state.is_over()).await?;
         }
-        self.store.clear(id).await?;
-        let tidy = |record: &Record| {
-            let end = record.end.clone().map(|end| End { is_tidy: true, ..end });
-            Some(Record { end, ..record.clone() })
+        self.store.clear(id, &fence).await?;
+        let tidy = |current: &Record| {
+            let end = Some(End { is_tidy: true, ..end.clone() });
+            (current == record).then(|| Record { end, ..record.clone() })
         };
         match self.store.change(id, tidy).await {
             Err(Error::NotFound) => Ok(()),
@@ -199,9 +223,9 @@ impl Coordinator {
     /// Waits until all tasks are as `is_so` says, or for as long as that may take.
     async fn until(&self, work: &str, is_so: impl Fn(&Known) -> bool) -> Result<(), Error> {
         let become_so = async {
-            let mut orders = self.orders.look(work).await?;
-            while !orders.iter().all(&is_so) {
-                orders = self.orders.changed(work, &orders).await?;
+            let mut subscription = self.tasks.subscribe(work);
+            while !self.orders.look(work).await?.iter().all(&is_so) {
+                subscription.changed().await;
             }
             Ok(())
         };
@@ -210,16 +234,30 @@ impl Coordinator {
 
     /// Forgets the oldest of the jobs that are over, where they are too many.
     async fn forget_old(&self, jobs: &[(String, Record)]) -> Result<(), Error> {
-        let tidy = jobs.iter().filter(|(_, record)| record.end.as_ref().is_some_and(|end| end.is_tidy));
-        let mut tidy: Vec<(u64, &str)> = tidy.map(|(id, record)| (record.since_ms, &**id)).collect();
-        tidy.sort_unstable();
-        let many = tidy.len().saturating_sub(JOBS_KEPT_MAX);
-        for (_, id) in &tidy[..many] {
-            self.orders.forget(&work_name(id)).await?;
-            self.store.forget(id).await?;
+        for (id, listed) in surplus(jobs) {
+            let found = self.store.fenced_job(id).await?;
+            let Some((_, fence)) = found.filter(|(record, _)| record == listed) else { continue };
+            let forgotten = async {
+                self.orders.fenced(fence.clone()).forget(&work_name(id)).await?;
+                self.store.forget(id, &fence).await
+            };
+            match forgotten.await {
+                // Another coordinator has forgotten it.
+                Ok(()) | Err(Error::VersionMismatch { .. }) => {}
+                Err(error) => return Err(error),
+            }
         }
         Ok(())
     }
+}
+
+/// The oldest of the jobs that are over, as far as there are more than [`JOBS_KEPT_MAX`].
+fn surplus(jobs: &[(String, Record)]) -> Vec<&(String, Record)> {
+    let tidy = jobs.iter().filter(|(_, record)| record.end.as_ref().is_some_and(|end| end.is_tidy));
+    let mut tidy: Vec<_> = tidy.collect();
+    tidy.sort_by_key(|(_, record)| record.submission_order());
+    tidy.truncate(tidy.len().saturating_sub(JOBS_KEPT_MAX));
+    tidy
 }
 
 fn order(id: &str, record: &Record, name: String, what: What) -> Order {
@@ -243,4 +281,28 @@ fn sum<'a>(counters: impl Iterator<Item = &'a Counters>) -> Counters {
         *counter = counter.saturating_add(*amount);
     }
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::job::{Job, Map};
+    use client::ClusterTime;
+
+    /// Retention removes the jobs that were submitted first, also if wall time went back between them.
+    #[test]
+    fn retention_ignores_wall_time() {
+        let ended_job = |number: u64| {
+            let job = Job::new(Map::Lines, None, vec!["in".to_owned()], "/out");
+            let end = Some(End { is_tidy: true, ..End::now(State::Done, None, ClusterTime::exactly(0)) });
+            // The first job is from an older release.
+            let (since_ms, cluster_ms) = (1_000 - number, (number > 0).then_some(number));
+            (
+                number.to_string(),
+                Record { job, secret: String::new(), since_ms, cluster_ms, is_whole: true, end },
+            )
+        };
+        let jobs: Vec<_> = (0..JOBS_KEPT_MAX as u64 + 2).rev().map(ended_job).collect();
+        assert_eq!(surplus(&jobs).iter().map(|(id, _)| id).collect::<Vec<_>>(), ["0", "1"]);
+    }
 }

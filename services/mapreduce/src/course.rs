@@ -26,11 +26,20 @@ const SLOW_MS_MIN: u64 = 10_000;
 pub(crate) struct Told<'a> {
     pub(crate) name: &'a str,
     pub(crate) state: &'a Task,
+    /// When its running attempt started, in cluster time.
+    pub(crate) started_ms: Option<u64>,
 }
 
 impl<'a> Told<'a> {
     pub(crate) fn all(known: &'a [Known]) -> Vec<Self> {
-        known.iter().map(|known| Self { name: &known.order.name, state: &known.state }).collect()
+        known
+            .iter()
+            .map(|known| Self {
+                name: &known.order.name,
+                state: &known.state,
+                started_ms: known.attempt_started_ms(),
+            })
+            .collect()
     }
 }
 
@@ -41,6 +50,7 @@ pub(crate) struct Moment<'a> {
     pub(crate) runs: &'a BTreeMap<u32, String>,
     /// Tasks whose files are there: reducers', or map tasks' where nothing reduces.
     pub(crate) outputs: &'a BTreeSet<u32>,
+    /// Cluster time.
     pub(crate) now_ms: u64,
 }
 
@@ -185,9 +195,8 @@ impl Moment<'_> {
                 let why = format!("{} was lost with its workers each time", name(step, *number, last));
                 return vec![Next::End(State::Failed, Some(why))];
             }
-            let is_slow = |told: &Told<'_>| match told.state {
-                Task::Running { since_ms, .. } => self.now_ms.saturating_sub(*since_ms) > slow_ms,
-                _ => false,
+            let is_slow = |told: &Told<'_>| {
+                told.started_ms.is_some_and(|started_ms| self.now_ms.saturating_sub(started_ms) > slow_ms)
             };
             let wants_turn = match under_way.as_slice() {
                 [] => true,

@@ -4,9 +4,8 @@ use crate::course::{Told, named, plan};
 use crate::job::Job;
 use crate::record::{Counters, End, Record, State, Step};
 use crate::store::{Store, work_name};
-use client::{Client, Code, Error};
+use client::{Client, ClusterTime, Code, Error};
 use serde::Serialize;
-use service_recipes::now_ms;
 use service_work::{Known, Line, Orders, State as Task};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -90,7 +89,9 @@ impl Jobs {
             None => self.store.draw().await?.to_string(),
         };
         let secret = format!("{:032x}", rand::random::<u128>());
-        let record = Record { job: job.clone(), secret, since_ms: now_ms(), is_whole: false, end: None };
+        let time = self.store.time().await?;
+        let (since_ms, cluster_ms) = (time.wall_ms(), Some(time.latest_ms()));
+        let record = Record { job: job.clone(), secret, since_ms, cluster_ms, is_whole: false, end: None };
         self.store.add(&id, &record).await?;
         Ok(id)
     }
@@ -106,7 +107,7 @@ impl Jobs {
             let record = self.store.job(id).await?.ok_or(Error::NotFound)?;
             // One that has come to nothing still has something to tidy up.
             let is_over = record.end.as_ref().is_some_and(|end| end.state == State::Done || end.is_tidy);
-            let seen = seen(id, record, Some(&orders));
+            let seen = seen(id, record, Some((&orders, self.store.time().await?)));
             hear(&seen);
             if is_over {
                 return Ok(seen);
@@ -128,7 +129,7 @@ impl Jobs {
         check_id(id)?;
         let Some(record) = self.store.job(id).await? else { return Ok(None) };
         let orders = self.orders.look(&work_name(id)).await?;
-        Ok(Some(seen(id, record, Some(&orders))))
+        Ok(Some(seen(id, record, Some((&orders, self.store.time().await?)))))
     }
 
     /// All jobs, the latest first.
@@ -136,10 +137,9 @@ impl Jobs {
     /// # Errors
     /// As any read.
     pub async fn list(&self) -> Result<Vec<Seen>, Error> {
-        let mut jobs: Vec<Seen> =
-            self.store.jobs().await?.into_iter().map(|(id, record)| seen(&id, record, None)).collect();
-        jobs.sort_by_key(|job| std::cmp::Reverse(job.since_ms));
-        Ok(jobs)
+        let mut jobs = self.store.jobs().await?;
+        jobs.sort_by_key(|(_, record)| std::cmp::Reverse(record.submission_order()));
+        Ok(jobs.into_iter().map(|(id, record)| seen(&id, record, None)).collect())
     }
 
     /// Calls a job off; one that is over stays as it is, and so does one whose output is whole.
@@ -148,7 +148,7 @@ impl Jobs {
     /// [`Error::NotFound`] where there is none; otherwise it may still run: do it again.
     pub async fn cancel(&self, id: &str) -> Result<(), Error> {
         check_id(id)?;
-        let end = End::now(State::Cancelled, None);
+        let end = End::now(State::Cancelled, None, self.store.time().await?);
         let call_off = |record: &Record| {
             let goes_on = record.end.is_none() && !record.is_whole;
             goes_on.then(|| Record { end: Some(end.clone()), ..record.clone() })
@@ -236,17 +236,21 @@ impl Job {
     }
 }
 
-/// What people see of a job, by its record and its tasks.
-fn seen(id: &str, record: Record, orders: Option<&[Known]>) -> Seen {
+/// What people see of a job, by its record, and by its tasks at some time.
+fn seen(id: &str, record: Record, tasks: Option<(&[Known], ClusterTime)>) -> Seen {
+    let (orders, time) = tasks.unzip();
     let plan = orders.and_then(|orders| plan(&Told::all(orders)));
     let share = |step, all| share(orders.unwrap_or_default(), step, all, record.state());
     let maps = plan.map(|plan| share(Step::Map, plan.maps));
     let reduces = plan.filter(|plan| plan.reducers > 0).map(|plan| share(Step::Reduce, plan.reducers));
     let state = record.state();
-    let Record { job, since_ms, end, .. } = record;
+    let Record { job, since_ms, cluster_ms, end, .. } = record;
     let (until_ms, why, counters) =
         end.map_or_else(Default::default, |end| (Some(end.at_ms), end.why, end.counters));
-    let left_ms = if state == State::Running { left_ms(maps, reduces, since_ms) } else { None };
+    let elapsed_ms = time.map(|time| time.earliest_ms().saturating_sub(cluster_ms.unwrap_or(since_ms)));
+    let left_ms = elapsed_ms
+        .filter(|_| state == State::Running)
+        .and_then(|elapsed_ms| left_ms(maps, reduces, elapsed_ms));
     Seen { id: id.to_owned(), job, state, why, since_ms, until_ms, counters, maps, reduces, left_ms }
 }
 
@@ -273,11 +277,10 @@ fn share(orders: &[Known], step: Step, all: u32, state: State) -> Share {
 }
 
 /// Mapping and reducing count for half of it each.
-fn left_ms(maps: Option<Share>, reduces: Option<Share>, since_ms: u64) -> Option<u64> {
+fn left_ms(maps: Option<Share>, reduces: Option<Share>, elapsed_ms: u64) -> Option<u64> {
     let part =
         reduces.map_or(maps?.part, |reduces| (maps.map_or(0.0, |maps| maps.part) + reduces.part) / 2.0);
-    let taken = now_ms().saturating_sub(since_ms) as f64;
-    (part > 0.02).then(|| (taken * (1.0 - part) / part) as u64)
+    (part > 0.02).then(|| (elapsed_ms as f64 * (1.0 - part) / part) as u64)
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 
 use crate::job::Job;
 use crate::raw::path;
+use client::ClusterTime;
 use serde::{Deserialize, Serialize};
-use service_recipes::now_ms;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -16,7 +16,11 @@ pub(crate) struct Record {
     pub(crate) job: Job,
     /// Drawn for this job: other machines lend its runs to those who know it, and its files have it in their names.
     pub(crate) secret: String,
+    /// When the job was submitted, in agreed wall time.
     pub(crate) since_ms: u64,
+    /// The same in cluster time; older releases do not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster_ms: Option<u64>,
     /// Whether all files of the output have their names: from then on nobody calls the job off.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_whole: bool,
@@ -65,12 +69,17 @@ impl State {
 
 impl End {
     /// An end at this moment, after which there is still something to tidy up.
-    pub(crate) fn now(state: State, why: Option<String>) -> Self {
-        Self { at_ms: now_ms(), state, why, counters: Counters::new(), is_tidy: false }
+    pub(crate) fn now(state: State, why: Option<String>, time: ClusterTime) -> Self {
+        Self { at_ms: time.wall_ms(), state, why, counters: Counters::new(), is_tidy: false }
     }
 }
 
 impl Record {
+    /// Sorts jobs by when they were submitted, however wall time has stepped. Jobs of older releases come first.
+    pub(crate) fn submission_order(&self) -> (Option<u64>, u64) {
+        (self.cluster_ms, self.since_ms)
+    }
+
     pub(crate) fn state(&self) -> State {
         self.end.as_ref().map_or(State::Running, |end| end.state)
     }

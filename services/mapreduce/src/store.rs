@@ -12,10 +12,11 @@
 
 use crate::SPACE;
 use crate::record::{Plan, Record, Runs};
-use client::{Client, Code, Error, Expect, Operation, Range, Value};
+use client::{Client, ClusterTime, Code, Error, Expect, Operation, Range, Value};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use service_host::{Host, found_space};
+use service_work::Fence;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -53,14 +54,17 @@ pub(crate) enum Committed<T> {
     Lost,
 }
 
+/// The prefix of every job's [`work_name`].
+pub(crate) const WORK_PREFIX: &str = "mapreduce ";
+
 /// The job's name among all that workers do, which is also what its keys have in braces.
 pub(crate) fn work_name(id: &str) -> String {
-    format!("mapreduce {id}")
+    format!("{WORK_PREFIX}{id}")
 }
 
 /// The job whose name among all that workers do this is.
 pub(crate) fn id_of(work_name: &str) -> Option<String> {
-    Some(work_name.strip_prefix("mapreduce ")?.to_owned())
+    Some(work_name.strip_prefix(WORK_PREFIX)?.to_owned())
 }
 
 fn job_key(id: &str) -> String {
@@ -107,6 +111,10 @@ impl Store {
         }
     }
 
+    pub(crate) async fn time(&self) -> Result<ClusterTime, Error> {
+        self.root.time().await
+    }
+
     /// Draws the next number.
     pub(crate) async fn draw(&self) -> Result<u64, Error> {
         let drawn = self.space.put_next("numbers/", "").await?;
@@ -128,11 +136,16 @@ impl Store {
     }
 
     pub(crate) async fn job(&self, id: &str) -> Result<Option<Record>, Error> {
+        Ok(self.fenced_job(id).await?.map(|(record, _)| record))
+    }
+
+    /// A job, with a fence that holds until its record changes.
+    pub(crate) async fn fenced_job(&self, id: &str) -> Result<Option<(Record, Fence)>, Error> {
         let found = match self.space.get(job_key(id)).await {
             Err(Error::Rejected { code: Code::UnknownSpace, .. }) => None,
             found => found?,
         };
-        found.map(|found| read(&found.bytes)).transpose()
+        found.map(|found| Ok((read(&found.bytes)?, Fence::new(SPACE, job_key(id), &found)))).transpose()
     }
 
     /// All jobs by their ids.
@@ -297,13 +310,12 @@ impl Store {
     }
 
     /// Removes all that is only needed while a job runs.
-    pub(crate) async fn clear(&self, id: &str) -> Result<(), Error> {
+    pub(crate) async fn clear(&self, id: &str, fence: &Fence) -> Result<(), Error> {
         for kind in ["plans", "maps", "outputs", "failures"] {
             let mut pages = self.space.scan(Range::prefix(own(kind, id)));
             while let Some(page) = pages.next_page().await? {
                 for some in page.records.chunks(KEYS_AT_ONCE) {
-                    let all = some.iter().fold(self.space.transaction(), |all, found| all.delete(&found.key));
-                    all.commit().await?;
+                    self.delete(some.iter().map(|found| found.key.to_vec()).collect(), fence).await?;
                 }
             }
         }
@@ -311,11 +323,18 @@ impl Store {
     }
 
     /// Forgets a job.
-    pub(crate) async fn forget(&self, id: &str) -> Result<(), Error> {
-        self.clear(id).await?;
-        match self.space.delete(job_key(id)).await {
-            Ok(_) | Err(Error::NotFound) => Ok(()),
-            Err(error) => Err(error),
+    pub(crate) async fn forget(&self, id: &str, fence: &Fence) -> Result<(), Error> {
+        self.clear(id, fence).await?;
+        self.delete(vec![job_key(id).into_bytes()], fence).await
+    }
+
+    /// Deletes keys; fails with [`Error::VersionMismatch`] if the fence does not hold.
+    async fn delete(&self, keys: Vec<Vec<u8>>, fence: &Fence) -> Result<(), Error> {
+        let deletion =
+            keys.into_iter().fold(fence.transaction(&self.space, SPACE), client::Transaction::delete);
+        match deletion.commit().await?.held {
+            true => Ok(()),
+            false => fence.check(&self.space).await,
         }
     }
 

@@ -19,7 +19,10 @@ struct World {
 impl World {
     fn next(&self) -> Vec<Next> {
         let Self { orders, runs, outputs, now_ms } = self;
-        let orders: Vec<Told<'_>> = orders.iter().map(|(name, state)| Told { name, state }).collect();
+        // All attempts start at cluster time 0.
+        let started_ms = |state: &Task| matches!(state, Task::Running { .. }).then_some(0);
+        let orders: Vec<Told<'_>> =
+            orders.iter().map(|(name, state)| Told { name, state, started_ms: started_ms(state) }).collect();
         next(&Moment { orders: &orders, runs, outputs, now_ms: *now_ms })
     }
 
@@ -97,7 +100,8 @@ fn slow_tasks_run_twice() {
     world.step();
     let mut dice = StdRng::seed_from_u64(1);
     (1..5).for_each(|at| world.work(at, &mut dice));
-    world.set("map/00004/1", Task::Running { worker: "w".into(), since_ms: 0 });
+    // Wall time, here a day ahead, plays no part.
+    world.set("map/00004/1", Task::Running { worker: "w".into(), since_ms: 86_400_000 });
     world.now_ms = SLOW_MS_MIN;
     assert_eq!(world.next(), []);
     world.now_ms += 1;

@@ -111,7 +111,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let output = folder.path().join("out");
         let job = Job::new(Map::Lines, None, vec!["in".to_owned()], &output);
-        let record = Record { job, secret: "0123456789".to_owned(), since_ms: 0, is_whole: false, end: None };
+        let record = Record {
+            job,
+            secret: "0123456789".to_owned(),
+            since_ms: 0,
+            cluster_ms: None,
+            is_whole: false,
+            end: None,
+        };
         let outputs: BTreeMap<u32, Output> = (0..3)
             .map(|number| (number, Output { name: format!("made-{number}"), counters: BTreeMap::new() }))
             .collect();
