@@ -311,3 +311,58 @@ async fn a_file_has_one_writer() {
     eventually("all results are there", || async { (counts() == [(1, 1), (2, 2), (3, 3)]).then_some(()) })
         .await;
 }
+
+/// Records that are published while a worker is paused for longer than the job's idle time are not late, and real silence still
+/// completes their window.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_paused_worker_makes_no_record_late() {
+    let settings = ["services.pubsub.enabled=true", "services.pubsub.listen=none=127.0.0.1:1"];
+    let settings = settings.map(str::to_owned).into();
+    let cluster = Cluster::start(Shape { nodes: 1, settings, ..Shape::default() }).await;
+    let nodes = &cluster.seeds()[0];
+    let client = Client::connect(cluster.seeds()).await.expect("connected");
+    let folder = tempfile::tempdir().expect("a directory");
+    let kept = http().put(format!("http://{nodes}/v1/pubsub/settings/orders")).body("{}");
+    assert_eq!(kept.header("Content-Type", "application/json").send().await.expect("answered").status(), 204);
+    let file = folder.path().join("job.toml");
+    let job = r#"
+        name = "idle"
+        key = "customer"
+        source = { topic = "orders" }
+        window = { time = "at", size = "1s", idle = "2s" }
+        aggregate = { orders = "count" }
+    "#;
+    std::fs::write(&file, job).expect("the directory can be written");
+    let worker = worker(nodes, folder.path(), 0);
+    let signal = async |name: &str| {
+        let id = worker.id().expect("it runs").to_string();
+        assert!(
+            Command::new("kill").args([name, &id]).status().await.expect("kill can be started").success()
+        );
+    };
+    stream(nodes, &["run", file.to_str().expect("an ASCII path")]).await;
+    let publish = async || {
+        let order = json!({"at": 1_900_000_000, "customer": "c"}).to_string();
+        client.publish("orders", &order, None).await.expect("published");
+    };
+    let show = async || -> Value {
+        let answer =
+            http().get(format!("http://{nodes}/v1/stream/jobs/idle")).send().await.expect("answered");
+        serde_json::from_slice(&answer.bytes().await.expect("a body")).expect("JSON")
+    };
+    // Records keep coming until the pause, so that the source is never silent before it.
+    let mut published = 0;
+    while show().await["parts"][0]["records"] == 0 {
+        assert!(published < 1_000, "the job never starts");
+        publish().await;
+        published += 1;
+        sleep(Duration::from_millis(50)).await;
+    }
+    signal("-STOP").await;
+    sleep(Duration::from_millis(2_500)).await;
+    publish().await;
+    signal("-CONT").await;
+    let result =
+        eventually("the window completes", || async { shown(nodes, "idle").await.into_values().next() });
+    assert_eq!(result.await["orders"], published + 1, "{}", show().await);
+}

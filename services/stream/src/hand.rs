@@ -1,6 +1,7 @@
 //! The hand that does jobs: reads a source on from where the job is, and commits what that comes to.
 
 use crate::description::Description;
+use crate::idle::IdleTimer;
 use crate::map::{Workshop, mapped};
 use crate::names::{Layer, Place};
 use crate::plan::Plan;
@@ -94,6 +95,8 @@ struct Reading<'r> {
     store: Store<'r>,
     run: Run,
     committed: Instant,
+    /// When the source was last asked whether its silence is real.
+    idle_checked: Option<Instant>,
     setbacks: &'r mut u32,
 }
 
@@ -108,7 +111,8 @@ async fn read(turn: &Turn, what: &What, plan: &Plan, setbacks: &mut u32) -> Resu
     let cells = store.take_over(&head).await?;
     let mut source = Source::open(client, &plan.source, &head.position, is_batch);
     let run = Run::new(plan.rules(is_batch), plan.keeps_late, head, cells);
-    let mut reading = Reading { turn, plan, store, run, committed: Instant::now(), setbacks };
+    let mut reading =
+        Reading { turn, plan, store, run, committed: Instant::now(), idle_checked: None, setbacks };
     reading.carry().await?;
     if reading.run.head.has_ended {
         return reading.end().await;
@@ -117,10 +121,12 @@ async fn read(turn: &Turn, what: &What, plan: &Plan, setbacks: &mut u32) -> Resu
     let workshop = Workshop { folder: turn.folder(), environment: turn.environment(), say: &say };
     let every = what.every_ms.map(Duration::from_millis);
     let patience = if every.is_some() { PATIENCE_OF_ROUNDS } else { PATIENCE };
-    let (mut heard, mut looked, mut lag) = (Instant::now(), None, None);
+    let (mut idle, mut looked, mut lag) = (IdleTimer::new(), None, None);
     let mut round = Instant::now();
     loop {
+        let started = Instant::now();
         let portion = source.next(patience).await?;
+        let silence = idle.silence(started, patience);
         let (is_last, is_idle) = (portion.is_last, portion.is_idle());
         let mut entries = mapped(plan, what.part, portion, workshop).await?;
         reading.take(&mut entries).await?;
@@ -128,13 +134,9 @@ async fn read(turn: &Turn, what: &What, plan: &Plan, setbacks: &mut u32) -> Resu
             return reading.end().await;
         }
         if !is_idle {
-            heard = Instant::now();
-        } else if let Some(idle_ms) = plan.idle_ms {
-            let elapsed_ms = i64::try_from(heard.elapsed().as_millis()).unwrap_or(i64::MAX);
-            if elapsed_ms >= idle_ms {
-                reading.run.goes_on(elapsed_ms);
-                reading.take(&mut VecDeque::new()).await?;
-            }
+            idle.reset();
+        } else if let Some(silence) = silence {
+            reading.advance_while_idle(&mut source, silence).await?;
         }
         let is_due = match (is_batch, every) {
             (true, _) => reading.committed.elapsed() >= BATCH_PACE,
@@ -185,6 +187,22 @@ impl Reading<'_> {
         };
         while self.run.take(entries).map_err(too_many)? {
             self.commit().await?;
+        }
+        Ok(())
+    }
+
+    /// Advances the watermark by a `silence` of the source that has lasted for the job's idle time.
+    async fn advance_while_idle(&mut self, source: &mut Source, silence: Duration) -> Result<(), Trouble> {
+        let silence_ms = i64::try_from(silence.as_millis()).unwrap_or(i64::MAX);
+        // The check costs requests, and without an open window no result waits for it.
+        let is_due = self.run.open_cells() > 0 || self.idle_checked.is_none_or(|at| at.elapsed() >= LAG_PACE);
+        if !is_due || self.plan.idle_ms.is_none_or(|idle_ms| silence_ms < idle_ms) {
+            return Ok(());
+        }
+        self.idle_checked = Some(Instant::now());
+        if source.is_drained(self.turn.client()).await {
+            self.run.goes_on(silence_ms);
+            self.take(&mut VecDeque::new()).await?;
         }
         Ok(())
     }

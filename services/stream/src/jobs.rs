@@ -477,10 +477,11 @@ impl Jobs {
     pub(crate) async fn keep(&self) -> Result<(), Failure> {
         loop {
             for Job { description, .. } in self.all().await? {
-                let name = &description.name;
-                for task in self.tasks(name).await? {
-                    if is_used_up(&task) {
-                        self.orders.again(&names::tasks(name), Some(&task.order.name)).await?;
+                for task in self.tasks(&description.name).await?.iter().filter(|task| is_used_up(task)) {
+                    // Since it was read, another node may have reopened it, and a user stopped or removed it.
+                    match self.orders.again_if_unchanged(task).await {
+                        Ok(()) | Err(Error::NotFound) => {}
+                        Err(error) => return Err(error.into()),
                     }
                 }
             }

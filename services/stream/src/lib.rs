@@ -45,6 +45,7 @@ mod datum;
 mod description;
 mod fields;
 mod hand;
+mod idle;
 mod jobs;
 mod machine;
 mod map;

@@ -369,6 +369,10 @@ impl Sink {
         if space.is_some() && keys.is_none() {
             return Err("sink.space: is that of keys".to_owned());
         }
+        // Workers write results with their own permissions, not with those of the job's author.
+        if let Some(space) = space.as_deref().filter(|space| service_host::is_protected_space(space)) {
+            return Err(format!("sink.space: must not be a space that only admins write to: {space}"));
+        }
         let drain = match (keys, topic, file) {
             (None, None, None) => Drain::Nowhere,
             (Some(prefix), None, None) if !prefix.is_empty() => {
@@ -464,6 +468,7 @@ keys = "sales/"
             ("\"count\"", "\"amount\"", "aggregate.orders: "),
             ("orders = \"count\"", "shop = \"count\"", "aggregate.shop: "),
             ("keys = \"sales/\"", "keys = \"\"", "sink.keys: "),
+            ("keys = \"sales/\"", "keys = \"a\"\nspace = \"balancer\"", "sink.space: "),
             ("keys = \"sales/\"", "topic = \"a\"\nfile = \"b\"", "sink: "),
             ("keys = \"sales/\"", "topic = \"orders\"", "sink: "),
             ("keys = \"sales/\"", "keys = \"a\"\nwhen = \"now\"", "sink.when: "),

@@ -122,6 +122,16 @@ impl Source {
         }
     }
 
+    /// Whether a source that returns nothing has nothing: it is also silent while the node that serves it is paused or cut off.
+    pub(crate) async fn is_drained(&mut self, client: &Client) -> bool {
+        match self {
+            Self::Topic(topic) => topic.lag(client).await == Some(0),
+            Self::Keys(keys) => keys.is_drained().await,
+            // The worker reads them itself.
+            Self::Files(_) => true,
+        }
+    }
+
     /// How many records, or bytes of files, are known to wait; `None` where that is not known.
     pub(crate) async fn lag(&mut self, client: &Client) -> Option<u64> {
         match self {

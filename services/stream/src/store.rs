@@ -326,11 +326,21 @@ impl<'t> Store<'t> {
             {
                 let place = Place { layer, ..self.place.clone() };
                 for prefix in [place.cells(), place.asides(), place.outbox()] {
-                    remove(&self.space, &prefix).await?;
+                    self.remove_while_claimed(&prefix).await?;
                 }
                 // Last, so that what was left is found again.
-                self.space.transaction().delete(place.head()).commit().await?;
+                commit(self.guarded().delete(place.head())).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Removes all keys with a prefix while the attempt holds its task: a job that is removed and begun again uses the same keys.
+    async fn remove_while_claimed(&self, prefix: &str) -> Result<(), Trouble> {
+        let mut pages =
+            self.space.scan(Range { page_records: REMOVED_AT_ONCE as u32, ..Range::prefix(prefix) });
+        while let Some(page) = pages.next_page().await? {
+            commit(page.records.iter().fold(self.guarded(), |all, record| all.delete(&record.key))).await?;
         }
         Ok(())
     }

@@ -24,6 +24,9 @@ const HOLD: u32 = 1;
 /// An answer with so many changes is one of several: there is more to catch up with.
 const MANY: usize = 256;
 
+/// How long a node may take to show that it serves watches.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Keys {
@@ -79,6 +82,12 @@ impl Keys {
                 Ok(self.follow(told.changes, token))
             }
         }
+    }
+
+    /// Whether the source follows its watch, and a node answers a new watch at once. A paused node does not.
+    pub(super) async fn is_drained(&self) -> bool {
+        let probe = timeout(PROBE_TIMEOUT, self.client.watch(watched(&self.prefix)));
+        matches!(self.stage, Stage::Following(_)) && matches!(probe.await, Ok(Ok(_)))
     }
 
     /// How far the shards are.

@@ -75,8 +75,13 @@ pub(super) async fn newest(client: &Client, name: &str) -> Result<u64, Trouble> 
     }
     let mut subscription = client.subscribe(name).from(1);
     let Ok(first) = timeout(PATIENCE, subscription.next()).await else {
-        // They were too old, and have gone meanwhile.
-        return Ok(0);
+        // Either they were too old and have gone meanwhile, or this worker or its node was paused.
+        return match messages(client, name).await? {
+            0 => Ok(0),
+            _ => Err(Trouble::Again(format!(
+                "no message arrived in {PATIENCE:?} from a topic that has some: {name}"
+            ))),
+        };
     };
     let first = number(name, &first?)?;
     // The first may go before they are counted, but none is counted that does not exist.
