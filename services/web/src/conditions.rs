@@ -50,7 +50,8 @@ impl Answer {
             Some(tags) => tags.trim() == "*" || tags.split(',').any(is_same),
             None => text(request, "if-modified-since")
                 .and_then(seconds)
-                .is_some_and(|known| known >= file.modified),
+                // A date between the two may be that of an earlier version, published from a machine with another clock.
+                .is_some_and(|known| known == file.modified || known >= file.current_since),
         };
         if is_known {
             return Self::Unchanged;

@@ -15,6 +15,12 @@ use tokio::time::sleep;
 /// How often is looked for it.
 const PACE: Duration = Duration::from_secs(3_600);
 
+/// This key exists for [`PACE`] of cluster time after a collection. A timer would start over with each pause or takeover of the task.
+const COLLECTED: &str = "garbage/collected";
+
+/// How often the task checks whether a collection is due.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
 /// So many pieces are removed in one transaction.
 const AT_ONCE: usize = 100;
 
@@ -32,8 +38,12 @@ struct Listed {
 /// See the module.
 pub(crate) async fn collect(host: Host) -> Result<(), Failure> {
     loop {
-        sleep(PACE).await;
+        sleep(CHECK_INTERVAL).await;
+        if host.space().get(COLLECTED).await?.is_some() {
+            continue;
+        }
         let removed = once(&host).await?;
+        host.space().transaction().put_for(COLLECTED, "", PACE).commit().await?;
         if removed > 0 {
             tracing::info!(removed, "pieces of files were removed that no site has any more");
         }

@@ -107,6 +107,8 @@ struct Carrier<'a> {
     /// What is there already, and stays.
     known: HashSet<String>,
     brought: u64,
+    /// The agreed wall time, in seconds since 1970. No file gets a later date, whatever the publisher's clock says.
+    now: u64,
 }
 
 impl Carrier<'_> {
@@ -153,7 +155,7 @@ impl Carrier<'_> {
 
     async fn entry(&mut self, path: &str, place: &Path) -> Result<Entry, Failure> {
         let metadata = fs::metadata(place)?;
-        let modified = modified(&metadata);
+        let modified = modified(&metadata).min(self.now);
         if metadata.len() > AT_ONCE_MAX {
             let hash = self.bring_long(place).await?;
             return Ok(Entry { hash, bytes: metadata.len(), modified, gzip: None });
@@ -204,7 +206,8 @@ impl Publisher {
         }
         // Nobody cleans up what is not part of a site yet.
         let held = RwLock::new(&self.client, PUBLISHING).ttl(HOLD).read().await?;
-        let mut carrier = Carrier { client: &self.client, known: self.known().await?, brought: 0 };
+        let now = self.now().await?;
+        let mut carrier = Carrier { client: &self.client, known: self.known().await?, brought: 0, now };
         let mut manifest = Manifest { files: BTreeMap::new(), redirects, headers };
         for (path, place) in files {
             let entry =
@@ -215,16 +218,22 @@ impl Publisher {
             manifest: carrier.bring(&serde_json::to_vec(&manifest)?).await?,
             files: manifest.files.len() as u64,
             bytes: manifest.files.values().map(|entry| entry.bytes).sum(),
+            shown_since: Some(now),
         };
         let (count, brought) = (published.files, carrier.brought);
         let sites = hosts.into_iter().map(|host| (host, published.clone())).collect();
-        let versions = self.show(sites, Some(held.lease())).await?;
+        let versions = self.show(sites, held.lease()).await?;
         held.release().await?;
         let mut said = format!("{count} files, {brought} bytes of them new\n");
         for (host, version) in versions {
             said += &format!("{host} shows version {version}\n");
         }
         Ok(said)
+    }
+
+    /// The agreed wall time, in seconds since 1970.
+    async fn now(&self) -> Result<u64, Error> {
+        Ok(self.client.time().await?.wall_ms() / 1_000)
     }
 
     /// Sums of what is shown now, which stays where it is.
@@ -251,20 +260,21 @@ impl Publisher {
     async fn show(
         &self,
         sites: BTreeMap<String, Published>,
-        lease: Option<LeaseId>,
+        lease: LeaseId,
     ) -> Result<Vec<(String, u64)>, Failure> {
         loop {
-            let mut write = self.client.transaction();
-            if let Some(lease) = lease {
-                write = write.while_alive(lease);
-            }
+            let (mut write, now) = (self.client.transaction().while_alive(lease), self.now().await?);
             let mut versions = Vec::new();
             for (host, site) in &sites {
                 let key = format!("{SITES}{host}");
                 let found = self.client.get(&key).await?;
                 let before = found.as_ref().map_or(0, |found| found.version.0);
                 let expect = Value::unchanged(found.as_ref());
-                let (version, value) = (before + 1, serde_json::to_vec(site)?);
+                let replaced = found.and_then(|found| serde_json::from_slice::<Published>(&found.bytes).ok());
+                let after_replaced = replaced.and_then(|replaced| replaced.shown_since?.checked_add(1));
+                let shown_since = Some(now).max(site.shown_since).max(after_replaced);
+                let (version, value) =
+                    (before + 1, serde_json::to_vec(&Published { shown_since, ..site.clone() })?);
                 write = write.when(&key, expect).put(&key, &value).put(numbered(host, version), &value);
                 if let Some(old) = version.checked_sub(VERSIONS_KEPT).filter(|old| *old > 0) {
                     write = write.delete(numbered(host, old));
@@ -284,6 +294,8 @@ impl Publisher {
     pub(crate) async fn back(&self, name: &str, version: Option<u64>) -> Result<String, Failure> {
         let host = host(name)?;
         let (now, shown) = self.shown(&host).await?.ok_or_else(|| format!("{host} has no site"))?;
+        // Without the lock, the version could be dropped and its files collected while this process is paused.
+        let held = RwLock::new(&self.client, PUBLISHING).ttl(HOLD).read().await?;
         let kept = self.client.scan(Range::prefix(format!("{VERSIONS}{host}/"))).collect(usize::MAX).await?;
         let number = |record: &Record| -> Option<u64> {
             std::str::from_utf8(&record.key).ok()?.rsplit('/').next()?.parse().ok()
@@ -291,10 +303,11 @@ impl Publisher {
         let mut kept = kept.iter().rev().filter_map(|record| Some((number(record)?, read(record)?.1)));
         let found = kept.find(|(number, site)| match version {
             Some(version) => *number == version,
-            None => *number < now && *site != shown,
+            None => *number < now && site.manifest != shown.manifest,
         });
         let (before, site) = found.ok_or_else(|| format!("{host} has no such version any more"))?;
-        let versions = self.show(BTreeMap::from([(host.clone(), site)]), None).await?;
+        let versions = self.show(BTreeMap::from([(host.clone(), site)]), held.lease()).await?;
+        held.release().await?;
         let version = versions.first().map_or(0, |(_, version)| *version);
         Ok(format!("{host} shows version {version}, which is {before} again\n"))
     }

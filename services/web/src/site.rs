@@ -14,6 +14,9 @@ const CACHE: (&str, &str) = ("cache-control", "public, max-age=0, must-revalidat
 /// A redirect that has another page shown may lead to another such one, so often.
 const HOPS_MAX: usize = 4;
 
+/// The last second that an HTTP date can express, at the end of the year 9999.
+const DATE_MAX: u64 = 253_402_300_799;
+
 /// All that is published of a site, as it is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
@@ -61,6 +64,8 @@ pub(crate) struct File {
     pub(crate) etag: String,
     /// In seconds since 1970.
     pub(crate) modified: u64,
+    /// No other content that this path has had carries this date or a later one, in seconds since 1970.
+    pub(crate) current_since: u64,
     /// The headers that it always has, each with its line's end.
     pub(crate) head: Vec<u8>,
 }
@@ -73,6 +78,7 @@ impl File {
         (etag, modified): (&str, u64),
         more: &[(String, String)],
     ) -> Self {
+        let modified = modified.min(DATE_MAX);
         let date = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(modified));
         let mut headers = vec![
             ("content-type", kind_of(path)),
@@ -84,7 +90,15 @@ impl File {
         headers.retain(|(name, _)| more.iter().all(|(said, _)| said != name));
         headers.extend(more.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         let head = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect::<String>();
-        Self { content, bytes, gzip, etag: format!("\"{etag}\""), modified, head: head.into_bytes() }
+        Self {
+            content,
+            bytes,
+            gzip,
+            etag: format!("\"{etag}\""),
+            modified,
+            current_since: modified,
+            head: head.into_bytes(),
+        }
     }
 }
 
@@ -197,5 +211,12 @@ mod tests {
                 assert_eq!(found, wanted, "{rule}: {path}");
             }
         }
+    }
+
+    /// A date beyond what HTTP can express does not keep a site from being served.
+    #[test]
+    fn any_date_is_served() {
+        let file = File::new("/a", (Content::Stored("x".into()), 1), None, ("x", u64::MAX), &[]);
+        assert!(String::from_utf8(file.head).unwrap().contains("last-modified: Fri, 31 Dec 9999"));
     }
 }

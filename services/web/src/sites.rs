@@ -29,6 +29,10 @@ pub(crate) struct Published {
     pub(crate) manifest: String,
     pub(crate) files: u64,
     pub(crate) bytes: u64,
+    /// When the host began to show this version, in seconds of agreed wall time. It rises with each version, and no file of this or an
+    /// earlier version has a later date. Older releases do not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) shown_since: Option<u64>,
 }
 
 /// A site that is ready to be served.
@@ -110,7 +114,8 @@ impl Sites {
             let tag = entry.hash.get(..32).unwrap_or(&entry.hash).to_owned();
             let content = (Content::Stored(entry.hash), entry.bytes);
             let file = File::new(&path, content, gzip, (&tag, entry.modified), &more);
-            (path, Arc::new(file))
+            let current_since = published.shown_since.unwrap_or(u64::MAX);
+            (path, Arc::new(File { current_since, ..file }))
         };
         let files = files.into_iter().map(file).collect();
         Ok(Some(Site { published: published.clone(), files, redirects }))

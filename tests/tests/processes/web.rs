@@ -1,6 +1,7 @@
 //! Sites over real nodes: published as a whole, and back.
 
 use std::fs;
+use std::time::{Duration, UNIX_EPOCH};
 use tests::{Cluster, Ports, Shape, eventually, http, run};
 
 /// All nodes show a site from one moment on: never a file of one version beside one of another. The way back is one command, and a
@@ -47,4 +48,43 @@ async fn a_site_is_published_as_a_whole() {
     let (code, said) = web(&["publish", &folder]).await;
     assert!(code == Some(1) && said.contains("_redirects, line 1"), "{said}");
     assert_eq!(shows(1, "/none").await.0, 404);
+}
+
+/// A cache that has only a file's date gets each new version, whether the publisher's clock was ahead or behind, and also after `back`.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_publishers_clock_cannot_pin_a_version() {
+    let ports = Ports::take(2);
+    let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    crate::doors::open(&mut cluster, 1, "web", &ports.address(1)).await;
+    let (site, nodes) = (tempfile::tempdir().expect("a directory"), &cluster.seeds()[0]);
+    let get = async |since: &str| {
+        let request = http().get(format!("http://{}/", ports.address(1))).header("if-modified-since", since);
+        let answer = request.send().await.expect("answered");
+        let date = answer.headers().get("last-modified").and_then(|date| date.to_str().ok());
+        let (status, date) = (answer.status().as_u16(), date.unwrap_or_default().to_owned());
+        (status, date, answer.text().await.expect("text"))
+    };
+    let mut cached = String::new();
+    // The years 2286, 2001 and 1985; then the second version again.
+    for (text, mtime) in
+        [("a", Some(9_999_999_999)), ("b", Some(999_999_999)), ("c", Some(499_999_999)), ("b", None)]
+    {
+        let words = match mtime {
+            Some(mtime) => {
+                fs::write(site.path().join("index.html"), text).expect("written");
+                let file = fs::File::open(site.path().join("index.html")).expect("it is there");
+                file.set_modified(UNIX_EPOCH + Duration::from_secs(mtime)).expect("its time can be set");
+                ["publish", site.path().to_str().expect("an ASCII path")]
+            }
+            None => ["back", "*"],
+        };
+        let done = run(["web", words[0], words[1], "--nodes", nodes]).await;
+        assert_eq!(done.code(), Some(0), "{}", done.stderr);
+        eventually("the node shows the version", || async { (get("").await.2 == text).then_some(()) }).await;
+        let (status, date, _) = get(&cached).await;
+        assert!(status == 200 && !date.contains("2286"), "{text}: {status} {date} since {cached}");
+        assert_eq!(get(&date).await.0, 304);
+        assert_eq!(get("Mon, 01 Jan 2300 00:00:00 GMT").await.0, 304);
+        cached = date;
+    }
 }
