@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
-use tests::{Cluster, Shape, binary, eventually, http, run};
+use tests::{Cluster, Shape, WallClock, binary, eventually, http, run};
 use tokio::process::{Child, Command};
 
 /// So often the leader is killed, at a time at which something is due.
@@ -245,5 +245,112 @@ async fn jobs_are_done_at_their_time() {
         let counts = std::fs::read_to_string(output.join("part-00000")).expect("it was written");
         assert_eq!(counts, "be\t2\nnot\t1\nor\t1\nto\t2\n");
         assert!(output.join("_SUCCESS").exists());
+    }
+}
+
+const DAY_MS: i64 = 86_400_000;
+
+/// One node whose wall clock the test sets.
+async fn node_with_clock() -> (Cluster, WallClock) {
+    let mut cluster = Cluster::prepare(&Shape { nodes: 1, ..Shape::default() });
+    let clock = WallClock::new(cluster.directory(), "n1");
+    cluster.node(1).exchange(clock.program());
+    cluster.start_all().await;
+    (cluster, clock)
+}
+
+/// A schedule whose runs ask the first node for its health.
+fn probing(cluster: &Cluster, when: Value, keep: u32) -> Value {
+    let request = json!({"request": {"url": format!("http://{}/healthz", cluster.seeds()[0])}});
+    json!({"when": when, "do": request, "overlap": "allow", "keep": keep})
+}
+
+/// Waits until the latest run of a schedule is done, and was due within an hour of `start_ms + offset_ms`.
+async fn runs_on_time(cluster: &Cluster, name: &str, start_ms: i64, offset_ms: i64) {
+    let latest = || async { ask(cluster, "GET", &format!("{name}/runs"), Value::Null).await[0].clone() };
+    let before = latest().await;
+    eventually(&format!("{name} runs with the clock {offset_ms} ms ahead"), || async {
+        let run = latest().await;
+        let is_on_time = (run["at_ms"].as_i64()? - start_ms - offset_ms).abs() < DAY_MS / 24;
+        (run != before && run["outcome"] == "done" && is_on_time).then_some(())
+    })
+    .await;
+}
+
+/// After the only clock was a day ahead, schedules run again at once, also one that was made meanwhile, and retention keeps their new
+/// runs rather than those with tomorrow's names.
+#[tokio::test(flavor = "multi_thread")]
+async fn schedules_resume_after_a_clock_was_ahead() {
+    let (mut cluster, clock) = node_with_clock().await;
+    let start_ms = ask(&cluster, "GET", "clock/now", Value::Null).await.as_i64().expect("a time");
+    let each_second = probing(&cluster, json!({"cron": "* * * * * *"}), 1);
+    ask(&cluster, "PUT", "before", each_second.clone()).await;
+    runs_on_time(&cluster, "before", start_ms, 0).await;
+    for offset_ms in [DAY_MS, 0] {
+        // A node that starts accepts its clock at once.
+        cluster.node(1).stop().await;
+        clock.set(offset_ms);
+        cluster.start_all().await;
+        ask(&cluster, "PUT", "meanwhile", each_second.clone()).await;
+        ask(&cluster, "PUT", "interval", probing(&cluster, json!({"every_ms": 1000}), 1)).await;
+        for name in ["before", "meanwhile", "interval"] {
+            runs_on_time(&cluster, name, start_ms, offset_ms).await;
+        }
+    }
+}
+
+/// While a running node's only clock steps a day ahead and back, an interval neither runs early nor misses a time.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "the agreed time follows each step only after 10 s"]
+async fn intervals_ignore_steps_of_a_running_clock() {
+    let (cluster, clock) = node_with_clock().await;
+    let start_ms = ask(&cluster, "GET", "clock/now", Value::Null).await.as_i64().expect("a time");
+    for (name, when) in [
+        ("hourly", json!({"every_ms": 3_600_000})),
+        ("often", json!({"every_ms": 1000})),
+        ("cron", json!({"cron": "* * * * * *"})),
+    ] {
+        ask(&cluster, "PUT", name, probing(&cluster, when, 1000)).await;
+    }
+    for offset_ms in [0, DAY_MS, 0] {
+        clock.set(offset_ms);
+        runs_on_time(&cluster, "often", start_ms, offset_ms).await;
+        runs_on_time(&cluster, "cron", start_ms, offset_ms).await;
+    }
+    assert_eq!(ask(&cluster, "GET", "hourly/runs", Value::Null).await, json!([]));
+    let runs = ask(&cluster, "GET", "often/runs", Value::Null).await;
+    assert_eq!(runs.as_array().expect("a list").iter().find(|run| run["outcome"] != "done"), None);
+}
+
+/// Runs that wait for a worker share one watch on their node, and each is still seen to end.
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_runs_share_a_watch() {
+    const RUNS: usize = 30;
+    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let client = Client::connect(cluster.seeds()).await.expect("connected");
+    let program = json!({"program": {"command": ["true"]}});
+    let schedule = json!({"when": {"cron": "@yearly"}, "do": program, "keep": RUNS});
+    for number in 0..RUNS {
+        ask(&cluster, "PUT", &format!("s{number}"), schedule.clone()).await;
+        ask(&cluster, "POST", &format!("s{number}/runs"), Value::Null).await;
+    }
+    eventually("all runs wait for a worker", || async {
+        let queued = client.space("work").scan(Range::prefix("queue/")).collect(usize::MAX).await.ok()?;
+        (queued.len() == RUNS).then_some(())
+    })
+    .await;
+    let page = http().get(format!("http://{}/metrics", cluster.seeds()[0])).send().await.expect("answered");
+    let page = page.text().await.expect("text");
+    let streams = page.lines().find_map(|line| line.strip_prefix("flotilla_http_streams ")?.parse().ok());
+    assert!(streams.is_some_and(|streams: usize| streams < RUNS / 2), "{streams:?} watches");
+
+    let folder = tempfile::tempdir().expect("a directory");
+    let _worker = worker(&cluster, folder.path());
+    for number in 0..RUNS {
+        eventually("the run is done", || async {
+            let ended = ask(&cluster, "GET", &format!("s{number}/runs"), Value::Null).await;
+            (ended[0]["outcome"] == "done").then_some(())
+        })
+        .await;
     }
 }

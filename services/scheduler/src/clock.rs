@@ -1,79 +1,77 @@
-//! What time it is: as this node's clock says, unless most nodes say otherwise.
+//! Cluster time as one node's scheduler reads it.
 //!
-//! A clock that is wrong by hours would have a day's runs begin at once, and none at their time. Nodes tell each other their clocks,
-//! and go by the one in the middle where their own is far from it. Who makes or changes a schedule, from any machine, asks the nodes.
+//! Agreed wall time moves ahead of cluster time for two reasons: clocks were set forward, or the cluster was down and its time stood
+//! still. Only in the second case has time passed. A node that ran meanwhile tells them apart by its monotonic clock.
 
-use client::{Client, Error};
-use futures_util::future::join_all;
-use service_recipes::now_ms;
-use std::time::Duration;
-use tokio::time::timeout;
+use crate::timeline::STEP_MS_MIN;
+use client::{Client, ClusterTime, Error};
+use std::sync::{Mutex, PoisonError};
+use tokio::time::Instant;
 
-/// Where a node tells what its clock says. No address of a schedule ends so, also where its name is `clock`.
+/// The route that returns the agreed wall time. No address of a schedule ends so, also where its name is `clock`.
 pub(crate) const PATH: &str = "/clock/now";
 
-/// How long a node is waited for that does not tell.
-const PATIENCE: Duration = Duration::from_secs(1);
-
-/// A clock that is off by less is taken for right, in ms: what nodes tell each other is some seconds old.
-const TOLERANCE_MS: i64 = 10_000;
-
-/// How far other clocks are ahead of this one, in ms.
-pub(crate) fn ahead(theirs_ms: u64) -> i64 {
-    let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
-    signed(theirs_ms).saturating_sub(signed(now_ms()))
+/// Cluster time, with what its reader knows about steps of wall time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reading {
+    pub(crate) time: ClusterTime,
+    /// The cluster time at which the reader last saw wall time step forward.
+    pub(crate) stepped_at_ms: Option<u64>,
 }
 
-/// How far the clock in the middle is ahead of this one; of an even number, the one that is nearer to it. 0 where there is none.
-fn middle(mut ahead: Vec<i64>) -> i64 {
-    ahead.sort_unstable();
-    let between = [ahead.len().saturating_sub(1) / 2, ahead.len() / 2];
-    between
-        .iter()
-        .filter_map(|at| ahead.get(*at).copied())
-        .min_by_key(|clock| clock.abs())
-        .unwrap_or_default()
+impl From<ClusterTime> for Reading {
+    fn from(time: ClusterTime) -> Self {
+        Self { time, stepped_at_ms: None }
+    }
 }
 
-/// What is to be added to this node's clock, where others are so far `ahead` of it.
-pub(crate) fn correction(ahead: impl IntoIterator<Item = i64>) -> i64 {
-    let median = middle(ahead.into_iter().chain([0]).collect());
-    if median.abs() < TOLERANCE_MS { 0 } else { median }
-}
+/// Reads cluster time and notices forward steps of wall time. It stays valid across pauses of the process.
+#[derive(Debug, Default)]
+pub(crate) struct StepDetector(Mutex<Option<(Reading, Instant)>>);
 
-/// The time by most of the cluster's nodes, in ms since 1970, whatever this machine's clock says. `service` is what nodes call this one.
-pub(crate) async fn nodes_ms(client: &Client, service: &str) -> Result<u64, Error> {
-    let nodes = client.cluster().await?.nodes;
-    let told = nodes.iter().map(async |node| {
-        let path = format!("/v1/{service}{PATH}");
-        let told = timeout(PATIENCE, client.look(&node.http, &path)).await.ok()?.ok()?;
-        Some(ahead(str::from_utf8(&told).ok()?.parse().ok()?))
-    });
-    let told = join_all(told).await.into_iter().flatten().collect();
-    Ok(now_ms().saturating_add_signed(middle(told)))
+impl StepDetector {
+    pub(crate) async fn read(&self, client: &Client) -> Result<Reading, Error> {
+        Ok(self.observe(client.time().await?))
+    }
+
+    /// The same without the node's cache, which lags after a pause that no local clock shows.
+    pub(crate) async fn read_fresh(&self, client: &Client) -> Result<Reading, Error> {
+        Ok(self.observe(client.fresh_time().await?))
+    }
+
+    fn observe(&self, time: ClusterTime) -> Reading {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let stepped_at_ms = last.and_then(|(before, read_at)| {
+            let expected_ms = before.time.advanced_by(read_at.elapsed()).wall_ms();
+            // A paused machine's monotonic clock may have stood still, too; then the offset is unchanged.
+            let has_stepped = time.wall_ms() >= expected_ms.saturating_add(STEP_MS_MIN)
+                && time.wall_offset_ms() >= before.time.wall_offset_ms().saturating_add_unsigned(STEP_MS_MIN);
+            if has_stepped { Some(time.earliest_ms()) } else { before.stepped_at_ms }
+        });
+        let reading = Reading { time, stepped_at_ms };
+        *last = Some((reading, Instant::now()));
+        reading
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
+    use tokio::time::advance;
 
-    /// Who asks has no say: their clock only decides between two nodes that differ.
-    #[test]
-    fn the_middle_one_holds() {
-        assert_eq!(middle(Vec::new()), 0);
-        assert_eq!(middle(vec![700]), 700);
-        assert_eq!(middle(vec![700, 5]), 5);
-        assert_eq!(middle(vec![700, 5, 690]), 690);
-    }
-
-    /// One clock among three is outvoted, be it another's or this node's; two that differ are each their own.
-    #[test]
-    fn most_clocks_are_right() {
-        const DAY: i64 = 86_400_000;
-        assert_eq!(correction([]), 0);
-        assert_eq!(correction([DAY, -2_000]), 0);
-        assert_eq!(correction([DAY, DAY - 2_000]), DAY - 2_000);
-        assert_eq!(correction([-DAY]), 0);
-        assert_eq!(correction([-DAY, -DAY, 5, -DAY]), -DAY);
+    /// Wall time that outruns both the monotonic clock and cluster time has stepped; an outage and a paused machine are no steps.
+    #[tokio::test(start_paused = true)]
+    async fn steps_differ_from_outages_and_pauses() {
+        let detector = StepDetector::default();
+        let stepped_at = |cluster_ms, offset_ms| {
+            detector.observe(ClusterTime::new(cluster_ms, cluster_ms, offset_ms)).stepped_at_ms
+        };
+        assert_eq!(stepped_at(1_000, 0), None);
+        advance(Duration::from_secs(100)).await;
+        assert_eq!(stepped_at(1_000, 100_000), None, "an outage");
+        assert_eq!(stepped_at(61_000, 100_000), None, "a pause that the monotonic clock missed");
+        assert_eq!(stepped_at(61_001, 200_000), Some(61_001));
+        assert_eq!(stepped_at(61_002, 200_000), Some(61_001));
     }
 }

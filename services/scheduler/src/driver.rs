@@ -3,11 +3,11 @@
 //! that one of them decides.
 //!
 //! ```text
-//!   nodes with their clocks ──┐
+//!   nodes ────────────────────┐
 //!   schedules ────────────────┴─▶ whose is it? ──▶ decide, write, have it done ──▶ wait for its time, its runs, or a change
 //! ```
 
-use crate::clock::{ahead, correction};
+use crate::clock::{Reading, StepDetector};
 use crate::hands::{Asking, Mapping, Telling, WAITERS_MAX};
 use crate::model::{Decided, Ended, Fate, Outcome, Run};
 use crate::schedule::{Program, Schedule, Target};
@@ -15,18 +15,20 @@ use crate::store::{
     Found, KNOWN, NODES, SCHEDULES, STATES, Schedules, TASK, job, name_in, read, schedule_key, state_key,
     text,
 };
+use crate::timeline::{Timeline, Timetable};
 use crate::times::{Times, When};
-use client::{Client, Code, Error, NodeId, Record, Revision, Value};
+use client::{Client, Code, Error, Record, Revision, Value};
 use futures_util::future::{select_all, try_join_all};
 use service_host::{Failure, Host};
-use service_recipes::{Mirror, draw, now_ms};
-use service_work::{Hand, Known, Order, State, Worker, WorkerConfig};
+use service_recipes::{Mirror, draw};
+use service_work::{Hand, JobWatch, Known, Order, State, Worker, WorkerConfig};
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 /// For how long a node that is not heard from is still taken to look after its schedules, and how often it says that it does.
 const LIFETIME: Duration = Duration::from_secs(6);
@@ -56,8 +58,7 @@ enum Item {
     /// With the schedule after which it is due.
     Schedule(Revision, Option<String>),
     State(Revision),
-    /// What its clock said, in ms since 1970, and when that was heard: this node's own clock may be set since.
-    Node(u64, Instant),
+    Node,
 }
 
 fn item(record: &Record) -> Option<Item> {
@@ -71,27 +72,48 @@ fn item(record: &Record) -> Option<Item> {
     if record.key.starts_with(STATES.as_bytes()) {
         return Some(Item::State(record.revision));
     }
-    Some(Item::Node(str::from_utf8(&record.value).ok()?.parse().ok()?, Instant::now()))
+    Some(Item::Node)
+}
+
+/// What a node's tasks share. It outlives their restarts after a pause.
+#[derive(Debug, Default)]
+pub(crate) struct NodeState {
+    clock: StepDetector,
+    /// Whether this node has seen a schedule.
+    is_in_use: watch::Sender<bool>,
 }
 
 struct Desk {
-    node: NodeId,
+    host: Host,
+    shared: Arc<NodeState>,
     schedules: Schedules,
     known: Mirror<Item>,
+    /// One watch for the jobs of all runs.
+    jobs: JobWatch,
 }
 
-/// Looks after this node's schedules.
-pub(crate) async fn drive(host: Host) -> Result<(), Failure> {
+/// Looks after this node's schedules. After a pause the host starts it again, with nothing read before.
+pub(crate) async fn drive(host: Host, shared: Arc<NodeState>) -> Result<(), Failure> {
     // A cluster without schedules needs no space for them.
     let schedules = Schedules::new(host.client());
-    let desk = Arc::new(Desk { node: host.node(), schedules, known: Mirror::new(item) });
+    let desk =
+        Arc::new(Desk { host, shared, schedules, known: Mirror::new(item), jobs: JobWatch::default() });
     let space = desk.schedules.space.clone();
     tokio::select! {
         error = desk.known.follow(&space, KNOWN) => Err(error.into()),
         error = desk.be_there(&space) => Err(error.into()),
-        failure = desk.do_requests(host.client()) => failure,
+        error = desk.follow_jobs() => Err(error.into()),
         ended = desk.clone().share() => ended,
     }
+}
+
+/// Does what is no program, once there is a schedule.
+pub(crate) async fn do_requests(host: Host, shared: Arc<NodeState>) -> Result<(), Failure> {
+    shared.is_in_use.subscribe().wait_for(|is_in_use| *is_in_use).await?;
+    let config =
+        WorkerConfig { name: format!("{}-schedule", host.node()), slots: SLOTS, folder: PathBuf::new() };
+    let hands: Vec<Arc<dyn Hand>> = vec![Arc::new(Asking::new()?), Arc::new(Telling), Arc::new(Mapping)];
+    Worker::new(host.client(), config, hands).run(std::future::pending()).await
 }
 
 impl Desk {
@@ -109,12 +131,17 @@ impl Desk {
         }
     }
 
-    /// Has the others know that this node looks after schedules, and what its clock says.
+    /// Has the others know that this node looks after schedules.
     async fn be_there(&self, space: &Client) -> Error {
-        let key = format!("{NODES}{}", self.node.0);
+        let key = format!("{NODES}{}", self.host.node().0);
         loop {
             self.until_there_are_some().await;
-            match space.transaction().put_for(&key, now_ms().to_string(), LIFETIME).commit().await {
+            self.shared.is_in_use.send_replace(true);
+            let heartbeat = async {
+                let now_ms = self.time().await?.time.wall_ms();
+                space.transaction().put_for(&key, now_ms.to_string(), LIFETIME).commit().await
+            };
+            match heartbeat.await {
                 Ok(_)
                 | Err(Error::Indeterminate { .. } | Error::Rejected { code: Code::UnknownSpace, .. }) => {}
                 Err(error) if error.retryable() => {}
@@ -124,28 +151,13 @@ impl Desk {
         }
     }
 
-    /// Does what is no program.
-    async fn do_requests(&self, client: &Client) -> Result<(), Failure> {
+    async fn follow_jobs(&self) -> Error {
         self.until_there_are_some().await;
-        let config =
-            WorkerConfig { name: format!("{}-schedule", self.node), slots: SLOTS, folder: PathBuf::new() };
-        let worker =
-            Worker::new(client, config, vec![Arc::new(Asking::new()?), Arc::new(Telling), Arc::new(Mapping)]);
-        worker.run(std::future::pending()).await
+        self.jobs.follow(self.host.client(), &format!("{}/", crate::SPACE)).await
     }
 
-    /// The time, in ms since 1970.
-    fn now_ms(&self) -> u64 {
-        let mut others = Vec::new();
-        let own = format!("{NODES}{}", self.node.0);
-        self.known.each(NODES, |key, item| match item.value {
-            Item::Node(theirs_ms, heard) if key != own.as_bytes() => {
-                let since_ms = u64::try_from(heard.elapsed().as_millis()).unwrap_or(u64::MAX);
-                others.push(ahead(theirs_ms.saturating_add(since_ms)));
-            }
-            _ => {}
-        });
-        now_ms().saturating_add_signed(correction(others))
+    async fn time(&self) -> Result<Reading, Error> {
+        self.shared.clock.read(self.host.client()).await
     }
 
     /// Looks after those schedules that are this node's.
@@ -164,9 +176,10 @@ impl Desk {
             });
             for name in own {
                 let desk = self.clone();
-                running
-                    .entry(name.clone())
-                    .or_insert_with(|| tasks.spawn(async move { desk.look_after(&name).await }));
+                // A spawned task could run once more after a pause, before the host has dropped this one.
+                running.entry(name.clone()).or_insert_with(|| {
+                    tasks.spawn(async move { desk.host.unless_paused(desk.look_after(&name)).await })
+                });
             }
             while tasks.try_join_next().is_some() {}
             changes.changed().await?;
@@ -183,7 +196,7 @@ impl Desk {
         let mut own = BTreeSet::new();
         self.known.each(SCHEDULES, |key, _| {
             let owner = nodes.iter().copied().max_by_key(|node| draw(key, *node));
-            if owner == Some(self.node.0) {
+            if owner == Some(self.host.node().0) {
                 own.extend(name_in(key, SCHEDULES));
             }
         });
@@ -210,8 +223,19 @@ impl Desk {
     async fn go_on(&self, name: &str, ended: &mut usize) -> Result<bool, Error> {
         let Some(found) = self.schedules.find(name).await? else { return Ok(false) };
         let Found { schedule, state, .. } = &found;
+        // Read after the state, so that it is no earlier than the time at which that was decided.
+        let reading = self.time().await?;
+        let now_ms = reading.time.wall_ms();
+        let (adjusted, timeline) = found.repaired(reading);
+        if adjusted != *state || found.timeline.as_ref() != Some(&timeline) {
+            // A lagging cache would take what another node has decided meanwhile for the future, and repeat it.
+            let (state, timeline) = found.repaired(self.shared.clock.read_fresh(self.host.client()).await?);
+            let decided = Decided { state, ended: Vec::new() };
+            self.schedules.commit(name, &found, (&decided, &timeline), None).await?;
+            return Ok(true);
+        }
         let times = match Times::new(&schedule.when, state.since_ms) {
-            Ok(times) => times,
+            Ok(times) => Timetable::new(times, timeline.clone()),
             Err(why) => {
                 tracing::warn!(name, why, "this node cannot tell when a schedule is due");
                 sleep(SLEEP_MAX).await;
@@ -220,7 +244,7 @@ impl Desk {
         };
         let mut tasks = self.tasks(name, &state.runs).await?;
         // First, since more may be due by the time that this is done: what was decided begins before anything else is decided.
-        if !self.begin(name, &found, &mut tasks).await? {
+        if !self.begin(name, &found, &mut tasks, now_ms).await? {
             return Ok(true);
         }
         let fate = |run: &Run| match tasks.get(&run.id)? {
@@ -228,9 +252,9 @@ impl Desk {
             // It was to end before anything had begun, and nothing begins for a run that is to end.
             None => run.ending.map(|_| Fate { is_done: false, code: None, attempts: 0, why: String::new() }),
         };
-        let decided = state.decide(schedule, &times, self.now_ms(), fate);
+        let decided = state.decide(schedule, &times, now_ms, fate);
         if decided.state != *state || !decided.ended.is_empty() {
-            self.remember(name, &found, &decided, ended).await?;
+            self.remember(name, &found, (&decided, &timeline), ended).await?;
             return Ok(true);
         }
         let mut going = Vec::new();
@@ -238,12 +262,12 @@ impl Desk {
             let (job, task) = (job(name, &run.id), tasks.remove(&run.id).flatten());
             let is_over = task.as_ref().is_some_and(|task| task.state.is_over());
             if run.ending.is_some() && !is_over {
-                self.schedules.orders.cancel(&job, None).await?;
+                self.schedules.orders.fenced(found.fence(name)).cancel(&job, None).await?;
                 return Ok(true);
             }
-            going.push((job, task));
+            going.push(job);
         }
-        self.wait(name, &found, &times, going).await;
+        self.wait(name, &found, (&times, &timeline), going).await?;
         Ok(true)
     }
 
@@ -263,8 +287,8 @@ impl Desk {
         name: &str,
         found: &Found,
         tasks: &mut HashMap<String, Option<Known>>,
+        now_ms: u64,
     ) -> Result<bool, Error> {
-        let now_ms = self.now_ms();
         let goes_on = |run: &&Run| run.ending.is_none() && !run.is_late(&found.schedule, now_ms);
         for run in found.state.runs.iter().filter(goes_on) {
             if matches!(tasks.get(&run.id), Some(None)) {
@@ -282,7 +306,7 @@ impl Desk {
         &self,
         name: &str,
         found: &Found,
-        decided: &Decided,
+        (decided, timeline): (&Decided, &Timeline),
         ended: &mut usize,
     ) -> Result<(), Error> {
         for run in &decided.ended {
@@ -290,7 +314,7 @@ impl Desk {
                 return Ok(());
             }
         }
-        if self.schedules.commit(name, found, decided).await? {
+        if self.schedules.commit(name, found, (decided, timeline), None).await? {
             *ended += decided.ended.len();
         }
         if *ended >= ENDED_AT_ONCE {
@@ -320,8 +344,9 @@ impl Desk {
                 });
                 for follower in followers {
                     let id = format!("{}-after", ended.id);
-                    match self.schedules.add(&follower, &id, self.now_ms(), false).await {
+                    match self.schedules.add(&follower, &id, Some(&found.fence(name))).await {
                         Ok(()) | Err(Error::NotFound) => {}
+                        Err(Error::VersionMismatch { .. }) => return Ok(false),
                         Err(error) => return Err(error),
                     }
                 }
@@ -339,14 +364,23 @@ impl Desk {
         }
     }
 
-    /// Waits until it is time, a run has ended, or somebody has changed the schedule.
-    async fn wait(&self, name: &str, found: &Found, times: &Times, going: Vec<(String, Option<Known>)>) {
+    /// Waits until it is time, wall time has stepped, one of the `jobs` of its runs has ended, or the schedule has changed.
+    async fn wait(
+        &self,
+        name: &str,
+        found: &Found,
+        (times, timeline): (&Timetable, &Timeline),
+        jobs: Vec<String>,
+    ) -> Result<(), Error> {
         let due = async {
-            let Some(next_ms) = found.state.next_ms(&found.schedule, times) else {
-                return std::future::pending().await;
-            };
-            while let Some(left) = next_ms.checked_sub(self.now_ms()).filter(|left| *left > 0) {
-                sleep(Duration::from_millis(left).min(SLEEP_MAX)).await;
+            // Also without a next time: a step back may bring one.
+            let next_ms = found.state.next_ms(&found.schedule, times).unwrap_or(u64::MAX);
+            loop {
+                let Reading { time, .. } = self.time().await?;
+                if next_ms <= time.wall_ms() || timeline.is_outdated(time) {
+                    return Ok(());
+                }
+                sleep(Duration::from_millis(next_ms - time.wall_ms()).min(SLEEP_MAX)).await;
             }
         };
         let changed = async {
@@ -357,31 +391,25 @@ impl Desk {
             }
         };
         let ended = async {
-            if going.is_empty() {
+            if jobs.is_empty() {
                 return std::future::pending().await;
             }
-            let each = going.iter().map(|(job, task)| Box::pin(self.ended(job, task.as_ref())));
-            select_all(each).await;
+            select_all(jobs.iter().map(|job| Box::pin(self.ended(job)))).await.0
         };
         tokio::select! {
-            () = due => {}
-            () = changed => {}
-            () = ended => {}
+            result = due => result,
+            () = changed => Ok(()),
+            result = ended => result,
         }
     }
 
     /// Resolves once a run's task is over, and nothing of it goes on.
-    async fn ended(&self, job: &str, task: Option<&Known>) {
-        let mut seen: Vec<Known> = task.cloned().into_iter().collect();
-        while !seen.iter().any(|task| task.order.name == TASK && fate(task).is_some()) {
-            match self.schedules.orders.changed(job, &seen).await {
-                Ok(known) => seen = known,
-                Err(error) => {
-                    tracing::debug!(job, %error, "a run is not heard of");
-                    sleep(PAUSE).await;
-                }
-            }
+    async fn ended(&self, job: &str) -> Result<(), Error> {
+        let mut subscription = self.jobs.subscribe(job);
+        while self.schedules.orders.one(job, TASK).await?.as_ref().and_then(fate).is_none() {
+            subscription.changed().await;
         }
+        Ok(())
     }
 
     /// Whether this node has heard of a change since the schedule was read.

@@ -8,9 +8,8 @@ use serde_json::{Value, json};
 use service_host::{Failure, deepest};
 use service_mapreduce::{Job, Jobs, Seen, Share};
 use service_recipes::draw;
-use service_work::{Cause, Hand, Orders, Trouble, Turn};
+use service_work::{Cause, Hand, Orders, Trouble, Turn, time_limit};
 use std::time::Duration;
-use tokio::time::timeout;
 
 /// How long an answer may take where the schedule does not say.
 const ANSWER_TIME: Duration = Duration::from_secs(30);
@@ -59,9 +58,9 @@ impl Hand for Asking {
             let request: Request = read(&turn)?;
             let patience = turn.order().time_max_ms.map_or(ANSWER_TIME, Duration::from_millis);
             tokio::select! {
-                answered = timeout(patience, ask(&http, &request, &turn)) => {
-                    answered.unwrap_or_else(|_| Err(Trouble::Again(format!("no answer in {patience:?}"))))
-                }
+                biased;
+                answered = ask(&http, &request, &turn) => answered,
+                () = time_limit(patience) => Err(Trouble::Again(format!("no answer in {patience:?}"))),
                 () = turn.over() => Err(Trouble::Again("it was to end".to_owned())),
             }
         })

@@ -7,7 +7,8 @@
 //! # Vocabulary
 //! A **schedule** says when something is due and what is done then, its **target**. What is due at one time is a **run**: a job of
 //! `service_work`, which has workers, tries again, bounds time and keeps logs. Its name is the time, so that handing it in twice is one
-//! run. The **state** of a schedule is a key that says until when everything is decided, and which runs have not ended.
+//! run. The **state** of a schedule is a key that says until when everything is decided, and which runs have not ended. Its **timeline** keeps that
+//! state right when the cluster's agreed wall time steps.
 //!
 //! # How a time becomes a run
 //! ```text
@@ -30,6 +31,7 @@ mod preview;
 mod routes;
 mod schedule;
 mod store;
+mod timeline;
 mod times;
 
 pub use model::{Ended, Ending, Outcome, Run, State};
@@ -40,6 +42,7 @@ pub use store::{Known, SPACE, Schedules};
 pub use times::When;
 
 use service_host::{Host, Page, Parts, Service, Task};
+use std::sync::Arc;
 
 /// The service, which `flotilla/src/services.rs` lists.
 #[derive(Clone, Copy, Debug)]
@@ -55,9 +58,15 @@ impl Service for Scheduling {
     }
 
     fn parts(&self, _host: &Host) -> Parts {
+        let shared = Arc::new(driver::NodeState::default());
+        let (for_runs, for_requests) = (shared.clone(), shared);
+        let runs = move |host| driver::drive(host, for_runs.clone());
+        let requests = move |host| driver::do_requests(host, for_requests.clone());
         Parts::new()
             .routes(routes::routes())
-            .task(Task::on_every_node("runs", driver::drive))
+            .task(Task::on_every_node("runs", runs))
+            // A restart would fail the requests in flight. The worker's leases decide whether it keeps them after a pause.
+            .task(Task::on_every_node("requests", requests).surviving_pauses())
             .page(Page::new("Schedule", page::page))
     }
 }

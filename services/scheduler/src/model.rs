@@ -5,7 +5,8 @@
 //! another node or by another clock, finds the state changed and decides anew: so each time is decided once.
 
 use crate::schedule::{Missed, Overlap, Schedule};
-use crate::times::{Times, name};
+use crate::timeline::Timetable;
+use crate::times::name;
 use serde::{Deserialize, Serialize};
 
 /// A time counts as missed once it is so long past, in ms. Until then a node that takes over from another is only late.
@@ -21,9 +22,9 @@ const QUEUE_MAX: usize = 100;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct State {
-    /// When the schedule was made, in ms since 1970.
+    /// When the schedule was made, in ms since 1970. An interval counts from here, so for it this moves with steps of wall time.
     pub since_ms: u64,
-    /// Until when it is decided what happens: earlier times do not come back, whatever clocks say.
+    /// Until when it is decided what happens: earlier times come back only after a large step back of wall time.
     pub decided_ms: u64,
     /// Whether times pass without a run.
     #[serde(default)]
@@ -39,7 +40,7 @@ pub struct State {
 pub struct Run {
     /// Its name: the time at which it was due, and a word where that was no time of the schedule.
     pub id: String,
-    /// That time, in ms since 1970.
+    /// That time, in ms since 1970. It moves with steps of wall time, and so does the deadline.
     pub at_ms: u64,
     /// Whether it waits for its turn.
     #[serde(default)]
@@ -176,7 +177,7 @@ impl State {
     }
 
     /// When there is something to decide, unless a run ends before.
-    pub(crate) fn next_ms(&self, schedule: &Schedule, times: &Times) -> Option<u64> {
+    pub(crate) fn next_ms(&self, schedule: &Schedule, times: &Timetable) -> Option<u64> {
         let due = if self.is_paused { None } else { times.next(self.decided_ms) };
         let going = self.runs.iter().filter(|run| run.ending.is_none());
         let late = going.filter_map(|run| run.deadline(schedule)).min();
@@ -187,7 +188,7 @@ impl State {
     pub(crate) fn decide(
         &self,
         schedule: &Schedule,
-        times: &Times,
+        times: &Timetable,
         now_ms: u64,
         fate: impl Fn(&Run) -> Option<Fate>,
     ) -> Decided {
@@ -225,7 +226,7 @@ impl State {
 
 impl Decided {
     /// Decides about the times that have come.
-    fn pass(&mut self, schedule: &Schedule, times: &Times, now_ms: u64) {
+    fn pass(&mut self, schedule: &Schedule, times: &Timetable, now_ms: u64) {
         if self.state.is_paused {
             return;
         }
@@ -242,10 +243,14 @@ impl Decided {
         let (missed, timely) = due.split_at(missed);
         // Where more have been missed than are decided at once, the last of all makes up for them.
         let is_last = times.next(last).is_none_or(|next| next + LATE_MS >= now_ms);
+        let is_queue_full = schedule.overlap != Overlap::Allow && self.state.runs.len() > QUEUE_MAX;
+        if !is_last && (schedule.missed != Missed::All || is_queue_full) {
+            return self.skip_to_last_missed(times, (due[0], last), now_ms);
+        }
         let made_up = match schedule.missed {
             Missed::All => missed.len(),
-            Missed::Once if is_last => missed.len().min(1),
-            Missed::Once | Missed::Skip => 0,
+            Missed::Once => missed.len().min(1),
+            Missed::Skip => 0,
         };
         let (passed, made_up) = missed.split_at(missed.len() - made_up);
         if let Some((first, last)) = passed.first().zip(passed.last()) {
@@ -253,16 +258,38 @@ impl Decided {
                 1 => "nothing could be begun then".to_owned(),
                 count => format!("{count} times from {} to {}", name(*first), name(*last)),
             };
-            self.ended.push(Run::new(name(*last), *last).left_out(Outcome::Missed, why, now_ms));
+            self.ended.push(Run::new(times.run_id(*last), *last).left_out(Outcome::Missed, why, now_ms));
         }
         for at_ms in made_up {
-            self.add(schedule, Run::new(name(*at_ms), *at_ms), true, now_ms);
+            self.add(schedule, Run::new(times.run_id(*at_ms), *at_ms), true, now_ms);
         }
         // Times that have come together did so because nothing could be begun at the first of them.
         let waits = due.len() > 1 && schedule.missed == Missed::All;
         for at_ms in timely {
-            self.add(schedule, Run::new(name(*at_ms), *at_ms), waits, now_ms);
+            self.add(schedule, Run::new(times.run_id(*at_ms), *at_ms), waits, now_ms);
         }
+    }
+
+    /// Decides in one change that the times from `first_ms` on are missed, up to but without the last missed one; `counted_ms` is the
+    /// last that was counted. After a step of years, going through them one by one would keep the schedule silent for hours.
+    fn skip_to_last_missed(&mut self, times: &Timetable, (first_ms, counted_ms): (u64, u64), now_ms: u64) {
+        // The time after `low_ms` is missed, the one after `high_ms` is not.
+        let (mut low_ms, mut high_ms) = (counted_ms, now_ms);
+        while high_ms - low_ms > 1 {
+            let middle_ms = low_ms.midpoint(high_ms);
+            match times.next(middle_ms).is_some_and(|next_ms| next_ms + LATE_MS < now_ms) {
+                true => low_ms = middle_ms,
+                false => high_ms = middle_ms,
+            }
+        }
+        self.state.decided_ms = low_ms;
+        let why =
+            format!("{TIMES_AT_ONCE} times or more from {} until before {}", name(first_ms), name(high_ms));
+        self.ended.push(Run::new(times.run_id(counted_ms), counted_ms).left_out(
+            Outcome::Missed,
+            why,
+            now_ms,
+        ));
     }
 
     /// Adds a run by the rule for those that overlap. One that `waits` is not left out because another goes on: it is not due because
@@ -305,7 +332,9 @@ impl Decided {
 mod tests {
     use super::*;
     use crate::schedule::{Message, Target};
-    use crate::times::When;
+    use crate::timeline::Timeline;
+    use crate::times::{Times, When};
+    use client::ClusterTime;
     use proptest::prelude::*;
     use std::collections::{BTreeMap, BTreeSet};
 
@@ -316,9 +345,14 @@ mod tests {
         Schedule { overlap, missed, ..Schedule::new(When::Every { every_ms: MINUTE }, target) }
     }
 
+    fn timetable(schedule: &Schedule, state: &State) -> Timetable {
+        let times = Times::new(&schedule.when, state.since_ms).unwrap();
+        Timetable::new(times, Timeline::new(state, ClusterTime::exactly(state.since_ms)))
+    }
+
     /// Decides until there is nothing more to decide at that moment.
     fn settle(schedule: &Schedule, state: &State, now_ms: u64, fates: &BTreeMap<String, Fate>) -> Decided {
-        let times = Times::new(&schedule.when, state.since_ms).unwrap();
+        let times = timetable(schedule, state);
         let mut all = Decided { state: state.clone(), ended: Vec::new() };
         loop {
             let next = all.state.decide(schedule, &times, now_ms, |run| fates.get(&run.id).cloned());
@@ -391,12 +425,30 @@ mod tests {
         assert_eq!((all.state.runs.iter().filter(|run| run.is_waiting).count(), all.ended.len()), (9, 0));
     }
 
+    /// Ten years of missed times take a few decisions, after which the last of them is made up for and the schedule is on time.
+    #[test]
+    fn a_long_gap_is_passed_at_once() {
+        const NOW: u64 = 3_650 * 24 * 60 * MINUTE;
+        let each_minute = When::Cron { cron: "* * * * *".into(), zone: "UTC".into() };
+        let once = Schedule { when: each_minute, ..schedule(Overlap::Allow, Missed::Once) };
+        let decided = settle(&once, &State::new(0), NOW, &BTreeMap::new());
+        let due: Vec<u64> = decided.state.runs.iter().map(|run| run.at_ms).collect();
+        assert_eq!(
+            (due, outcomes(&decided)),
+            (vec![NOW - 2 * MINUTE, NOW - MINUTE, NOW], vec![Outcome::Missed])
+        );
+
+        let all = settle(&schedule(Overlap::Queue, Missed::All), &State::new(0), NOW, &BTreeMap::new());
+        assert_eq!((all.state.decided_ms, all.state.runs.len()), (NOW, QUEUE_MAX + 1));
+        assert!(all.ended.len() < TIMES_AT_ONCE);
+    }
+
     /// A run whose deadline has passed is to end, and has failed then; one that somebody calls off has not.
     #[test]
     fn endings() {
         let schedule = Schedule { deadline_ms: Some(30_000), ..schedule(Overlap::Skip, Missed::Once) };
         let begun = settle(&schedule, &State::new(0), MINUTE, &BTreeMap::new()).state;
-        let times = Times::new(&schedule.when, 0).unwrap();
+        let times = timetable(&schedule, &begun);
         assert_eq!(begun.next_ms(&schedule, &times), Some(MINUTE + 30_000));
         let mut late = settle(&schedule, &begun, MINUTE + 30_000, &BTreeMap::new()).state;
         assert_eq!(late.runs[0].ending, Some(Ending::Late));

@@ -12,7 +12,6 @@ use axum::http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use service_host::{Host, Problem, Right, Routes};
-use service_recipes::now_ms;
 use service_work::Line;
 
 /// The longest schedule, in bytes.
@@ -36,7 +35,7 @@ pub(crate) fn routes() -> Routes {
     let (one, run) = ("/{name}", "/{name}/runs/{run}");
     Routes::new()
         .get("/", Right::Read, all)
-        .get(clock::PATH, Right::Read, async || now_ms().to_string())
+        .get(clock::PATH, Right::Read, now)
         .get(one, Right::Read, get)
         .put(one, Right::Write, put)
         .body_bytes_max(BODY_BYTES_MAX)
@@ -65,6 +64,11 @@ fn changed(result: Result<(), client::Error>, name: &str) -> Result<StatusCode, 
         Err(client::Error::NotFound) => Err(unknown(name)),
         Err(error) => Err(error.into()),
     }
+}
+
+/// `GET /v1/schedule/clock/now`: the agreed wall time. Clients of older releases ask every node for it.
+async fn now(State(host): State<Host>) -> Result<String, Problem> {
+    Ok(host.time().await?.wall_ms().to_string())
 }
 
 /// `GET /v1/schedule`. It has the space of schedules made, where there is none yet.

@@ -4,21 +4,24 @@
 //! |---|---|
 //! | `known/schedules/{name}` | what was asked for |
 //! | `known/states/{name}` | how it goes on: until when it is decided, and which runs have not ended |
-//! | `known/nodes/NODE` | the clock of a node that has runs begin |
+//! | `known/nodes/NODE` | that a node starts runs; the agreed wall time, which nodes of older releases read |
+//! | `timelines/{name}` | the [`Timeline`]; a key of its own, because older releases refuse a state with further fields |
 //! | `runs/{name}/ID` | a run that has ended |
 //!
 //! A run is a job of `service_work`, whose name says which one it is: so its program, its tries and its output are there.
 
-use crate::clock;
+use crate::clock::Reading;
 use crate::model::{Decided, Ended, Ending, State};
 use crate::preview::Preview;
 use crate::schedule::{Schedule, check_name, refused};
+use crate::timeline::{Timeline, Timetable};
 use crate::times::{self, Times, When};
-use client::{Client, Code, Error, Expect, Operation, Range, Reply, Value};
+use client::{Client, Code, Error, Expect, Operation, Range, Reply, Transaction, Value};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use service_host::found_space;
-use service_work::{Line, Orders, Sent};
+use service_work::{Fence, Line, Orders, Sent};
+use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -43,12 +46,18 @@ pub(crate) const SCHEDULES: &str = "known/schedules/";
 pub(crate) const STATES: &str = "known/states/";
 pub(crate) const NODES: &str = "known/nodes/";
 
+const TIMELINES: &str = "timelines/";
+
 pub(crate) fn schedule_key(name: &str) -> String {
     format!("{SCHEDULES}{{{name}}}")
 }
 
 pub(crate) fn state_key(name: &str) -> String {
     format!("{STATES}{{{name}}}")
+}
+
+fn timeline_key(name: &str) -> String {
+    format!("{TIMELINES}{{{name}}}")
 }
 
 pub(crate) fn runs_key(name: &str) -> String {
@@ -104,7 +113,9 @@ impl Known {
     /// The next times, and what happens where clocks are changed.
     pub fn preview(&self, now_ms: u64, count: usize) -> Preview {
         let times = Times::new(&self.schedule.when, self.state.since_ms).unwrap_or(Times::Never);
-        Preview::new(&times, now_ms.max(self.state.decided_ms), count)
+        // After a step back of wall time, the times before the next one may be skipped.
+        let decided_ms = self.next_ms.map_or(self.state.decided_ms, |next_ms| next_ms.saturating_sub(1));
+        Preview::new(&times, now_ms.max(decided_ms), count)
     }
 }
 
@@ -115,6 +126,50 @@ pub(crate) struct Found {
     pub(crate) schedule_value: Value,
     pub(crate) state: State,
     pub(crate) state_value: Value,
+    /// `None` until this release first changes the state.
+    pub(crate) timeline: Option<Timeline>,
+    timeline_value: Option<Value>,
+}
+
+impl Found {
+    /// The state and the timeline, in line with the current wall time. Every change starts from these.
+    pub(crate) fn adjusted(&self, reading: Reading) -> (State, Timeline) {
+        let mut state = self.state.clone();
+        let mut timeline = self.timeline.clone().unwrap_or_else(|| Timeline::new(&state, reading.time));
+        timeline.adjust(&mut state, &self.schedule.when, reading);
+        (state, timeline)
+    }
+
+    /// The same, [repaired](Timeline::repair) as well.
+    pub(crate) fn repaired(&self, reading: Reading) -> (State, Timeline) {
+        let (mut state, mut timeline) = self.adjusted(reading);
+        timeline.repair(&mut state, &self.schedule.when, reading.time.wall_ms());
+        (state, timeline)
+    }
+
+    /// Holds while the schedule's state is as it was found.
+    pub(crate) fn fence(&self, name: &str) -> Fence {
+        Fence::new(SPACE, state_key(name), &self.state_value)
+    }
+}
+
+/// Adds the conditions that a schedule is as it was `found`, and the writes of its next state.
+fn replacing(
+    transaction: Transaction,
+    name: &str,
+    found: Option<&Found>,
+    (state, timeline): (&State, &Timeline),
+) -> Transaction {
+    let changed = transaction
+        .when(schedule_key(name), Value::unchanged(found.map(|found| &found.schedule_value)))
+        .when(state_key(name), Value::unchanged(found.map(|found| &found.state_value)))
+        .put(state_key(name), text(state));
+    let Some(found) = found else { return changed.put(timeline_key(name), text(timeline)) };
+    let changed = changed.when(timeline_key(name), Value::unchanged(found.timeline_value.as_ref()));
+    match found.timeline.as_ref() == Some(timeline) {
+        true => changed,
+        false => changed.put(timeline_key(name), text(timeline)),
+    }
 }
 
 impl Schedules {
@@ -123,30 +178,33 @@ impl Schedules {
         Self { root: client.clone(), space: client.space(SPACE), orders: Orders::new(client) }
     }
 
-    /// What time it is by the cluster's nodes, in ms since 1970: schedules go by that, not by the clock of who asks.
+    /// The cluster's agreed wall time, in ms since 1970: schedules go by that, not by the clock of who asks.
     ///
     /// # Errors
     /// Where no node can be reached.
     pub async fn now_ms(&self) -> Result<u64, Error> {
-        clock::nodes_ms(&self.root, SPACE).await
+        Ok(self.root.time().await?.wall_ms())
     }
 
     pub(crate) async fn find(&self, name: &str) -> Result<Option<Found>, Error> {
-        let keys = [schedule_key(name), state_key(name)];
+        let keys = [schedule_key(name), state_key(name), timeline_key(name)];
         let mut found = Vec::new();
         for value in self.space.batch(keys.iter().map(Operation::get)).await {
             match value {
-                Ok(Reply::Value(Some(value))) => found.push(value),
+                Ok(Reply::Value(value)) => found.push(value),
                 Ok(_) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => return Ok(None),
                 Err(error) => return Err(error),
             }
         }
-        let Ok([schedule_value, state_value]) = <[Value; 2]>::try_from(found) else { return Ok(None) };
+        let Ok([Some(schedule_value), Some(state_value), timeline_value]) = <[_; 3]>::try_from(found) else {
+            return Ok(None);
+        };
         let (schedule, state) = (read(&schedule_value.bytes), read(&state_value.bytes));
         let Some((schedule, state)) = schedule.zip(state) else {
             return Err(refused(format!("this schedule was written by another build: {name}")));
         };
-        Ok(Some(Found { schedule, schedule_value, state, state_value }))
+        let timeline = timeline_value.as_ref().and_then(|value| read(&value.bytes));
+        Ok(Some(Found { schedule, schedule_value, state, state_value, timeline, timeline_value }))
     }
 
     /// Makes a schedule, or changes it: what has not ended goes on, and where it is due at other times, what was due before is not made up for.
@@ -154,18 +212,25 @@ impl Schedules {
     /// # Errors
     /// [`Error::Rejected`] with the reason where it makes no sense.
     pub async fn put(&self, name: &str, schedule: &Schedule) -> Result<(), Error> {
-        let now_ms = self.now_ms().await?;
-        schedule.check(name, now_ms)?;
+        schedule.check(name, self.now_ms().await?)?;
         self.found().await?;
         self.check_chain(name, schedule).await?;
         let (holder, files) = (holder(name), schedule.target.files());
         loop {
             let found = self.find(name).await?;
-            let state = match &found {
+            let time = self.root.fresh_time().await?;
+            let now_ms = time.wall_ms();
+            let (state, timeline) = match &found {
                 Some(found) if found.schedule == *schedule => return Ok(()),
-                Some(found) if found.schedule.when == schedule.when => found.state.clone(),
-                Some(found) => State { since_ms: now_ms, decided_ms: now_ms, ..found.state.clone() },
-                None => State::new(now_ms),
+                Some(found) if found.schedule.when == schedule.when => found.adjusted(time.into()),
+                Some(found) => {
+                    let (state, timeline) = found.adjusted(time.into());
+                    (
+                        State { since_ms: now_ms, decided_ms: now_ms, ..state },
+                        timeline.for_other_times(now_ms),
+                    )
+                }
+                None => (State::new(now_ms), Timeline::new(&State::new(now_ms), time)),
             };
             // Each time: who has changed the schedule meanwhile has let go of what it does not need.
             if !files.is_empty() {
@@ -174,17 +239,8 @@ impl Schedules {
             let before_files = found.as_ref().map_or(&[][..], |found| found.schedule.target.files());
             let is_replaced = |file: &&Sent| files.iter().all(|other| other.digest != file.digest);
             let replaced: Vec<&Sent> = before_files.iter().filter(is_replaced).collect();
-            let before = [
-                found.as_ref().map(|found| &found.schedule_value),
-                found.as_ref().map(|found| &found.state_value),
-            ];
-            let changed = self
-                .space
-                .transaction()
-                .when(schedule_key(name), Value::unchanged(before[0]))
-                .when(state_key(name), Value::unchanged(before[1]))
-                .put(schedule_key(name), text(schedule))
-                .put(state_key(name), text(&state));
+            let changed = replacing(self.space.transaction(), name, found.as_ref(), (&state, &timeline));
+            let changed = changed.put(schedule_key(name), text(schedule));
             if committed(Orders::let_go_of(changed, &holder, &replaced).commit().await).await? {
                 return Ok(());
             }
@@ -224,7 +280,10 @@ impl Schedules {
     /// As any read.
     pub async fn get(&self, name: &str) -> Result<Option<Known>, Error> {
         check_name(name)?;
-        Ok(self.find(name).await?.map(|found| known(name.to_owned(), found.schedule, found.state)))
+        Ok(self
+            .find(name)
+            .await?
+            .map(|found| known(name.to_owned(), found.schedule, found.state, found.timeline)))
     }
 
     /// All schedules, by their names.
@@ -234,15 +293,16 @@ impl Schedules {
     pub async fn all(&self) -> Result<Vec<Known>, Error> {
         let mut all = Vec::new();
         let schedules = self.list(SCHEDULES).await?;
-        let states = self.list(STATES).await?;
+        let by_key = |records: Vec<client::Record>| -> HashMap<Vec<u8>, _> {
+            records.into_iter().map(|record| (record.key.to_vec(), record.value)).collect()
+        };
+        let (states, timelines) = (by_key(self.list(STATES).await?), by_key(self.list(TIMELINES).await?));
         for found in schedules {
             let Some(name) = name_in(&found.key, SCHEDULES) else { continue };
-            let key = state_key(&name);
-            let state = states.iter().find(|state| state.key == key.as_bytes());
-            if let Some((schedule, state)) =
-                read(&found.value).zip(state.and_then(|state| read(&state.value)))
-            {
-                all.push(known(name, schedule, state));
+            let state = states.get(state_key(&name).as_bytes()).and_then(|state| read(state));
+            let timeline = timelines.get(timeline_key(&name).as_bytes()).and_then(|timeline| read(timeline));
+            if let Some((schedule, state)) = read(&found.value).zip(state) {
+                all.push(known(name, schedule, state, timeline));
             }
         }
         Ok(all)
@@ -261,10 +321,24 @@ impl Schedules {
     /// As any read.
     pub async fn ended(&self, name: &str) -> Result<Vec<Ended>, Error> {
         check_name(name)?;
-        let mut ended: Vec<Ended> =
-            self.list(&runs_key(name)).await?.iter().filter_map(|found| read(&found.value)).collect();
-        ended.reverse();
-        Ok(ended)
+        Ok(self.history(name).await?.iter().filter_map(|found| read(&found.value)).collect())
+    }
+
+    /// The records of runs that have ended, the latest first.
+    async fn history(&self, name: &str) -> Result<Vec<client::Record>, Error> {
+        let mut records = self.list(&runs_key(name)).await?;
+        if records.len() > 1 {
+            let timeline = self.space.get(timeline_key(name)).await?;
+            // Names from a clock that was ahead would stay the latest, and retention would remove the runs after them.
+            if timeline
+                .and_then(|value| read::<Timeline>(&value.bytes))
+                .is_some_and(|timeline| timeline.has_rewound())
+            {
+                records.sort_by_key(|record| record.revision);
+            }
+        }
+        records.reverse();
+        Ok(records)
     }
 
     /// What the last try of a run has said.
@@ -285,9 +359,7 @@ impl Schedules {
     /// # Errors
     /// [`Error::NotFound`] where there is no such schedule.
     pub async fn pause(&self, name: &str, is_paused: bool) -> Result<(), Error> {
-        let now_ms = self.now_ms().await?;
-        self.change(name, |found| Decided { state: found.state.paused(is_paused, now_ms), ended: Vec::new() })
-            .await
+        self.change(name, |state, now_ms| state.paused(is_paused, now_ms)).await
     }
 
     /// Has a run begin now, or after the one that goes on; its name.
@@ -297,24 +369,30 @@ impl Schedules {
     pub async fn run(&self, name: &str) -> Result<String, Error> {
         let now_ms = self.now_ms().await?;
         let id = format!("{}-{:03}-now", times::name(now_ms), now_ms % 1_000);
-        self.add(name, &id, now_ms, true).await?;
+        self.add(name, &id, None).await?;
         Ok(id)
     }
 
-    /// Has a run of that name begin, unless there is one, or was; in a pause only where somebody `asks` for it.
-    pub(crate) async fn add(&self, name: &str, id: &str, now_ms: u64, asks: bool) -> Result<(), Error> {
+    /// Adds a run of that name, unless there is or was one. A run that follows another schedule's has that schedule's fence as its
+    /// `cause`: it is not added to a paused schedule, and fails with [`Error::VersionMismatch`] once the fence does not hold.
+    pub(crate) async fn add(&self, name: &str, id: &str, cause: Option<&Fence>) -> Result<(), Error> {
         loop {
             let found = self.find(name).await?.ok_or(Error::NotFound)?;
-            if found.state.is_paused && !asks {
+            if found.state.is_paused && cause.is_some() {
                 return Ok(());
             }
             // Where it has ended since the schedule was read, that has changed.
             if self.space.get(format!("{}{id}", runs_key(name))).await?.is_some() {
                 return Ok(());
             }
-            let decided = found.state.with_run(&found.schedule, id, now_ms);
-            if decided.state == found.state || self.commit(name, &found, &decided).await? {
+            let time = self.root.fresh_time().await?;
+            let (state, timeline) = found.adjusted(time.into());
+            let decided = state.with_run(&found.schedule, id, time.wall_ms());
+            if decided.state == state || self.commit(name, &found, (&decided, &timeline), cause).await? {
                 return Ok(());
+            }
+            if let Some(cause) = cause {
+                cause.check(&self.space).await?;
             }
         }
     }
@@ -324,34 +402,40 @@ impl Schedules {
     /// # Errors
     /// [`Error::NotFound`] where there is no such schedule.
     pub async fn cancel(&self, name: &str, id: Option<&str>) -> Result<(), Error> {
-        self.change(name, |found| {
-            let mut state = found.state.clone();
+        self.change(name, |mut state, _| {
             for run in state.runs.iter_mut().filter(|run| id.is_none_or(|id| run.id == id)) {
                 run.ending = run.ending.or(Some(Ending::Cancelled));
             }
-            Decided { state, ended: Vec::new() }
+            state
         })
         .await
     }
 
-    async fn change(&self, name: &str, change: impl Fn(&Found) -> Decided) -> Result<(), Error> {
+    /// Replaces a schedule's state by what `change` makes of it and the wall time.
+    async fn change(&self, name: &str, change: impl Fn(State, u64) -> State) -> Result<(), Error> {
         check_name(name)?;
         loop {
             let found = self.find(name).await?.ok_or(Error::NotFound)?;
-            if self.commit(name, &found, &change(&found)).await? {
+            let time = self.root.fresh_time().await?;
+            let (state, timeline) = found.adjusted(time.into());
+            let decided = Decided { state: change(state, time.wall_ms()), ended: Vec::new() };
+            if self.commit(name, &found, (&decided, &timeline), None).await? {
                 return Ok(());
             }
         }
     }
 
-    /// Writes what was decided, where the schedule is as it was found; whether it was.
-    pub(crate) async fn commit(&self, name: &str, found: &Found, decided: &Decided) -> Result<bool, Error> {
-        let mut transaction = self
-            .space
-            .transaction()
-            .when(schedule_key(name), Value::unchanged(Some(&found.schedule_value)))
-            .when(state_key(name), Value::unchanged(Some(&found.state_value)))
-            .put(state_key(name), text(&decided.state));
+    /// Writes what was decided, where the schedule is as it was found and `fence` holds; whether it was written.
+    pub(crate) async fn commit(
+        &self,
+        name: &str,
+        found: &Found,
+        (decided, timeline): (&Decided, &Timeline),
+        fence: Option<&Fence>,
+    ) -> Result<bool, Error> {
+        let fenced =
+            fence.map_or_else(|| self.space.transaction(), |fence| fence.transaction(&self.space, SPACE));
+        let mut transaction = replacing(fenced, name, Some(found), (&decided.state, timeline));
         for ended in &decided.ended {
             transaction = transaction.put(format!("{}{}", runs_key(name), ended.id), text(ended));
         }
@@ -368,7 +452,8 @@ impl Schedules {
             let found = self.find(name).await?.ok_or(Error::NotFound)?;
             let unchanged =
                 self.space.transaction().when(state_key(name), Value::unchanged(Some(&found.state_value)));
-            let gone = unchanged.delete(state_key(name)).delete(schedule_key(name));
+            let gone =
+                unchanged.delete(state_key(name)).delete(schedule_key(name)).delete(timeline_key(name));
             if committed(gone.commit().await).await? {
                 break found.state;
             }
@@ -381,22 +466,23 @@ impl Schedules {
 
     /// Forgets all but the latest runs that have ended, and as many times that passed without one: a long run outlives many of those.
     pub(crate) async fn forget(&self, name: &str, keep: usize) -> Result<(), Error> {
-        let ended = self.list(&runs_key(name)).await?;
+        let ended = self.history(name).await?;
         let (mut kept, mut jobs, mut runs) = ([0, 0], Vec::new(), Vec::new());
-        for found in ended.iter().rev() {
+        for found in &ended {
             let run = read::<Ended>(&found.value);
             let kept = &mut kept[usize::from(run.as_ref().is_some_and(|run| run.attempts > 0))];
             *kept += 1;
             if *kept > keep {
                 jobs.extend(run.filter(Ended::had_turn).map(|run| job(name, &run.id)));
-                runs.push(Operation::delete(&found.key, Expect::Any));
+                let unchanged = Expect::Exactly { version: found.version, revision: found.revision };
+                runs.push(Operation::delete(&found.key, unchanged));
             }
         }
         self.forget_jobs(jobs).await?;
         // Last, so that what was left is found again.
         for removed in self.space.batch(runs).await {
             match removed {
-                Ok(_) | Err(Error::NotFound) => {}
+                Ok(_) | Err(Error::NotFound | Error::VersionMismatch { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -410,9 +496,12 @@ impl Schedules {
     }
 }
 
-fn known(name: String, schedule: Schedule, state: State) -> Known {
+fn known(name: String, schedule: Schedule, state: State, timeline: Option<Timeline>) -> Known {
     let times = Times::new(&schedule.when, state.since_ms).ok().filter(|_| !state.is_paused);
-    let next_ms = times.and_then(|times| times.next(state.decided_ms));
+    let next_ms = times.and_then(|times| match timeline {
+        Some(timeline) => Timetable::new(times, timeline).next(state.decided_ms),
+        None => times.next(state.decided_ms),
+    });
     Known { name, schedule, state, next_ms }
 }
 
