@@ -1,9 +1,9 @@
 //! The clock jumps and pauses of a run, drawn from its seed before it begins.
 //!
 //! ```text
-//!           0 %                      50 %               85 %    100 %
-//!  clocks   │ a minority is wrong     │ all are wrong    │ right │
-//!  pauses   │ of a minority at a time, one after another    │
+//!           0 %                        55 %             90 %   100 %
+//!  clocks   │ a minority is wrong       │ all are wrong  │ right │
+//!  pauses   │ of a minority at a time, one after another │       │
 //! ```
 
 use crate::cluster::Fault;
@@ -33,6 +33,10 @@ const OFFSET_CLASSES: [RangeInclusive<i64>; 5] = [
 /// one, so a run has time to see it continue after either.
 const SHARED_OFFSET_CLASSES: [RangeInclusive<i64>; 2] =
     [2 * SECOND_MS..=8 * SECOND_MS, DAY_MS..=10 * YEAR_MS];
+
+/// The parts of the duration after which more than a minority of clocks is wrong, and after which all faults have ended.
+const MINORITY_END: f64 = 0.55;
+const FAULTS_END: f64 = 0.9;
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -104,7 +108,7 @@ impl Plan {
 
     fn add_minority_jumps(&mut self, rng: &mut StdRng) {
         let mut nodes: Vec<usize> = (0..self.node_count).collect();
-        let (mut at, end) = (Duration::ZERO, self.duration / 2);
+        let (mut at, end) = (Duration::ZERO, self.duration.mul_f64(MINORITY_END));
         while at < end {
             nodes.shuffle(rng);
             let term_end = end.min(at + MINORITY_TERM);
@@ -124,7 +128,7 @@ impl Plan {
 
     /// Each clock jumps on its own. In half of the plans all clocks first jump to the same wrong time.
     fn add_jumps_of_all(&mut self, rng: &mut StdRng) {
-        let (mut start, end) = (self.duration / 2, self.duration.mul_f64(0.85));
+        let (mut start, end) = (self.duration.mul_f64(MINORITY_END), self.duration.mul_f64(FAULTS_END));
         if rng.random_bool(0.5) {
             let offset_ms = draw_offset_ms(rng, &SHARED_OFFSET_CLASSES);
             for node in 0..self.node_count {
@@ -146,7 +150,7 @@ impl Plan {
     fn add_pauses(&mut self, rng: &mut StdRng, lane: usize) {
         let longest = PAUSE_MAX.min(self.duration / 2);
         let mut pauses = vec![(self.draw_gap(rng), rng.random_range(LONG_PAUSE_MIN.min(longest)..=longest))];
-        let mut left = self.duration.mul_f64(0.9) - pauses[0].0 - pauses[0].1;
+        let mut left = self.duration.mul_f64(FAULTS_END) - pauses[0].0 - pauses[0].1;
         loop {
             let gap = self.draw_gap(rng);
             let Some(room) = left.checked_sub(gap).filter(|room| *room >= PAUSE_MIN) else { break };
@@ -224,7 +228,7 @@ mod tests {
         }
     }
 
-    /// A minority of clocks is wrong in the first half, all are at some time after, and none at the end. Offsets range from
+    /// A minority of clocks is wrong at first, all are at some time after, and none at the end. Offsets range from
     /// seconds to years in both directions.
     #[test]
     fn clocks_go_wrong_and_come_right() {
@@ -236,7 +240,7 @@ mod tests {
                 offsets[node] = offset_ms;
                 drawn.push(offset_ms);
                 let wrong = offsets.iter().filter(|offset| **offset != 0).count();
-                assert!(at >= plan.duration / 2 || wrong * 2 < plan.node_count, "{plan}");
+                assert!(at >= plan.duration.mul_f64(MINORITY_END) || wrong * 2 < plan.node_count, "{plan}");
                 wrong_max = wrong_max.max(wrong);
             }
             assert_eq!((wrong_max, offsets), (plan.node_count, vec![0; plan.node_count]), "{plan}");

@@ -98,6 +98,8 @@ fn server_arguments(index: usize, all: &[Ports], data: &Path) -> Vec<String> {
         format!("node={}", index + 1),
         format!("members={members}"),
         "groups=2".to_owned(),
+        // A watch of a prefix costs in proportion to the shards, and services open theirs anew after each pause.
+        "shards=16".to_owned(),
         format!("data={}", data.display()),
         format!("peer_listen={}", ports.address(PEER)),
         format!("http_listen={}", ports.address(HTTP)),

@@ -74,7 +74,7 @@ pub(crate) fn check(entries: &[Entry], are_renewable: bool) -> Verdict {
             (None, _) => {}
         }
     }
-    verdict = verdict.with_count("reads that had to find their entry", guaranteed, 3);
+    verdict = verdict.with_count("reads that had to find their entry", guaranteed, 2);
     if are_renewable {
         verdict = verdict.with_count("such reads after a renewal", after_renewal, 1);
     }

@@ -10,7 +10,9 @@ use futures_util::future::join_all;
 use std::io;
 use tokio::time::timeout_at;
 
-const NAMES: [&str; 3] = ["ann", "bob", "eve"];
+/// Each name, with the most messages that a person sends under it. Short visits make many changes of holder; a long one lasts until
+/// the previous holder's node resumes.
+const NAMES: [(&str, u32); 2] = [("ann", 2), ("bob", 14)];
 
 pub(super) async fn run(context: &Context) -> Report {
     let people = NAMES.iter().flat_map(|name| (0..context.node_count).map(move |node| (*name, node)));
@@ -18,14 +20,15 @@ pub(super) async fn run(context: &Context) -> Report {
     Report::of("chat names", locks::check(&join_all(people).await.concat()))
 }
 
-async fn contend(context: &Context, name: &str, node: usize) -> Vec<Hold> {
+async fn contend(context: &Context, (name, messages_max): (&str, u32), node: usize) -> Vec<Hold> {
     let (mut holds, mut visits) = (Vec::new(), 0);
     while context.is_running() {
-        context.sleep_ms(300..=1_500).await;
+        context.sleep_ms(500..=3_000).await;
         visits += 1;
         let (person, mut accepted) = (format!("n{}-visit-{visits}", node + 1), Vec::new());
+        let messages = context.random(messages_max.div_ceil(2).max(2)..=messages_max);
         // Requests have no timeout of their own: a person at a paused node stays connected, and continues after the pause.
-        let visit = visit(context, node, name, &person, &mut accepted);
+        let visit = visit(context, node, (name, &person), messages, &mut accepted);
         if let Ok(ended) = timeout_at(context.origin + context.duration, visit).await {
             context.ok(node, ended);
         }
@@ -38,8 +41,8 @@ async fn contend(context: &Context, name: &str, node: usize) -> Vec<Hold> {
 async fn visit(
     context: &Context,
     node: usize,
-    name: &str,
-    person: &str,
+    (name, person): (&str, &str),
+    messages: u32,
     accepted: &mut Vec<Span>,
 ) -> io::Result<()> {
     let mut connection = context.connect(node, Port::Chat).await?;
@@ -50,13 +53,15 @@ async fn visit(
     }
     // One room for each name: writers at several nodes slow each other down in a shared one.
     connection.write_line(&format!("/join room-{name}")).await?;
-    for number in 0..context.random(3..=14) {
+    for number in 0..messages {
+        if number > 0 {
+            // The chat allows two messages a second.
+            context.sleep_ms(550..=800).await;
+        }
         let (text, sent) = (format!("{person}-{number}"), context.now());
         connection.write_line(&text).await?;
         await_echo(&mut connection, &format!("<{name}> {text}")).await?;
         accepted.push(Span { sent, received: context.now() });
-        // The chat allows two messages a second.
-        context.sleep_ms(550..=800).await;
     }
     Ok(())
 }

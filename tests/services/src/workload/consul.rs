@@ -70,7 +70,7 @@ async fn put(context: &Context, node: usize, path: &str) -> io::Result<Response>
 async fn contend(context: &Context, lock: String) -> Vec<Hold> {
     let mut holds = Vec::new();
     while context.is_running() {
-        context.sleep_ms(100..=500).await;
+        context.sleep_ms(500..=1_500).await;
         let node = context.pick_node();
         let (created, Some(id)) = context.call(node, create_session(context, node, &session(&lock))).await
         else {
@@ -78,7 +78,7 @@ async fn contend(context: &Context, lock: String) -> Vec<Hold> {
         };
         let mut until = created.sent + at_least(SESSION_TTL);
         let Some(from) = acquire(context, &lock, &id, until).await else { continue };
-        context.sleep_ms(300..=1_500).await;
+        context.sleep_ms(500..=2_500).await;
         let node = context.pick_node();
         if let (renewed, Some(true)) = context.call(node, Sessions(context).renew(node, &id)).await {
             until = renewed.sent + at_least(SESSION_TTL);
@@ -102,7 +102,7 @@ async fn acquire(context: &Context, lock: &str, id: &str, session_end: Duration)
         {
             return Some(span.received);
         }
-        context.sleep_ms(200..=600).await;
+        context.sleep_ms(700..=1_500).await;
     }
     None
 }

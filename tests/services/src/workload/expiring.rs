@@ -7,11 +7,15 @@ use crate::report::Report;
 use futures_util::future::join_all;
 use std::io;
 use std::time::Duration;
+use tokio::time::sleep;
 
-/// How many entries of one kind exist at a time.
+/// How many renewed entries of one kind exist at a time.
 const CLIENTS: usize = 2;
 
 const RENEWALS_MAX: u32 = 4;
+
+/// Clients read an entry at least this often, and three times in each TTL.
+const READ_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
 /// One kind of entry.
 pub(super) trait Expiring: Sync {
@@ -48,17 +52,14 @@ pub(super) async fn run_renewed<K: Renewable>(context: &Context, kind: &K) -> Re
     Report::of(K::SUBJECT, expiry::check(&join_all((0..CLIENTS).map(client)).await.concat(), true))
 }
 
-/// Runs and checks entries that are written once.
+/// Runs and checks entries that are written once, one after another.
 pub(super) async fn run_unrenewed<K: Expiring>(context: &Context, kind: &K) -> Report {
-    let client = |index| async move {
-        let (mut numbers, mut entries) = ((index..).step_by(CLIENTS), Vec::new());
-        while let Some(mut entry) = create(context, kind, &mut numbers).await {
-            await_expiry(context, kind, &mut entry).await;
-            entries.push(entry);
-        }
-        entries
-    };
-    Report::of(K::SUBJECT, expiry::check(&join_all((0..CLIENTS).map(client)).await.concat(), false))
+    let (mut numbers, mut entries) = (0.., Vec::new());
+    while let Some(mut entry) = create(context, kind, &mut numbers).await {
+        await_expiry(context, kind, &mut entry).await;
+        entries.push(entry);
+    }
+    Report::of(K::SUBJECT, expiry::check(&entries, false))
 }
 
 /// Creates an entry, unless it would outlast the run. A creation with an unknown outcome is abandoned together with its number.
@@ -82,7 +83,7 @@ async fn create<K: Expiring>(
 
 async fn renew<K: Renewable>(context: &Context, kind: &K, entry: &mut Entry) {
     for _ in 0..context.random(1..=RENEWALS_MAX) {
-        let due = context.now() + K::TTL.mul_f64(context.random(0.2..0.6));
+        let due = context.now() + K::TTL.mul_f64(context.random(0.1..0.5));
         while context.now() < due {
             if !read(context, kind, entry).await {
                 return;
@@ -110,7 +111,7 @@ async fn await_expiry<K: Expiring>(context: &Context, kind: &K, entry: &mut Entr
 
 /// Reads the entry after a short delay; false if it is gone.
 async fn read<K: Expiring>(context: &Context, kind: &K, entry: &mut Entry) -> bool {
-    context.sleep_ms(200..=700).await;
+    sleep(READ_INTERVAL_MAX.min(K::TTL / 3).mul_f64(context.random(0.4..1.0))).await;
     let node = context.pick_node();
     let (span, is_present) = context.call(node, kind.read(node, &entry.name)).await;
     entry.reads.extend(is_present.map(|is_present| (span, is_present)));

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 const SERVICE: &str = "healthy";
 
 /// Enough that each node probably probes one.
-const INSTANCES: usize = 8;
+const INSTANCES: usize = 6;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -99,7 +99,7 @@ where
                 entries.entry(name.clone()).or_insert_with(|| Entry::new(name, None, span));
             }
         }
-        context.sleep_ms(200..=600).await;
+        context.sleep_ms(800..=1_600).await;
     }
     entries.into_values().collect()
 }

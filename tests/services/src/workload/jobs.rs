@@ -47,7 +47,7 @@ async fn submit_orders(context: &Context, client: usize) -> Option<Vec<Order>> {
             Some(OrderEnd { is_done: task["state"] == "done", attempts: task["attempt"].as_u64()? })
         });
         orders.push(Order { name, attempts_max, end });
-        context.sleep_ms(200..=1_000).await;
+        context.sleep_ms(500..=2_500).await;
     }
     Some(orders)
 }
@@ -55,7 +55,7 @@ async fn submit_orders(context: &Context, client: usize) -> Option<Vec<Order>> {
 /// Polls a task or a job until it has ended. It may take until the faults are over.
 async fn await_end(context: &Context, path: &str) -> io::Result<Value> {
     loop {
-        context.sleep_ms(300..=600).await;
+        context.sleep_ms(600..=1_200).await;
         let state = context.retry_http("GET", path, "").await?.json()?;
         if ["done", "failed", "cancelled"].iter().any(|end| state["state"] == *end) {
             return Ok(state);
@@ -85,7 +85,7 @@ pub(super) async fn run_mapreduce(context: &Context) -> Report {
             Err(error) => violations.push(format!("a job never ended: {error}")),
         }
         jobs += 1;
-        context.sleep_ms(2_000..=6_000).await;
+        context.sleep_ms(4_000..=12_000).await;
     }
     Report::of("MapReduce", Verdict::from_iter(violations).with_count("jobs", jobs, 1))
 }
@@ -120,7 +120,7 @@ pub(super) async fn run_stream(context: &Context) -> Report {
             let path = format!("/v1/pubsub/topics/{STREAM_TOPIC}?stamp={published}");
             context.retry_http("POST", &path, r#"{"kind":"event"}"#).await?;
             published += 1;
-            context.sleep_ms(300..=900).await;
+            context.sleep_ms(1_000..=2_000).await;
         }
         context.retry(|node| read_final_count(context, node, published)).await
     };

@@ -40,7 +40,7 @@ impl Heartbeats<'_> {
         let deadline = self.context.now() + Self::TTL;
         send(self.context, node, member, ttl_ms).await?;
         loop {
-            self.context.sleep_ms(150..=300).await;
+            self.context.sleep_ms(300..=600).await;
             let members = list(self.context, node).await?;
             if members[member]["ttl_ms"] == ttl_ms {
                 return Ok(());
@@ -101,7 +101,7 @@ async fn send_to_paused_nodes(context: &Context) -> Vec<StaleHeartbeat> {
                 heartbeat.listed.get_or_insert(span);
             }
         }
-        context.sleep_ms(300..=700).await;
+        context.sleep_ms(600..=1_200).await;
     }
     let timeline = context.timeline();
     heartbeats.retain(|(node, beat)| timeline.was_paused(*node, beat.sent, beat.sent + STALE_AFTER));

@@ -63,7 +63,7 @@ where
             (span, Some(false)) => violations.push(format!("n{} gave a wrong answer at {span}", node + 1)),
             (_, None) => {}
         }
-        context.sleep_ms(300..=900).await;
+        context.sleep_ms(500..=1_500).await;
     }
     let failure = await_all_nodes(context, probe).await.err();
     violations.extend(failure.map(|error| format!("a node has not recovered: {error}")));

@@ -22,7 +22,7 @@ async fn contend(context: &Context, node: usize) -> Vec<Hold> {
     let lock = Lock::new(&context.cluster.client(node), LOCK).ttl(TTL);
     let (end, mut holds) = (context.origin + context.duration, Vec::new());
     while context.is_running() {
-        context.sleep_ms(100..=500).await;
+        context.sleep_ms(500..=2_000).await;
         let Ok(acquired) = timeout_at(end, lock.acquire()).await else { break };
         let Some(held) = context.ok(node, acquired.map_err(io::Error::other)) else { continue };
         let (from, fencing_token) = (context.now(), Some(held.token()));

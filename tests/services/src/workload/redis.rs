@@ -16,7 +16,7 @@ const KEY_TTL: Duration = Duration::from_secs(3);
 
 const LOCK: &str = "lock";
 const LOCK_TTL: Duration = Duration::from_secs(2);
-const LOCK_CLIENTS: usize = 3;
+const LOCK_CLIENTS: usize = 2;
 
 /// The usual release: deletes the lock only for its holder.
 const RELEASE_SCRIPT: &str =
@@ -116,7 +116,7 @@ async fn expire(context: &Context, node: usize, key: &str) -> io::Result<bool> {
 async fn contend(context: &Context, client: usize) -> Vec<Hold> {
     let (mut holds, mut attempt) = (Vec::new(), 0);
     while context.is_running() {
-        context.sleep_ms(100..=500).await;
+        context.sleep_ms(300..=1_000).await;
         attempt += 1;
         let (node, holder) = (context.pick_node(), format!("client-{client}-{attempt}"));
         let acquire = format!("SET {LOCK} {holder} NX PX {}", LOCK_TTL.as_millis());

@@ -32,7 +32,16 @@ pub(super) async fn prepare(context: &Context) -> io::Result<()> {
     let when = json!({"cron": format!("{seconds} * * * * *")});
     let schedule =
         json!({"when": when, "do": {"message": {"topic": TOPIC}}, "overlap": "allow", "keep": 1_000});
-    context.retry_http("PUT", SCHEDULE, &schedule.to_string()).await.map(drop)
+    context.retry_http("PUT", SCHEDULE, &schedule.to_string()).await?;
+    let has_run = |node| async move {
+        list_runs(context, node)
+            .await?
+            .pop()
+            .map(drop)
+            .ok_or_else(|| io::Error::other("the schedule has not run yet"))
+    };
+    // A short run may be over before another node has taken the schedule from a paused one, so it begins with a run to check.
+    if period_s(context) == PERIODS_S[0] { context.retry(has_run).await } else { Ok(()) }
 }
 
 pub(super) async fn run(context: &Context) -> Report {
@@ -67,7 +76,7 @@ async fn observe(context: &Context, history: &mut History) {
         if let (span, Some(runs)) = context.call(node, list_runs(context, node)).await {
             history.listings.push((span, runs));
         }
-        context.sleep_ms(history.period_ms / 5..=history.period_ms / 3).await;
+        context.sleep_ms(history.period_ms / 3..=history.period_ms / 2).await;
     }
 }
 
@@ -79,7 +88,7 @@ async fn finish(context: &Context, history: &mut History) -> io::Result<()> {
         let schedule = context.http(node, Port::Http, "GET", SCHEDULE, "").await?.json()?;
         match schedule["state"]["runs"].as_array().is_some_and(Vec::is_empty) {
             true => list_runs(context, node).await,
-            false => Err(unexpected(schedule)),
+            false => Err(unexpected(&schedule["state"]["runs"])),
         }
     };
     let runs = context.retry(list_when_idle).await?;

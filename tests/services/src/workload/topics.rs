@@ -22,11 +22,11 @@ const SHORT_RETENTION: Duration = Duration::from_secs(6);
 const LONG_TOPIC: &str = "orders";
 const LONG_RETENTION: Duration = Duration::from_secs(1_800);
 
-/// The first messages follow each other at once. They are more than the members of a small group may have in flight.
-const BURST: usize = 4 * IN_FLIGHT_MAX;
+/// How many messages wait when the group subscribes: more than one member may have in flight.
+const BACKLOG: usize = IN_FLIGHT_MAX + 4;
 
 /// The probability that a member never acknowledges a delivery, while the run has time for the redelivery.
-const DROP_PROBABILITY: f64 = 0.03;
+const DROP_PROBABILITY: f64 = 0.05;
 
 /// How a subscriber acknowledges.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -91,28 +91,24 @@ impl Expiring for RetainedMessages<'_> {
             .map(|number| number.to_string())
     }
 
-    async fn read(&self, node: usize, number: &str) -> io::Result<bool> {
-        let mut connection = subscribe(self.0, node, &format!("{SHORT_TOPIC} FROM {number}")).await?;
-        // A subscription to an empty topic reports a loss only with the next message.
-        let line = match timeout(Duration::from_millis(200), connection.read_line()).await {
-            Ok(line) => line?,
-            Err(_) => {
-                publish(self.0, node, SHORT_TOPIC, "filler").await?;
-                connection.read_line().await?
-            }
-        };
-        match line.split(' ').collect::<Vec<_>>()[..] {
-            ["MSG", _, first, _] => Ok(first.strip_prefix('#') == Some(number)),
-            ["LOST", ..] => Ok(false),
-            _ => Err(unexpected(line)),
-        }
+    /// The client publishes a message only after the previous one is gone, so the topic's length tells.
+    async fn read(&self, node: usize, _number: &str) -> io::Result<bool> {
+        let listing = self.0.http(node, Port::Http, "GET", "/v1/pubsub", "").await?.json()?;
+        let topics = listing["kept"].as_array().ok_or_else(|| unexpected(&listing))?;
+        Ok(topics.iter().any(|topic| topic["topic"] == SHORT_TOPIC && topic["messages"] != 0))
     }
 }
 
 async fn run_delivery(context: &Context) -> Report {
     let (named, group) = (Subscriptions::default(), Subscriptions::default());
+    let node = context.pick_node();
+    let backlog = join_all((0..BACKLOG).map(|index| publish_numbered(context, node, index))).await;
     let publish_and_settle = async {
-        let publishes = publish_all(context).await;
+        let mut publishes = Publishes::from_iter(backlog);
+        while context.is_running() {
+            publishes.extend([publish_numbered(context, context.pick_node(), publishes.len()).await]);
+            context.sleep_ms(1_000..=2_500).await;
+        }
         let is_pending =
             |subscriptions| !delivery::undelivered(&publishes, &lock::<Vec<_>>(subscriptions)).is_empty();
         let deadline = context.duration + ACK_TIMEOUT + LIVENESS_TIMEOUT;
@@ -131,24 +127,17 @@ async fn run_delivery(context: &Context) -> Report {
     Report::merge([named, Report::of("consumer group", delivery::check_group(&publishes, &lock(&group)))])
 }
 
-async fn publish_all(context: &Context) -> Publishes {
-    let mut publishes = Publishes::new();
-    while context.is_running() {
-        let (node, payload) = (context.pick_node(), format!("message-{}", publishes.len()));
-        let (span, number) = context.call(node, publish(context, node, LONG_TOPIC, &payload)).await;
-        publishes.insert(payload, Publish { sent: span.sent, number });
-        if publishes.len() >= BURST {
-            context.sleep_ms(200..=800).await;
-        }
-    }
-    publishes
+async fn publish_numbered(context: &Context, node: usize, index: usize) -> (String, Publish) {
+    let payload = format!("message-{index}");
+    let (span, number) = context.call(node, publish(context, node, LONG_TOPIC, &payload)).await;
+    (payload, Publish { sent: span.sent, number })
 }
 
 /// Subscribes for a few seconds at a time, at random nodes.
 async fn run_subscriber(context: &Context, history: &Subscriptions) {
     let arguments = format!("{LONG_TOPIC} AS reader FROM 1");
     loop {
-        let (node, length) = (context.pick_node(), Duration::from_millis(context.random(1_000..=4_000)));
+        let (node, length) = (context.pick_node(), Duration::from_millis(context.random(2_000..=6_000)));
         if let Ok(ended) =
             timeout(length, consume(context, node, &arguments, Role::Subscriber, history)).await
         {
