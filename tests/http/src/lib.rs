@@ -3,11 +3,13 @@
 
 use bytes::Bytes;
 use client::{
-    BATCH_CONTENT_TYPE, EPOCH_HEADER, FORWARDED_HEADER, REQUEST_ID_HEADER, Request, Response, Transport,
-    TransportError,
+    BATCH_CONTENT_TYPE, EPOCH_HEADER, FORWARDED_HEADER, Listening, REQUEST_ID_HEADER, Request, Response,
+    Transport, TransportError,
 };
 use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::header::{CONTENT_TYPE, HOST, HeaderMap, RETRY_AFTER};
 use hyper::{Method, StatusCode};
@@ -27,6 +29,8 @@ pub struct Http {
     network: Arc<dyn Network>,
     /// Connections on which nothing is under way, by address.
     idle: Mutex<BTreeMap<String, Vec<Connection>>>,
+    /// Sent with every request.
+    headers: Vec<(&'static str, String)>,
 }
 
 /// A request as it goes over the wire.
@@ -66,7 +70,14 @@ fn no_answer(error: impl ToString) -> TransportError {
 impl Http {
     /// That of the host whose network this is.
     pub fn new(network: Arc<dyn Network>) -> Self {
-        Self { network, idle: Mutex::default() }
+        Self { network, idle: Mutex::default(), headers: Vec::new() }
+    }
+
+    /// Sends this header with every request.
+    #[must_use]
+    pub fn with_header(mut self, name: &'static str, value: &str) -> Self {
+        self.headers.push((name, value.to_owned()));
+        self
     }
 
     fn idle(&self) -> MutexGuard<'_, BTreeMap<String, Vec<Connection>>> {
@@ -90,21 +101,31 @@ impl Http {
         Ok(connection)
     }
 
-    /// Sends a request over a connection of its own for as long as that takes, and gives its answer back.
-    ///
-    /// # Errors
-    /// Says truthfully whether the request may have been sent.
-    pub async fn exchange(&self, message: &Message) -> Result<Reply, TransportError> {
+    /// Sends a request and waits for the head of its response.
+    async fn request(
+        &self,
+        message: &Message,
+    ) -> Result<(Connection, hyper::Response<Incoming>), TransportError> {
         let mut connection = self.connection(&message.address).await?;
         let mut request = hyper::Request::builder()
             .method(message.method.clone())
             .uri(&message.path)
             .header(HOST, &message.address);
-        for (name, value) in &message.headers {
+        for (name, value) in self.headers.iter().chain(&message.headers) {
             request = request.header(*name, value);
         }
         let request = request.body(Full::new(message.body.clone())).map_err(not_sent)?;
-        let (head, body) = connection.send_request(request).await.map_err(no_answer)?.into_parts();
+        let response = connection.send_request(request).await.map_err(no_answer)?;
+        Ok((connection, response))
+    }
+
+    /// Sends a request over a connection of its own for as long as that takes, and gives its answer back.
+    ///
+    /// # Errors
+    /// Says truthfully whether the request may have been sent.
+    pub async fn exchange(&self, message: &Message) -> Result<Reply, TransportError> {
+        let (mut connection, response) = self.request(message).await?;
+        let (head, body) = response.into_parts();
         let body = body.collect().await.map_err(no_answer)?.to_bytes();
         if connection.ready().await.is_ok() {
             self.idle().entry(message.address.clone()).or_default().push(connection);
@@ -162,6 +183,22 @@ impl Transport for Http {
         Box::pin(async move {
             let message = Message::of(&request);
             Ok(in_time(request.timeout, self.exchange(&message)).await?.into())
+        })
+    }
+
+    fn listen<'a>(
+        &'a self,
+        address: &'a str,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<Listening, TransportError>> {
+        Box::pin(async move {
+            let (address, path) = (address.to_owned(), path.to_owned());
+            let message =
+                Message { address, method: Method::GET, path, headers: Vec::new(), body: Bytes::new() };
+            // The connection is not used again: it closes when the body ends or is dropped.
+            let (_, response) = self.request(&message).await?;
+            let status = response.status().as_u16();
+            Ok((status, response.into_body().into_data_stream().map_err(no_answer).boxed()))
         })
     }
 }
