@@ -1,8 +1,13 @@
-//! Links the program with `entropy.c` in the place of the operating system's randomness; the library is left alone.
+//! Links the program with `entropy.c` in the place of the operating system's randomness, and with `seal.c` in front of its
+//! sockets and clocks; the library is left alone.
+
+const SOURCES: [&str; 2] = ["src/entropy.c", "src/seal.c"];
 
 fn main() {
-    println!("cargo::rerun-if-changed=src/entropy.c");
-    for object in cc::Build::new().file("src/entropy.c").compile_intermediates() {
+    for source in SOURCES {
+        println!("cargo::rerun-if-changed={source}");
+    }
+    for object in cc::Build::new().files(SOURCES).compile_intermediates() {
         println!("cargo::rustc-link-arg-bins={}", object.display());
     }
 }

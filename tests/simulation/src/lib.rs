@@ -34,6 +34,11 @@
 //! requests and connections. One node joins at most, and one leaves. A scan is checked key by key, and keys that it
 //! leaves out are not missed.
 //!
+//! # Services
+//!
+//! All of the above runs the store alone. [`services`] is a second mode, in which nodes run all services and each has a
+//! runtime of its own, so that a pause stops its timers, too.
+//!
 //! # Whether it would notice
 //!
 //! [`mutants`] leaves out one guarantee of the product after the other, and a run must fail: see
@@ -55,6 +60,7 @@ pub mod plan;
 pub mod report;
 pub mod run;
 pub mod sentinel;
+pub mod services;
 pub mod sweep;
 pub mod trace;
 pub mod walkers;

@@ -6,7 +6,8 @@ use raftstore::mutation::Mutation;
 use simulation::mutants::{self, Hunt, table};
 use simulation::plan::Plan;
 use simulation::report::{Check, Violation};
-use simulation::sweep::{ENTROPY, Sweep, child, row};
+use simulation::services::{self, PauseKind, SEALED, Scenario};
+use simulation::sweep::{ENTROPY, Sweep, child, row, services_row};
 use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -48,8 +49,21 @@ struct Cli {
     /// Writes what was found of mutations into their table on this page in Markdown
     #[arg(long, requires = "mutation", conflicts_with = "seed", value_name = "PATH")]
     page: Option<PathBuf>,
-    /// Prints its report as JSON
-    #[arg(long, requires = "seed", conflicts_with = "trace")]
+    /// Runs all services under wrong clocks and pauses, in place of the store under its faults. The longest pause is half
+    /// of --seconds, and at most 60 s
+    #[arg(long, conflicts_with_all = ["mutation", "lying_disks"])]
+    services: bool,
+    /// The kinds of pauses to choose from
+    #[arg(
+        long,
+        requires = "services",
+        value_name = "KINDS",
+        value_delimiter = ',',
+        default_value = "stop,suspend,freeze"
+    )]
+    pauses: Vec<PauseKind>,
+    /// Prints its report as JSON, in the last line
+    #[arg(long, requires = "seed")]
     json: bool,
 }
 
@@ -80,9 +94,13 @@ fn run(cli: &Cli, seed: u64) -> anyhow::Result<bool> {
         Some([one]) => Some(*one),
         Some(_) => bail!("--seed takes one mutation, not all"),
     };
-    let plan =
-        Plan { lying_disks: cli.lying_disks, mutation, ..Plan::new(seed, Duration::from_secs(cli.seconds)) };
-    let mut report = simulation::run::run(plan, cli.trace)?;
+    let duration = Duration::from_secs(cli.seconds);
+    let mut report = if cli.services {
+        services::run(Scenario { seed, duration, pause_kinds: cli.pauses.clone() }, cli.trace)?
+    } else {
+        let plan = Plan { lying_disks: cli.lying_disks, mutation, ..Plan::new(seed, duration) };
+        simulation::run::run(plan, cli.trace)?
+    };
     let panics = std::mem::take(&mut *PANICS.lock().unwrap_or_else(PoisonError::into_inner));
     report.violations.extend(panics.into_iter().map(|panic| Violation::new(Check::Panic, panic)));
     let mut out = std::io::stdout();
@@ -90,22 +108,29 @@ fn run(cli: &Cli, seed: u64) -> anyhow::Result<bool> {
         serde_json::to_writer(&out, &report)?;
         writeln!(out)?;
     } else {
-        writeln!(out, "{}\ntrace {} over {} events", row(&report), report.trace_hash, report.events)?;
+        writeln!(out, "{}", if cli.services { services_row(&report) } else { row(&report) })?;
+        for (kind, count) in &report.checked {
+            writeln!(out, "{count:>16} {kind}")?;
+        }
+        writeln!(out, "trace {} over {} events", report.trace_hash, report.events)?;
     }
     Ok(report.violations.is_empty())
 }
 
 fn main() -> anyhow::Result<ExitCode> {
     let cli = Cli::parse();
+    let is_set = |variable| std::env::var_os(variable).is_some();
     let well = match cli.seed {
-        Some(seed) if std::env::var_os(ENTROPY).is_some() => run(&cli, seed)?,
+        Some(seed) if is_set(ENTROPY) && (is_set(SEALED) || !cli.services) => run(&cli, seed)?,
         Some(seed) => {
             let program = std::env::current_exe()?;
-            let status = child(&program, seed).args(std::env::args_os().skip(1)).status()?;
+            let mut command = child(&program, seed);
+            command.args(std::env::args_os().skip(1)).envs(cli.services.then_some((SEALED, "1")));
+            let status = command.status()?;
             return Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         None => {
-            let Cli { first, seeds, seconds, processes, mutation, page, .. } = cli;
+            let Cli { first, seeds, seconds, processes, mutation, page, services, pauses, .. } = cli;
             if let Some(Mutations(named)) = mutation {
                 let found = Hunt { first, seeds, seconds }.run(&named).context("the hunt was cut short")?;
                 write!(std::io::stdout(), "\n{}", table(&found))?;
@@ -120,7 +145,8 @@ fn main() -> anyhow::Result<ExitCode> {
                 found.iter().all(|found| found.caught.is_some())
             } else {
                 let sweep = Sweep { first, seeds, seconds, processes };
-                sweep.run().context("the sweep was cut short")?.is_empty()
+                let failed = if services { sweep.run_services(&pauses) } else { sweep.run() };
+                failed.context("the sweep was cut short")?.is_empty()
             }
         }
     };

@@ -22,6 +22,8 @@ pub struct Report {
     pub answered: u64,
     /// How often each kind of fault happened.
     pub faults: BTreeMap<String, u64>,
+    /// How many checks of each kind the model of the services made; empty for the store alone.
+    pub checked: BTreeMap<String, u64>,
     /// How long it was, the rest at the end included, in simulated milliseconds.
     pub simulated_ms: u64,
     /// What was seen that must not be; empty where all is well.
@@ -60,6 +62,10 @@ pub enum Check {
     Fairness,
     /// Keys with a time to live go in time.
     Expiry,
+    /// Services keep their promises, as the crate `service-model` states them.
+    Services,
+    /// The model of the services has made enough checks of each kind; a longer run makes more.
+    Coverage,
     /// What clients ask is not refused.
     Refusals,
     /// A node that was killed starts again.
@@ -92,6 +98,8 @@ impl Check {
             Self::ReadYourWrites => "clients see their own writes",
             Self::Fairness => "writers get their turn",
             Self::Expiry => "keys expire in time",
+            Self::Services => "services",
+            Self::Coverage => "enough checks",
             Self::Refusals => "no refusals",
             Self::Start => "nodes start again",
             Self::Stop => "nodes stop for a reason",

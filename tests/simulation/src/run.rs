@@ -20,7 +20,7 @@ use checker::{Core, End, History, Limits, Verdict, check};
 use hyper::Method;
 use raftstore::mutation::Mutation;
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -62,11 +62,17 @@ const STACK_BYTES: usize = 8 << 20;
 /// # Panics
 /// Where the simulation itself does; a panic in one of its tasks is theirs.
 pub fn run(plan: Plan, prints: bool) -> std::io::Result<Report> {
-    let run = move || {
+    on_own_thread(move || {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
         Ok(runtime.block_on(simulate(plan, prints)))
-    };
+    })
+}
+
+/// Calls `run` on a new thread; [`run`] says why.
+pub(crate) fn on_own_thread(
+    run: impl FnOnce() -> std::io::Result<Report> + Send + 'static,
+) -> std::io::Result<Report> {
     let thread = std::thread::Builder::new().name("simulation".into()).stack_size(STACK_BYTES).spawn(run)?;
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
@@ -105,6 +111,7 @@ async fn simulate(plan: Plan, prints: bool) -> Report {
         operations,
         answered,
         faults: fleet.tally.counts(),
+        checked: BTreeMap::new(),
         simulated_ms: trace.now_ns() / 1_000_000,
         violations: fleet.violations.list(),
     }

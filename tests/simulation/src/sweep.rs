@@ -3,6 +3,7 @@
 
 use crate::lock;
 use crate::report::{Check, Report, Violation};
+use crate::services::PauseKind;
 use raftstore::mutation::Mutation;
 use std::io::{self, Write};
 use std::path::Path;
@@ -17,6 +18,9 @@ pub const ENTROPY: &str = "SIMULATION_ENTROPY";
 
 /// What the columns of a [`row`] are.
 pub const HEAD: &str = "    SEED     OPS ANSWERED    EVENTS   SIM S  VERDICT AND FAULTS";
+
+/// What the columns of a [`services_row`] are.
+pub const SERVICES_HEAD: &str = "    SEED  CHECKS    EVENTS   SIM S  VERDICT AND FAULTS";
 
 /// A process in which `seed` can be run.
 pub fn child(program: &Path, seed: u64) -> Command {
@@ -44,10 +48,24 @@ impl Sweep {
     /// # Errors
     /// Where this program cannot be started, or nothing can be printed.
     pub fn run(self) -> io::Result<Vec<u64>> {
+        self.run_with(&[], HEAD, row)
+    }
+
+    /// The same with all services, under pauses of these kinds.
+    ///
+    /// # Errors
+    /// As [`run`](Self::run).
+    pub fn run_services(self, pause_kinds: &[PauseKind]) -> io::Result<Vec<u64>> {
+        let pauses = pause_kinds.iter().flat_map(|kind| ["--pauses", kind.name()]);
+        let arguments: Vec<&str> = pauses.chain(["--services"]).collect();
+        self.run_with(&arguments, SERVICES_HEAD, services_row)
+    }
+
+    fn run_with(self, arguments: &[&str], head: &str, row: fn(&Report) -> String) -> io::Result<Vec<u64>> {
         let program = std::env::current_exe()?;
         let (next, failed) = (AtomicU64::new(0), Mutex::new(Vec::new()));
         let began = Instant::now();
-        writeln!(io::stdout(), "{HEAD}")?;
+        writeln!(io::stdout(), "{head}")?;
         let worker = || -> io::Result<()> {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
@@ -55,7 +73,7 @@ impl Sweep {
                     return Ok(());
                 }
                 let seed = self.first + number;
-                let report = one(&program, seed, self.seconds, None)?;
+                let report = one_with(&program, seed, self.seconds, arguments)?;
                 writeln!(io::stdout(), "{}", row(&report))?;
                 if !report.violations.is_empty() {
                     lock(&failed).push(seed);
@@ -91,11 +109,15 @@ impl Sweep {
 /// # Errors
 /// Where this program cannot be started.
 pub fn one(program: &Path, seed: u64, seconds: u64, mutation: Option<Mutation>) -> io::Result<Report> {
-    let mut command = child(program, seed);
-    command.args(["--seed", &seed.to_string(), "--seconds", &seconds.to_string(), "--json"]);
-    if let Some(mutation) = mutation {
-        command.args(["--mutation", mutation.name()]);
+    match mutation {
+        Some(mutation) => one_with(program, seed, seconds, &["--mutation", mutation.name()]),
+        None => one_with(program, seed, seconds, &[]),
     }
+}
+
+fn one_with(program: &Path, seed: u64, seconds: u64, arguments: &[&str]) -> io::Result<Report> {
+    let mut command = child(program, seed);
+    command.args(["--seed", &seed.to_string(), "--seconds", &seconds.to_string(), "--json"]).args(arguments);
     let output = command.stdin(Stdio::null()).output()?;
     Ok(serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
         let said = String::from_utf8_lossy(&output.stderr);
@@ -106,13 +128,22 @@ pub fn one(program: &Path, seed: u64, seconds: u64, mutation: Option<Mutation>) 
 
 /// A run in one line, and a line for each violation.
 pub fn row(report: &Report) -> String {
-    let Report { seed, operations, answered, events, simulated_ms, .. } = report;
+    format!("{:>8} {:>7} {:>8} {}", report.seed, report.operations, report.answered, outcome(report))
+}
+
+/// The same for a run with services.
+pub fn services_row(report: &Report) -> String {
+    format!("{:>8} {:>7} {}", report.seed, report.checked.values().sum::<u64>(), outcome(report))
+}
+
+/// The columns that both kinds of rows end with.
+fn outcome(report: &Report) -> String {
+    let Report { events, simulated_ms, .. } = report;
     let faults: Vec<String> = report.faults.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
     let verdict = if report.violations.is_empty() { "ok" } else { "FAILED" };
     let seconds = simulated_ms / 1_000;
     let faults = faults.join(", ");
-    let mut row =
-        format!("{seed:>8} {operations:>7} {answered:>8} {events:>9} {seconds:>7}  {verdict}  {faults}");
+    let mut row = format!("{events:>9} {seconds:>7}  {verdict}  {faults}");
     for violation in &report.violations {
         row.push_str("\n         ");
         row.push_str(&violation.to_string());

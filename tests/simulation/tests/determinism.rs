@@ -1,6 +1,7 @@
 //! The program itself: whether a run is repeated by its seed, and whether it would notice.
 
 mod child;
+mod services;
 
 use child::run;
 

@@ -59,7 +59,9 @@ impl Modules {
                 [] => break,
                 [Token::Sign('#'), behind @ ..] if behind.first() == Some(&Token::Sign('[')) => {
                     let (attribute, behind) = bracketed(behind);
-                    if is_for_tests(attribute) { behind_item(behind) } else { behind }
+                    // A module with a `path` is another crate's file, and is checked there.
+                    let is_foreign = matches!(attribute, [Token::Name(name), ..] if name == "path");
+                    if is_foreign || is_for_tests(attribute) { behind_item(behind) } else { behind }
                 }
                 [Token::Sign('{'), behind @ ..] => {
                     depth += 1;

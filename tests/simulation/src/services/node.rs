@@ -1,0 +1,99 @@
+//! A node with all services on a simulated machine, assembled as `flotilla server` does it.
+
+use super::catalog;
+use super::inside::Inside;
+use super::machine::Machine;
+use super::sockets::{DatagramNetwork, SimulatedSockets};
+use crate::fleet::host;
+use kvserver::{Mount, Node, NodeConfig, Parts};
+use proto::{Level, PROGRAM_HEADER};
+use raftstore::{Clock, Network, SimulatedDisk};
+use service_host::{Access, Environment, Failure, Guard, LogTail, NodeContext, Services};
+use simulated_http::Http;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use traces::Tracer;
+
+/// How long a new cluster may take to elect its leaders.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What a node runs on.
+#[derive(Clone)]
+pub(super) struct Hardware {
+    pub(super) machine: Machine,
+    pub(super) disk: SimulatedDisk,
+    pub(super) network: Arc<dyn Network>,
+    pub(super) datagrams: DatagramNetwork,
+}
+
+/// Starts a node, and its services once it is ready. Called on the node's machine.
+pub(super) async fn start(config: NodeConfig, hardware: Hardware) -> Result<(Node, Services), Failure> {
+    let (mount, services) = mount(&config, &hardware)?;
+    let parts = Parts {
+        disk: Some(Arc::new(hardware.disk)),
+        network: hardware.network.clone(),
+        clients: hardware.network,
+        clock: Arc::new(hardware.machine),
+        mount: Some(mount),
+        ..Parts::default()
+    };
+    let node = Node::start_from(config, parts).await?;
+    let services = services.await?;
+    node.ready(READY_TIMEOUT).await?;
+    node.reaches(Level::SPACES).await;
+    services.start().await;
+    Ok((node, services))
+}
+
+/// What assembles the services when the node starts, and the receiver of them.
+fn mount(config: &NodeConfig, hardware: &Hardware) -> Result<(Mount, oneshot::Receiver<Services>), Failure> {
+    let (node, http_config) = (config.node, config.http.clone());
+    let client_config =
+        client::Config { seeds: vec![config.http_listen.clone()], ..client::Config::default() };
+    // Only `Host::http` returns it, and it cannot connect in a sealed process.
+    let http = client::Http::new(&client_config)?;
+    let transport = Arc::new(Http::new(hardware.network.clone()).with_header(PROGRAM_HEADER, "node"));
+    let sockets =
+        SimulatedSockets { streams: hardware.network.clone(), datagrams: hardware.datagrams.clone() };
+    let clock = hardware.machine.clone();
+    let environment = Environment::default()
+        .with_wall_clock(Arc::new(move || clock.now_ms()))
+        .with_sockets(Arc::new(sockets))
+        .with_transport(transport.clone());
+    let (sender, receiver) = oneshot::channel();
+    let mount = move |frontend: Arc<dyn kvserver::Service>| {
+        let client = |creates_spaces| {
+            let inside = (frontend.clone(), Tracer::default());
+            Inside::client(node, inside, transport.clone(), client_config.clone(), creates_spaces)
+        };
+        let context = NodeContext {
+            node,
+            client: client(false),
+            founder: client(true),
+            log: Arc::new(LogTail::new(1)),
+            playground: None,
+            http,
+            access: Access::default(),
+            tls: Arc::default(),
+        };
+        let enabled = catalog::all().into_iter().map(|service| {
+            let settings = catalog::settings(&*service, &host(node.0));
+            (service, settings)
+        });
+        let environment = environment.with_guard(guard(kvserver::Guard::new(&http_config, frontend)));
+        let (services, router) = Services::assemble_with(environment, context, enabled);
+        // The receiver is gone only if the start was given up.
+        drop(sender.send(services));
+        router
+    };
+    Ok((Box::new(mount), receiver))
+}
+
+fn guard(guard: kvserver::Guard) -> Arc<Guard> {
+    let guard = Arc::new(guard);
+    Arc::new(move |head| {
+        let guard = guard.clone();
+        Box::pin(async move { guard.admit(head).await })
+    })
+}

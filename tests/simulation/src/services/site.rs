@@ -1,0 +1,16 @@
+//! The site that the model asks the web server for.
+
+use client::Client;
+use service_host::{Failure, Service};
+
+/// What the site shows at `/`.
+pub(super) const PAGE: &str = "<p>simulated</p>";
+
+/// Publishes the site as `flotilla web publish` does. That reads a real folder, on the calling thread.
+pub(super) async fn publish(client: Client) -> Result<(), Failure> {
+    let folder = tempfile::tempdir()?;
+    std::fs::write(folder.path().join("index.html"), PAGE)?;
+    let command = service_web::Web.command().ok_or("the web server has no command")?;
+    let words = vec!["publish".to_owned(), folder.path().display().to_string()];
+    command.run(client, words).await.map(drop)
+}
