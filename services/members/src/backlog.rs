@@ -32,14 +32,12 @@ pub(crate) struct Backlog {
     /// Datagrams that are read before this count as having arrived at `paused_at`.
     drained_at: Instant,
     paused_at: Option<Instant>,
-    /// The number of the last pause of unknown length.
-    unmeasured_pause: u64,
 }
 
 impl Backlog {
     pub(crate) fn new(pauses: u64) -> Self {
         let now = Instant::now();
-        Self { pauses, last_running: now, drained_at: now, paused_at: None, unmeasured_pause: 0 }
+        Self { pauses, last_running: now, drained_at: now, paused_at: None }
     }
 
     /// Notes that the process runs, and dates a datagram that is read now. The clock is read on both sides of `pause_count`,
@@ -48,7 +46,7 @@ impl Backlog {
         let (before, pauses, after) = (Instant::now(), pause_count(), Instant::now());
         if pauses != self.pauses {
             if after - self.last_running < PAUSE_MIN {
-                (self.paused_at, self.unmeasured_pause) = (None, pauses);
+                self.paused_at = None;
             } else if self.last_running >= self.drained_at {
                 self.paused_at = Some(self.last_running);
             }
@@ -59,7 +57,8 @@ impl Backlog {
         Arrival { read_at: before, earliest, pauses }
     }
 
-    /// How long a heartbeat is certainly still valid; `None` if its `ttl` may have passed.
+    /// How long a heartbeat is certainly still valid; `None` if its `ttl` may have passed. That includes every heartbeat
+    /// read before the last pause was counted: the host may count a pause only after the socket has been emptied.
     pub(crate) fn time_left(
         &mut self,
         arrival: Arrival,
@@ -67,7 +66,7 @@ impl Backlog {
         pause_count: impl FnOnce() -> u64,
     ) -> Option<Duration> {
         self.observe(pause_count);
-        let earliest = arrival.earliest.filter(|_| arrival.pauses >= self.unmeasured_pause)?;
+        let earliest = arrival.earliest.filter(|_| arrival.pauses == self.pauses)?;
         ttl.checked_sub(earliest.elapsed())
     }
 }
@@ -86,7 +85,7 @@ mod tests {
 
     const TTL: Duration = Duration::from_secs(10);
 
-    /// A heartbeat that is read right after a pause, or was queued before it, is as old as the pause.
+    /// A heartbeat that is read right after a pause is as old as the pause, and one read before it is not valid.
     #[tokio::test(start_paused = true)]
     async fn heartbeats_age_with_a_pause() {
         let mut backlog = Backlog::new(0);
@@ -94,9 +93,8 @@ mod tests {
         advance(Duration::from_secs(3)).await;
         let waited = backlog.observe(|| 1);
         assert_eq!((queued.is_delayed(), waited.is_delayed()), (false, true));
-        for arrival in [queued, waited] {
-            assert_eq!(backlog.time_left(arrival, TTL, || 1), Some(Duration::from_secs(7)));
-        }
+        assert_eq!(backlog.time_left(waited, TTL, || 1), Some(Duration::from_secs(7)));
+        assert_eq!(backlog.time_left(queued, TTL, || 1), None);
         // A second pause begins before the socket is empty.
         advance(Duration::from_secs(8)).await;
         let waited = backlog.observe(|| 2);

@@ -22,9 +22,23 @@ const WRITE_GRACE: Duration = Duration::from_millis(500);
 
 /// Has everybody see who was heard from.
 pub(crate) async fn note(ear: &Ear, host: &Host) -> Result<(), Failure> {
+    // Slow writes must not look like a pause.
+    let tick = async {
+        loop {
+            ear.backlog().observe(|| host.pause_count());
+            sleep(PACE).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        never = tick => never,
+        never = write_renewals(ear, host) => never,
+    }
+}
+
+async fn write_renewals(ear: &Ear, host: &Host) -> Result<(), Failure> {
     let client = &host.space();
     loop {
-        ear.backlog().observe(|| host.pause_count());
         let renewals = ear.beats().news(Instant::now());
         let renew = async |renewal: Renewal| {
             if let Err(error) = note_one(client, ear, host, &renewal).await {
@@ -60,6 +74,8 @@ async fn note_one(client: &Client, ear: &Ear, host: &Host, renewal: &Renewal) ->
         let Some(left) = time_left() else { return Ok(()) };
         // A TTL would start when the write is applied, however late. A lease has started by the second check.
         let lease = client.lease_near(&key, left + WRITE_GRACE).await?;
+        // This makes the host count a pause that no local clock has shown.
+        host.fresh_time().await?;
         if time_left().is_none() {
             return Ok(());
         }

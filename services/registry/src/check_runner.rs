@@ -82,6 +82,11 @@ impl CheckRunner {
 
     /// Stores a probe's result, unless the check has changed since the probe began.
     async fn store(&mut self, finding: Finding, fence: LeaseId) -> Result<bool, Error> {
+        if finding.status == Status::Critical {
+            // A pause that no local clock shows may have broken the probe's connection. This makes the host count it and drop
+            // the runner.
+            self.context.registry.client.fresh_time().await?;
+        }
         let before_probe = self.known.1;
         let Some(state) = self.read().await?.filter(|_| self.known.1 == before_probe) else {
             return Ok(false);
@@ -103,11 +108,12 @@ impl CheckRunner {
             return Ok(true);
         };
         let registry = &self.context.registry;
-        let now = registry.client.time().await?;
         let Some(since_ms) = state.critical_since_ms() else {
-            self.critical_since_ms = Some(now.latest_ms());
-            return registry.mark_critical(&state, now.latest_ms(), fence).await;
+            let now_ms = registry.client.fresh_time().await?.latest_ms();
+            self.critical_since_ms = Some(now_ms);
+            return registry.mark_critical(&state, now_ms, fence).await;
         };
+        let now = registry.client.time().await?;
         self.critical_since_ms = Some(since_ms);
         if previous_since_ms != Some(since_ms) || !now.has_passed(since_ms.saturating_add(gone_after_ms)) {
             return Ok(true);
