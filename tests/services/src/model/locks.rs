@@ -36,10 +36,10 @@ impl Hold {
 }
 
 /// Checks that the holds of each lock do not overlap, and that fencing tokens rise from one to the next.
-pub(crate) fn check(holds: &[Hold]) -> Verdict {
+pub(crate) fn check(holds: &[Hold], handovers_min: usize) -> Verdict {
     let mut holds: Vec<&Hold> = holds.iter().filter(|hold| hold.from < hold.until).collect();
     holds.sort_by_key(|hold| hold.from);
-    let (mut verdict, mut handovers) = (Verdict::default(), 0);
+    let (mut verdict, mut handovers) = (Verdict::default().with_count("holds", holds.len(), 1), 0);
     // For each lock, the hold that ends last among those that have begun.
     let mut latest = BTreeMap::<&str, &Hold>::new();
     for hold in holds {
@@ -61,13 +61,17 @@ pub(crate) fn check(holds: &[Hold]) -> Verdict {
         }
         latest.insert(lock, hold);
     }
-    verdict.with_count("changes of holder", handovers, 1)
+    verdict.with_count("changes of holder", handovers, handovers_min)
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::fixtures::*;
     use super::*;
+
+    fn check(holds: &[Hold]) -> Verdict {
+        super::check(holds, 1)
+    }
 
     fn hold(lock: &str, from_ms: u64, until_ms: u64) -> Hold {
         let holder = format!("client-{from_ms}");

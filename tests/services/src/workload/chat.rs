@@ -17,11 +17,15 @@ const NAMES: [(&str, u32); 2] = [("ann", 2), ("bob", 14)];
 pub(super) async fn run(context: &Context) -> Report {
     let people = NAMES.iter().flat_map(|name| (0..context.node_count).map(move |node| (*name, node)));
     let people: Vec<_> = people.map(|(name, node)| contend(context, name, node)).collect();
-    Report::of("chat names", locks::check(&join_all(people).await.concat()))
+    let (holds, refusals): (Vec<_>, Vec<usize>) = join_all(people).await.into_iter().unzip();
+    // A paused node keeps its names for 10 s, so a short run may see none change hands.
+    let verdict = locks::check(&holds.concat(), (context.duration.as_secs() / 60) as usize);
+    Report::of("chat names", verdict.with_count("refused claims", refusals.iter().sum(), 1))
 }
 
-async fn contend(context: &Context, (name, messages_max): (&str, u32), node: usize) -> Vec<Hold> {
-    let (mut holds, mut visits) = (Vec::new(), 0);
+/// Returns the holds of one node's people, and how often the chat refused them the name.
+async fn contend(context: &Context, (name, messages_max): (&str, u32), node: usize) -> (Vec<Hold>, usize) {
+    let (mut holds, mut visits, mut refusals) = (Vec::new(), 0, 0);
     while context.is_running() {
         context.sleep_ms(500..=3_000).await;
         visits += 1;
@@ -30,26 +34,28 @@ async fn contend(context: &Context, (name, messages_max): (&str, u32), node: usi
         // Requests have no timeout of their own: a person at a paused node stays connected, and continues after the pause.
         let visit = visit(context, node, (name, &person), messages, &mut accepted);
         if let Ok(ended) = timeout_at(context.origin + context.duration, visit).await {
-            context.ok(node, ended);
+            refusals += usize::from(context.ok(node, ended) == Some(false));
         }
         holds.extend(Hold::of_messages(name, &person, &accepted));
     }
-    holds
+    (holds, refusals)
 }
 
-/// Claims the name, and records each message that the room accepts under it.
+/// Claims the name, and records each message that the room accepts under it; false if another person has the name.
 async fn visit(
     context: &Context,
     node: usize,
     (name, person): (&str, &str),
     messages: u32,
     accepted: &mut Vec<Span>,
-) -> io::Result<()> {
+) -> io::Result<bool> {
     let mut connection = context.connect(node, Port::Chat).await?;
     connection.read_line().await?;
     connection.write_line(name).await?;
-    if connection.read_line().await?.starts_with('!') {
-        return Ok(());
+    match connection.read_line().await? {
+        line if line.starts_with("! bad_request") => return Ok(false),
+        line if line.starts_with('!') => return Err(unexpected(line)),
+        _ => {}
     }
     // One room for each name: writers at several nodes slow each other down in a shared one.
     connection.write_line(&format!("/join room-{name}")).await?;
@@ -63,7 +69,7 @@ async fn visit(
         await_echo(&mut connection, &format!("<{name}> {text}")).await?;
         accepted.push(Span { sent, received: context.now() });
     }
-    Ok(())
+    Ok(true)
 }
 
 async fn await_echo(connection: &mut Connection, echo: &str) -> io::Result<()> {

@@ -27,7 +27,7 @@ pub(super) async fn run(context: &Context) -> Report {
     let clients =
         (0..LOCKS * CLIENTS_PER_LOCK).map(|client| contend(context, format!("lock-{}", client % LOCKS)));
     let (sessions, holds) = join(run_renewed(context, &Sessions(context)), join_all(clients)).await;
-    Report::merge([sessions, Report::of("Consul locks", locks::check(&holds.concat()))])
+    Report::merge([sessions, Report::of("Consul locks", locks::check(&holds.concat(), 1))])
 }
 
 /// Creates a session and returns its id.

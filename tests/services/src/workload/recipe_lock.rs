@@ -15,7 +15,7 @@ const TTL: Duration = Duration::from_secs(4);
 
 pub(super) async fn run(context: &Context) -> Report {
     let holds = join_all((0..context.node_count).map(|node| contend(context, node))).await;
-    Report::of("recipe lock", locks::check(&holds.concat()))
+    Report::of("recipe lock", locks::check(&holds.concat(), 1))
 }
 
 async fn contend(context: &Context, node: usize) -> Vec<Hold> {

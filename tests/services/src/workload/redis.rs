@@ -50,7 +50,7 @@ pub(super) async fn run_expiry(context: &Context) -> Report {
 
 pub(super) async fn run_locks(context: &Context) -> Report {
     let holds = join_all((0..LOCK_CLIENTS).map(|client| contend(context, client))).await;
-    Report::of("Redis lock", locks::check(&holds.concat()))
+    Report::of("Redis lock", locks::check(&holds.concat(), 1))
 }
 
 impl Expiring for Strings<'_> {

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::time::{timeout, timeout_at};
 
 const SHORT_TOPIC: &str = "recent";
-const SHORT_RETENTION: Duration = Duration::from_secs(6);
+const SHORT_RETENTION: Duration = Duration::from_secs(8);
 
 const LONG_TOPIC: &str = "orders";
 const LONG_RETENTION: Duration = Duration::from_secs(1_800);
@@ -101,6 +101,8 @@ impl Expiring for RetainedMessages<'_> {
 
 async fn run_delivery(context: &Context) -> Report {
     let (named, group) = (Subscriptions::default(), Subscriptions::default());
+    // The backlog delays all publishes for a while, so the first message of the other topic goes ahead.
+    context.sleep_ms(1_000..=1_500).await;
     let node = context.pick_node();
     let backlog = join_all((0..BACKLOG).map(|index| publish_numbered(context, node, index))).await;
     let publish_and_settle = async {
