@@ -2,7 +2,7 @@
 
 use crate::bus::Bus;
 use crate::interest::Interest;
-use crate::queue::{Bounds, Heard, Queue};
+use crate::queue::{Bounds, ByteBudget, Heard, Queue};
 use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;
@@ -17,7 +17,12 @@ pub struct Ear {
 impl Bus {
     /// Somebody who listens, and wants nothing yet.
     pub fn listen(self: &Arc<Self>, bounds: Bounds) -> Ear {
-        let queue = Arc::new(Queue::new(bounds));
+        self.listen_within(bounds, Arc::new(ByteBudget::new(usize::MAX)))
+    }
+
+    /// Like [`listen`](Self::listen), with a queue that also counts against `budget`.
+    pub fn listen_within(self: &Arc<Self>, bounds: Bounds, budget: Arc<ByteBudget>) -> Ear {
+        let queue = Arc::new(Queue::new(bounds, budget));
         Ear { id: self.add(queue.clone()), bus: self.clone(), queue }
     }
 }
@@ -46,6 +51,13 @@ impl Ear {
                 Ok(None) => self.queue.ready.notified().await,
                 Err(()) => return None,
             }
+        }
+    }
+
+    /// Waits until [`next`](Self::next) would return at once, and leaves the message in the queue.
+    pub async fn readable(&self) {
+        while self.queue.is_idle() {
+            self.queue.ready.notified().await;
         }
     }
 

@@ -9,6 +9,7 @@
 
 mod bus;
 mod ear;
+mod escape;
 mod feed;
 mod interest;
 mod link;
@@ -20,13 +21,17 @@ mod routes;
 
 pub use bus::Bus;
 pub use ear::Ear;
+pub use escape::escape_controls;
 pub use interest::{Interest, is_closed, is_own};
 pub use message::Message;
 pub use parting::part;
 pub use pattern::matches;
-pub use queue::{Bounds, Heard, Policy};
+pub use queue::{Bounds, ByteBudget, Heard, Policy};
 
 use service_host::{Host, Parts, Right, Routes, Service, Task};
+
+/// The most bytes in the list of all topics, patterns and groups that one node subscribes to.
+const INTEREST_BYTES_MAX: usize = 16 << 20;
 
 /// The service, which `flotilla/src/services.rs` lists.
 #[derive(Clone, Copy, Debug)]
@@ -38,12 +43,12 @@ impl Service for Messages {
     }
 
     fn parts(&self, _host: &Host) -> Parts {
-        // Only nodes ask this of each other.
-        let routes = Routes::new().get("/feeds/{feed}", Right::Read, routes::listen).post(
-            "/feeds/{feed}",
-            Right::Read,
-            routes::want,
-        );
-        Parts::new().routes(routes).task(Task::on_every_node("links", link::keep))
+        // Only nodes ask this of each other. A feed can join consumer groups, so a token that only reads may not have one.
+        let routes = Routes::new()
+            .get("/feeds/{feed}", Right::Write, routes::listen)
+            .post("/feeds/{feed}", Right::Write, routes::want)
+            .body_bytes_max(INTEREST_BYTES_MAX);
+        // The links decide nothing, and a restart would drop the messages that wait in them.
+        Parts::new().routes(routes).task(Task::on_every_node("links", link::keep).surviving_pauses())
     }
 }

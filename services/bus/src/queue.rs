@@ -3,6 +3,7 @@
 use crate::interest::Interest;
 use crate::message::Message;
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
@@ -33,6 +34,20 @@ impl Default for Bounds {
     }
 }
 
+/// A bound on the bytes in several queues together. A queue that would exceed it applies its [`Policy`].
+#[derive(Debug)]
+pub struct ByteBudget {
+    bytes_max: usize,
+    bytes: AtomicUsize,
+}
+
+impl ByteBudget {
+    /// A budget of which nothing is used.
+    pub fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, bytes: AtomicUsize::new(0) }
+    }
+}
+
 /// What an ear hears.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Heard {
@@ -45,6 +60,7 @@ pub enum Heard {
 #[derive(Debug)]
 pub(crate) struct Queue {
     bounds: Bounds,
+    budget: Arc<ByteBudget>,
     waiting: Mutex<Waiting>,
     pub(crate) ready: Notify,
 }
@@ -62,8 +78,8 @@ fn weight(message: &Message) -> usize {
 }
 
 impl Queue {
-    pub(crate) fn new(bounds: Bounds) -> Self {
-        Self { bounds, waiting: Mutex::default(), ready: Notify::new() }
+    pub(crate) fn new(bounds: Bounds, budget: Arc<ByteBudget>) -> Self {
+        Self { bounds, budget, waiting: Mutex::default(), ready: Notify::new() }
     }
 
     fn lock(&self) -> MutexGuard<'_, Waiting> {
@@ -76,16 +92,15 @@ impl Queue {
             return;
         }
         waiting.bytes += weight(message);
+        self.budget.bytes.fetch_add(weight(message), Relaxed);
         waiting.messages.push_back((interest.clone(), message.clone()));
-        while waiting.messages.len() > self.bounds.messages
-            || (waiting.bytes > self.bounds.bytes && waiting.messages.len() > 1)
-        {
+        while self.is_overfull(&waiting) {
             if self.bounds.policy == Policy::Disconnect {
+                self.budget.bytes.fetch_sub(waiting.bytes, Relaxed);
                 *waiting = Waiting { is_over: true, ..Waiting::default() };
                 break;
             }
-            let oldest = waiting.messages.pop_front();
-            waiting.bytes -= oldest.map_or(0, |(_, message)| weight(&message));
+            self.take_oldest(&mut waiting);
             waiting.lost += 1;
         }
         drop(waiting);
@@ -106,9 +121,33 @@ impl Queue {
         if waiting.lost > 0 {
             return Ok(Some(Heard::Lost(std::mem::take(&mut waiting.lost))));
         }
-        let next = waiting.messages.pop_front();
-        waiting.bytes -= next.as_ref().map_or(0, |(_, message)| weight(message));
-        Ok(next.map(|(interest, message)| Heard::Message(interest, message)))
+        Ok(self.take_oldest(&mut waiting).map(|(interest, message)| Heard::Message(interest, message)))
+    }
+
+    /// Whether [`pop`](Self::pop) would return `Ok(None)`.
+    pub(crate) fn is_idle(&self) -> bool {
+        let waiting = self.lock();
+        waiting.messages.is_empty() && waiting.lost == 0 && !waiting.is_over
+    }
+
+    fn is_overfull(&self, waiting: &Waiting) -> bool {
+        let count = waiting.messages.len();
+        count > self.bounds.messages
+            || (waiting.bytes > self.bounds.bytes && count > 1)
+            || (self.budget.bytes.load(Relaxed) > self.budget.bytes_max && count > 0)
+    }
+
+    fn take_oldest(&self, waiting: &mut Waiting) -> Option<(Interest, Arc<Message>)> {
+        let (interest, message) = waiting.messages.pop_front()?;
+        waiting.bytes -= weight(&message);
+        self.budget.bytes.fetch_sub(weight(&message), Relaxed);
+        Some((interest, message))
+    }
+}
+
+impl Drop for Queue {
+    fn drop(&mut self) {
+        self.budget.bytes.fetch_sub(self.lock().bytes, Relaxed);
     }
 }
 
@@ -126,12 +165,30 @@ mod tests {
     fn queues_are_bounded() {
         let interest = Interest::Topic(Bytes::new());
         let bounds = Bounds { messages: 2, ..Bounds::default() };
-        let queue = Queue::new(bounds);
+        let queue = Queue::new(bounds, Arc::new(ByteBudget::new(usize::MAX)));
         ["a", "b", "c"].iter().for_each(|payload| queue.push(&interest, &message(payload)));
         assert_eq!(queue.pop(), Ok(Some(Heard::Lost(1))));
         assert_eq!(queue.pop(), Ok(Some(Heard::Message(interest.clone(), message("b")))));
-        let queue = Queue::new(Bounds { policy: Policy::Disconnect, ..bounds });
+        let queue = Queue::new(
+            Bounds { policy: Policy::Disconnect, ..bounds },
+            Arc::new(ByteBudget::new(usize::MAX)),
+        );
         ["a", "b", "c"].iter().for_each(|payload| queue.push(&interest, &message(payload)));
         assert_eq!(queue.pop(), Err(()));
+    }
+
+    /// Queues that share a budget hold no more than it together, and return their bytes when they are read or dropped.
+    #[test]
+    fn a_budget_bounds_queues_together() {
+        let (interest, message) = (Interest::Topic(Bytes::new()), message("a"));
+        let budget = Arc::new(ByteBudget::new(2 * weight(&message)));
+        let queues: Vec<Queue> = (0..3).map(|_| Queue::new(Bounds::default(), budget.clone())).collect();
+        queues.iter().for_each(|queue| queue.push(&interest, &message));
+        assert_eq!((queues[2].pop(), queues[2].pop()), (Ok(Some(Heard::Lost(1))), Ok(None)));
+        assert!(matches!(queues[0].pop(), Ok(Some(Heard::Message(..)))));
+        queues[2].push(&interest, &message);
+        assert!(matches!(queues[2].pop(), Ok(Some(Heard::Message(..)))));
+        drop(queues);
+        assert_eq!(budget.bytes.load(Relaxed), 0);
     }
 }
