@@ -52,10 +52,13 @@ impl Service for Sample {
 
 /// The board as it is, and its version; 0 before the first notice.
 async fn board(client: &Client) -> Result<(String, Version), Error> {
-    let value = client.get(KEY).await?;
-    Ok(value.map_or_else(Default::default, |value| {
-        (String::from_utf8_lossy(&value.bytes).into_owned(), value.version)
-    }))
+    let Some(value) = client.get(KEY).await? else { return Ok(Default::default()) };
+    // `pin` refuses control characters, but any program may write the key, and terminals show it.
+    let escape = |c: char| match c.is_control() && c != '\n' {
+        true => c.escape_default().to_string(),
+        false => c.to_string(),
+    };
+    Ok((String::from_utf8_lossy(&value.bytes).chars().map(escape).collect(), value.version))
 }
 
 async fn pin(client: &Client, notice: &str) -> Result<(), Problem> {
