@@ -40,7 +40,7 @@ const ALLOWED: [(&str, &[&str]); 38] = [
     ("service-members", &["flotilla-client", "service-host", "service-recipes"]),
     (
         "service-pubsub",
-        &["flotilla-client", "service-bus", "service-host", "service-recipes", "service-redis"],
+        &["access", "flotilla-client", "service-bus", "service-host", "service-recipes", "service-redis"],
     ),
     ("service-recipes", &["flotilla-client"]),
     ("service-redis", &["flotilla-client", "service-bus", "service-host", "service-recipes"]),

@@ -6,14 +6,23 @@
 //! ```
 //! Whether a topic is kept is one setting, and no subscriber has to know it.
 
+mod ack;
+mod delivery;
+mod group;
 mod lines;
+mod log;
+mod outbox;
 mod page;
+mod request;
+mod retention;
 mod routes;
 mod setting;
+mod setting_cache;
 mod socket;
 mod subscription;
 mod talk;
 mod topics;
+mod window;
 
 use service_host::{Command, Door, Host, Page, Parts, Right, Service, Settings, Task};
 use std::sync::Arc;
@@ -46,7 +55,7 @@ impl Service for PubSub {
             let topics = topics.clone();
             move |_| {
                 let topics = topics.clone();
-                async move { Err(topics.follow().await.into()) }
+                async move { Err(topics.settings.follow().await.into()) }
             }
         };
         let trim = {

@@ -1,21 +1,25 @@
 //! The port for `nc` and `telnet`: a command a line, and a line for each message.
 
-use crate::subscription::{Told, Wanted};
+use crate::delivery::Told;
+use crate::request::Wanted;
 use crate::talk::Talk;
 use crate::topics::{Published, Said, Topics};
 use bytes::Bytes;
+use service_bus::escape_controls;
 use service_host::{Connection, Failure, Problem};
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 
 const HELP: &str = "\
 SUB topic [GROUP name] [AS name] [FROM number]   hear a topic; orders.* and orders.> stand for several
+    [PREFETCH count]                             the most unacknowledged messages of a group's member; default 8
 UNSUB topic
 PUB topic text                                   publish
 KEEP topic text                                  publish, also for those who subscribe later
 REQ topic text                                   publish, and print the first answer
-ACK topic number                                 the messages up to there are done: say AS or GROUP with SUB
+ACK topic number                                 with AS, the messages up to there are done; with GROUP, that one is
 QUIT
 ";
 
@@ -31,7 +35,7 @@ pub(crate) async fn talk(topics: Arc<Topics>, mut connection: Connection) -> Res
                 Some(line) if line.trim().is_empty() => continue,
                 Some(line) => match answer(&mut talk, &line).await {
                     Ok(answer) => answer,
-                    Err(problem) => format!("ERR {problem}\n"),
+                    Err(problem) => format!("ERR {}\n", escape_controls(problem.to_string().as_bytes())),
                 },
                 None => return Ok(()),
             },
@@ -41,26 +45,28 @@ pub(crate) async fn talk(topics: Arc<Topics>, mut connection: Connection) -> Res
     }
 }
 
-/// A message as a line: what would end it is written as `\n`.
+/// A message as a line without control characters.
 fn shown(told: &Told) -> String {
     match told {
         Told::Message { topic, payload, reply, number } => {
-            let topic = String::from_utf8_lossy(topic);
-            let text = String::from_utf8_lossy(payload)
-                .replace('\\', "\\\\")
-                .replace('\n', "\\n")
-                .replace('\r', "\\r");
+            let (topic, text) = (escape_word(topic), escape_payload(payload));
             let number = if *number == 0 { String::new() } else { format!("#{number} ") };
-            let reply = if reply.is_empty() {
-                String::new()
-            } else {
-                format!("({}) ", String::from_utf8_lossy(reply))
-            };
+            let reply = if reply.is_empty() { String::new() } else { format!("({}) ", escape_word(reply)) };
             format!("MSG {topic} {number}{reply}{text}\n")
         }
         Told::Lost { name, count } => format!("LOST {name} {count}\n"),
         Told::Ended { name, why } => format!("END {name} {why}\n"),
     }
+}
+
+/// Escapes a payload reversibly.
+fn escape_payload(payload: &[u8]) -> String {
+    payload.split(|byte| *byte == b'\\').map(escape_controls).collect::<Vec<_>>().join("\\\\")
+}
+
+/// Escapes a topic so that it stays one word: Redis' clients and the `reply` parameter can give it any bytes.
+fn escape_word(topic: &[u8]) -> String {
+    escape_controls(topic).replace(' ', "\\x20")
 }
 
 /// The first word, and what follows it.
@@ -90,7 +96,7 @@ async fn answer(talk: &mut Talk, line: &str) -> Result<String, Problem> {
         "KEEP" => Ok(published(talk.topics.publish(Said { stays: true, ..said() }).await?)),
         "REQ" => {
             let answer = talk.topics.request(topic, said().payload, PATIENCE).await?;
-            Ok(format!("ANS {}\n", String::from_utf8_lossy(&answer).replace('\n', "\\n")))
+            Ok(format!("ANS {}\n", escape_controls(&answer)))
         }
         "ACK" => {
             let number = text.trim().trim_start_matches('#').parse();
@@ -120,16 +126,21 @@ fn wanted(topic: &str, options: &str) -> Result<Wanted, Problem> {
         match word.to_ascii_uppercase().as_str() {
             "GROUP" => wanted.group = Some(value.to_owned()),
             "AS" => wanted.subscriber = Some(value.to_owned()),
-            "FROM" => {
-                let from =
-                    value.parse().map_err(|_| Problem::bad_request(format!("this is no number: {value}")))?;
-                wanted.from = Some(from);
-            }
+            "FROM" => wanted.from = Some(parse_number(value)?),
+            "PREFETCH" => wanted.prefetch = Some(parse_number(value)?),
             "SLOW" => wanted.ends_when_slow = value.eq_ignore_ascii_case("end"),
-            _ => return Err(Problem::bad_request(format!("SUB takes GROUP, AS, FROM and SLOW, not {word}"))),
+            _ => {
+                return Err(Problem::bad_request(format!(
+                    "SUB takes GROUP, AS, FROM, PREFETCH and SLOW, not {word}"
+                )));
+            }
         }
     }
     Ok(wanted)
+}
+
+fn parse_number<T: FromStr>(value: &str) -> Result<T, Problem> {
+    value.parse().map_err(|_| Problem::bad_request(format!("this is no number: {value}")))
 }
 
 #[cfg(test)]
@@ -138,13 +149,14 @@ mod tests {
 
     #[test]
     fn lines_are_read_and_written() {
-        let read = wanted("a.>", "group g AS me from 5 slow end").unwrap();
+        let read = wanted("a.>", "group g AS me from 5 prefetch 2 slow end").unwrap();
         let group = Some("g".to_owned());
         let wanted_of = Wanted {
             name: "a.>".into(),
             group,
             subscriber: Some("me".into()),
             from: Some(5),
+            prefetch: Some(2),
             ends_when_slow: true,
         };
         assert_eq!(read, wanted_of);
@@ -153,5 +165,13 @@ mod tests {
             Told::Message { topic: "a".into(), payload: "x\ny\\".into(), reply: "r".into(), number: 3 };
         assert_eq!(shown(&told), "MSG a #3 (r) x\\ny\\\\\n");
         assert_eq!(split("PUB a  b c"), ("PUB", "a  b c"));
+    }
+
+    /// No part of a message can forge a line or a field, and a payload's escapes differ from text that looks like them.
+    #[test]
+    fn messages_are_escaped() {
+        let payload = Bytes::from_static(b"\x1b[2K\\x1b\xc2\x9b\xff");
+        let told = Told::Message { topic: "a #9\n".into(), payload, reply: "r\nMSG b".into(), number: 0 };
+        assert_eq!(shown(&told), concat!(r"MSG a\x20#9\n (r\nMSG\x20b) \x1b[2K\\x1b\xc2\x9b\xff", "\n"));
     }
 }

@@ -1,21 +1,23 @@
 //! `/v1/pubsub`: topics by HTTP.
 
+use crate::ack::acknowledge;
+use crate::request::Wanted;
 use crate::setting::Setting;
 use crate::socket;
-use crate::subscription::{Wanted, acknowledge};
 use crate::talk::Talk;
 use crate::topics::{Published, Said, Topics};
-use axum::Json;
+use access::What;
 use axum::extract::ws::WebSocketUpgrade;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use service_host::{Host, Problem, Right, Routes};
+use service_host::{Caller, Host, Problem, Right, Routes};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,13 +41,14 @@ struct Who {
     group: Option<String>,
     r#as: Option<String>,
     from: Option<u64>,
+    prefetch: Option<usize>,
     number: Option<u64>,
 }
 
 impl Who {
     fn wanted(self) -> Wanted {
-        let Self { topic: name, group, r#as: subscriber, from, .. } = self;
-        Wanted { name, group, subscriber, from, ends_when_slow: false }
+        let Self { topic: name, group, r#as: subscriber, from, prefetch, .. } = self;
+        Wanted { name, group, subscriber, from, prefetch, ends_when_slow: false }
     }
 }
 
@@ -72,20 +75,22 @@ pub(crate) fn routes(topics: &Arc<Topics>) -> Routes {
             },
         )
         .get("/settings/{topic}", Right::Read, move |Path(topic): Path<String>| async move {
-            let setting = known.settings().remove(&topic);
+            let setting = known.settings.all().await?.remove(&topic);
             setting.map(Json).ok_or_else(|| Problem::not_found(format!("{topic} has no setting of its own")))
         })
         .delete("/settings/{topic}", Right::Write, move |Path(topic): Path<String>| async move {
             unset.set(&topic, None).await.map(|()| StatusCode::NO_CONTENT)
         })
-        .get("/events", Right::Read, move |host, who| hear(events.clone(), host, who))
+        .get("/events", Right::Read, move |host, caller, who| hear(events.clone(), host, caller, who))
         .post("/acks", Right::Write, move |Query(who): Query<Who>| async move {
             let number =
                 who.number.ok_or_else(|| Problem::bad_request("number must say which message is done"))?;
             acknowledge(&done, &who.wanted(), number).await
         })
         .get("/socket", Right::Write, move |State(host): State<Host>, upgrade: WebSocketUpgrade| async move {
-            upgrade.on_upgrade(move |socket| socket::talk(talk, host, socket))
+            upgrade
+                .max_message_size(socket::COMMAND_BYTES_MAX)
+                .on_upgrade(move |socket| socket::talk(talk, host, socket))
         })
 }
 
@@ -95,7 +100,7 @@ async fn all(topics: Arc<Topics>) -> Result<Json<Value>, Problem> {
         .into_iter()
         .map(|(topic, count, bytes)| json!({"topic": topic, "messages": count, "bytes": bytes}))
         .collect();
-    Ok(Json(json!({"kept": kept, "settings": topics.settings()})))
+    Ok(Json(json!({"kept": kept, "settings": topics.settings.all().await?})))
 }
 
 async fn publish(
@@ -116,13 +121,18 @@ async fn publish(
 async fn hear(
     topics: Arc<Topics>,
     State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
     Query(who): Query<Who>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
+    if who.group.is_some() {
+        // A member takes messages from the group's other members.
+        caller.may(Right::Write, What::Service(host.name()))?;
+    }
     let mut talk = Talk::new(topics);
     talk.subscribe(who.wanted()).await?;
     let messages = stream::unfold(talk, async |mut talk| {
         let shown = socket::shown(talk.next().await);
-        let event = Event::default().data(shown.to_string());
+        let event = Event::default().data(without_controls(&shown));
         let event = match shown["number"].as_u64() {
             Some(number) => event.id(number.to_string()),
             None => event,
@@ -132,4 +142,30 @@ async fn hear(
     // The first event says that from now on nothing is missed.
     let begun = stream::iter([Ok(Event::default().event("ready").data("{}"))]);
     Ok(Sse::new(begun.chain(messages).take_until(host.stopping())).keep_alive(KeepAlive::default()))
+}
+
+/// JSON in which DEL and C1 are escaped like C0: `curl` prints events on terminals.
+fn without_controls(value: &Value) -> String {
+    let mut escaped = String::new();
+    for character in value.to_string().chars() {
+        match character.is_control() {
+            true => escaped.push_str(&format!("\\u{:04x}", u32::from(character))),
+            false => escaped.push(character),
+        }
+    }
+    escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An event has no control character, and parses to the exact payload.
+    #[test]
+    fn events_escape_controls() {
+        let event = json!({"data": "a\x1b\x7f\u{9b}\\ü"});
+        let text = without_controls(&event);
+        assert!(!text.contains(char::is_control), "{text:?}");
+        assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), event);
+    }
 }

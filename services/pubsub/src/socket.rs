@@ -1,6 +1,7 @@
 //! `GET /v1/pubsub/socket`: the same over a WebSocket, an object of JSON for each command and each message.
 
-use crate::subscription::{Told, Wanted};
+use crate::delivery::Told;
+use crate::request::Wanted;
 use crate::talk::Talk;
 use crate::topics::{Said, Topics};
 use axum::extract::ws::{Message, WebSocket};
@@ -16,6 +17,9 @@ use std::time::Duration;
 
 /// How often something is sent where nothing else is: so both sides notice when the other has gone.
 const HEARTBEAT: Duration = Duration::from_secs(20);
+
+/// The longest command, in bytes. The bus cannot carry a much longer message to other nodes.
+pub(crate) const COMMAND_BYTES_MAX: usize = 16 << 20;
 
 /// A command. One of `sub`, `unsub`, `pub`, `req` and `ack` names a topic.
 #[derive(Debug, Default, Deserialize)]
@@ -37,6 +41,7 @@ struct Asked {
     group: Option<String>,
     r#as: Option<String>,
     from: Option<u64>,
+    prefetch: Option<usize>,
     number: Option<u64>,
     /// How long an answer to `req` is waited for, in ms.
     wait: Option<u64>,
@@ -127,6 +132,7 @@ async fn carry_out(talk: &mut Talk, asked: Asked) -> Result<Value, Problem> {
                 group: asked.group,
                 subscriber: asked.r#as,
                 from: asked.from,
+                prefetch: asked.prefetch,
                 ends_when_slow: false,
             };
             let name = wanted.name.clone();

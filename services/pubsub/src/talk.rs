@@ -1,15 +1,16 @@
 //! What one connection has subscribed to, whatever it speaks.
 
-use crate::subscription::{Told, Wanted, acknowledge, follow};
+use crate::ack::acknowledge;
+use crate::delivery::Told;
+use crate::outbox::Outbox;
+use crate::request::Wanted;
+use crate::subscription::follow;
 use crate::topics::Topics;
 use service_host::Problem;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
-
-/// So many messages are on their way to a connection; others wait where they come from.
-const UNDER_WAY: usize = 64;
 
 /// No connection has more subscriptions.
 const SUBSCRIPTIONS_MAX: usize = 10_000;
@@ -18,19 +19,19 @@ const SUBSCRIPTIONS_MAX: usize = 10_000;
 pub(crate) struct Talk {
     pub(crate) topics: Arc<Topics>,
     subscriptions: BTreeMap<String, (Wanted, AbortHandle)>,
-    tell: mpsc::Sender<Told>,
+    outbox: Arc<Outbox>,
     told: mpsc::Receiver<Told>,
 }
 
 impl Talk {
     pub(crate) fn new(topics: Arc<Topics>) -> Self {
-        let (tell, told) = mpsc::channel(UNDER_WAY);
-        Self { topics, subscriptions: BTreeMap::new(), tell, told }
+        let (outbox, told) = Outbox::new();
+        Self { topics, subscriptions: BTreeMap::new(), outbox, told }
     }
 
     /// Subscribes: whatever is published once this has returned is heard.
     pub(crate) async fn subscribe(&mut self, wanted: Wanted) -> Result<(), Problem> {
-        crate::setting::check(&wanted.name, true)?;
+        wanted.validate()?;
         self.unsubscribe(&wanted.name);
         if self.subscriptions.len() >= SUBSCRIPTIONS_MAX {
             return Err(Problem::bad_request(format!(
@@ -38,7 +39,7 @@ impl Talk {
             )));
         }
         let (ready, is_ready) = oneshot::channel();
-        let following = tokio::spawn(follow(self.topics.clone(), wanted.clone(), self.tell.clone(), ready));
+        let following = tokio::spawn(follow(self.topics.clone(), wanted.clone(), self.outbox.clone(), ready));
         self.subscriptions.insert(wanted.name.clone(), (wanted, following.abort_handle()));
         // Where it has ended at once, that is told as well.
         drop(is_ready.await);

@@ -1,0 +1,31 @@
+//! What a subscription sends to its connection.
+
+use crate::log::Entry;
+use bytes::Bytes;
+
+/// What a subscriber is told.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Told {
+    Message {
+        topic: Bytes,
+        payload: Bytes,
+        reply: Bytes,
+        number: u64,
+    },
+    /// So many messages are missing here: they were too many for this subscriber, or too old.
+    Lost {
+        name: String,
+        count: u64,
+    },
+    /// The subscription has ended, and why.
+    Ended {
+        name: String,
+        why: String,
+    },
+}
+
+impl Told {
+    pub(crate) fn of_entry(topic: &str, Entry { number, payload, reply, .. }: Entry) -> Self {
+        Self::Message { topic: Bytes::copy_from_slice(topic.as_bytes()), payload, reply, number }
+    }
+}

@@ -1,0 +1,133 @@
+//! The log of a persistent topic: a Redis stream whose ids are `0-1`, `0-2` and so on. Retention removes only its oldest entries.
+
+use bytes::Bytes;
+use service_host::Problem;
+use service_redis::{Collections, Reply, refusal, words};
+
+/// An entry of a log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(crate) number: u64,
+    pub(crate) payload: Bytes,
+    pub(crate) reply: Bytes,
+    /// The wall time of its publication (field `t`). Nodes of the previous release judge its age by this.
+    pub(crate) wall_ms: u64,
+    /// The cluster time of its publication (field `c`); `None` if a node of the previous release stored it.
+    pub(crate) cluster_ms: Option<u64>,
+}
+
+/// Which messages a log holds at one moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Extent {
+    /// Retention has removed the messages up to this number; `removed <= last`.
+    pub(crate) removed: u64,
+    /// The number of the last message ever published.
+    pub(crate) last: u64,
+}
+
+/// Where a topic's messages are.
+pub(crate) fn log_of(topic: &str) -> String {
+    format!("log:{{{topic}}}")
+}
+
+/// Where the size of a topic's messages is counted.
+pub(crate) fn bytes_of(topic: &str) -> String {
+    format!("bytes:{{{topic}}}")
+}
+
+/// What a message counts for, in bytes.
+pub(crate) fn size_of(payload: &[u8]) -> u64 {
+    payload.len() as u64 + 100
+}
+
+/// The stream id of a message.
+pub(crate) fn id_of(number: u64) -> String {
+    format!("0-{number}")
+}
+
+/// The number in an entry's id.
+pub(crate) fn number(id: &[u8]) -> Option<u64> {
+    integer(id.strip_prefix(b"0-")?)
+}
+
+/// The command that reads at most `count` entries after a number.
+pub(crate) fn read_after(topic: &str, number: u64, count: usize) -> Vec<Bytes> {
+    let (from, count) = (id_of(number.saturating_add(1)), count.to_string());
+    words(&[b"xrange", log_of(topic).as_bytes(), from.as_bytes(), b"+", b"COUNT", count.as_bytes()])
+}
+
+/// The entries that a command has answered with.
+pub(crate) fn entries(reply: Reply) -> Result<Vec<Entry>, Problem> {
+    let rows = match reply {
+        Reply::Array(rows) => rows,
+        Reply::NoArray | Reply::Nothing => Vec::new(),
+        other => return Err(refusal(&other)),
+    };
+    let entry = |row: Reply| {
+        let Reply::Array(parts) = row else { return None };
+        let [Reply::Bulk(id), Reply::Array(fields)] = parts.as_slice() else { return None };
+        let mut entry = Entry { number: number(id)?, ..Entry::default() };
+        for pair in fields.chunks(2) {
+            let [Reply::Bulk(name), Reply::Bulk(value)] = pair else { continue };
+            match &name[..] {
+                b"p" => entry.payload = value.clone(),
+                b"r" => entry.reply = value.clone(),
+                b"t" => entry.wall_ms = integer(value)?,
+                b"c" => entry.cluster_ms = integer(value),
+                _ => {}
+            }
+        }
+        Some(entry)
+    };
+    Ok(rows.into_iter().filter_map(entry).collect())
+}
+
+/// The count in a reply: an integer, a decimal string, or a stream id.
+pub(crate) fn count_in(reply: &Reply) -> Option<u64> {
+    match reply {
+        Reply::Integer(count) => u64::try_from(*count).ok(),
+        Reply::Bulk(text) => integer(text).or_else(|| number(text)),
+        _ => None,
+    }
+}
+
+/// A field of a reply to `XINFO`.
+pub(crate) fn field<'r>(info: &'r Reply, name: &str) -> Option<&'r Reply> {
+    let Reply::Map(pairs) = info else { return None };
+    pairs.iter().find(|(key, _)| matches!(key, Reply::Bulk(key) if key == name)).map(|(_, value)| value)
+}
+
+/// Executes commands at one moment, and fails if one of them does.
+pub(crate) async fn execute(data: &Collections, commands: Vec<Vec<Bytes>>) -> Result<Vec<Reply>, Problem> {
+    let replies = data.together(commands, None).await.expect("commands without a condition are executed");
+    match replies.iter().find(|reply| matches!(reply, Reply::Error(_))) {
+        Some(error) => Err(refusal(error)),
+        None => Ok(replies),
+    }
+}
+
+/// Like [`execute`], for a fixed number of commands.
+pub(crate) async fn execute_array<const N: usize>(
+    data: &Collections,
+    commands: [Vec<Bytes>; N],
+) -> Result<[Reply; N], Problem> {
+    Ok(execute(data, commands.into()).await?.try_into().expect("each command has one reply"))
+}
+
+/// Reads the extent of a topic's log, which need not exist.
+pub(crate) async fn extent(data: &Collections, topic: &str) -> Result<Extent, Problem> {
+    let log = log_of(topic);
+    match data.call([b"exists", log.as_bytes()]).await {
+        Reply::Integer(0) => return Ok(Extent::default()),
+        Reply::Integer(_) => {}
+        other => return Err(refusal(&other)),
+    }
+    let [info] = execute_array(data, [words(&[b"xinfo", b"STREAM", log.as_bytes()])]).await?;
+    let count = |name| field(&info, name).and_then(count_in).ok_or_else(|| refusal(&info));
+    let last = count("last-generated-id")?;
+    Ok(Extent { removed: last.saturating_sub(count("length")?), last })
+}
+
+fn integer(text: &[u8]) -> Option<u64> {
+    std::str::from_utf8(text).ok()?.parse().ok()
+}

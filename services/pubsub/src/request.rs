@@ -1,0 +1,50 @@
+//! The request to subscribe, as every protocol states it.
+
+use crate::setting::{check, is_pattern};
+use crate::window::PREFETCH_MAX;
+use bytes::Bytes;
+use service_bus::Interest;
+use service_host::Problem;
+
+/// The longest name of a group or a subscriber, in bytes: what a stream can store.
+const NAME_BYTES_MAX: usize = 900;
+
+/// What somebody subscribes to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Wanted {
+    /// A topic, or a pattern.
+    pub(crate) name: String,
+    /// One of a group gets each message.
+    pub(crate) group: Option<String>,
+    /// Under this name the cluster remembers how far the subscriber is: which messages it has acknowledged.
+    pub(crate) subscriber: Option<String>,
+    /// The first number that is wanted of a topic that is kept.
+    pub(crate) from: Option<u64>,
+    /// The most unacknowledged messages of a group's member, on a topic that is kept.
+    pub(crate) prefetch: Option<usize>,
+    /// Whether it is to be cut off where it is too slow, instead of losing the oldest messages.
+    pub(crate) ends_when_slow: bool,
+}
+
+impl Wanted {
+    /// Refuses a subscription that could never start.
+    pub(crate) fn validate(&self) -> Result<(), Problem> {
+        check(&self.name, true)?;
+        if self.group.iter().chain(&self.subscriber).any(|name| name.len() > NAME_BYTES_MAX) {
+            let why = format!("the name of a group or subscriber has at most {NAME_BYTES_MAX} bytes");
+            return Err(Problem::bad_request(why));
+        }
+        match self.prefetch {
+            Some(_) if self.group.is_none() => Err(Problem::bad_request("prefetch needs a group")),
+            Some(count) if !(1..=PREFETCH_MAX).contains(&count) => {
+                Err(Problem::bad_request(format!("prefetch must be 1 to {PREFETCH_MAX}, not {count}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn interest(&self) -> Interest {
+        let name = Bytes::copy_from_slice(self.name.as_bytes());
+        if is_pattern(&self.name) { Interest::Words(name) } else { Interest::Topic(name) }
+    }
+}

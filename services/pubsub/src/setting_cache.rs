@@ -1,0 +1,135 @@
+//! The topics' settings: a cache for routing messages, and reads from the cluster for decisions that remove them.
+//!
+//! The cache answers only once it has been filled after the process's last pause. A node that resumes must not treat a topic as live
+//! that became persistent while it slept.
+
+use crate::setting::Setting;
+use bytes::Bytes;
+use client::{Client, Error, Range, Record};
+use service_bus::Interest;
+use service_host::{Host, Problem};
+use service_recipes::Mirror;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// Settings are below this.
+const SETTINGS: &str = "settings/";
+
+/// How long a request waits for the cache to be filled.
+const FILL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct SettingCache {
+    host: Host,
+    client: Client,
+    mirror: Mirror<Setting>,
+    /// The host's pause count when the mirror's current listing began; `None` before the first.
+    filled_at: watch::Sender<Option<u64>>,
+}
+
+impl SettingCache {
+    pub(crate) fn new(host: &Host) -> Self {
+        let mirror = Mirror::new(|record: &Record| serde_json::from_slice(&record.value).ok());
+        Self { host: host.clone(), client: host.space(), mirror, filled_at: watch::Sender::new(None) }
+    }
+
+    /// Keeps the cache current. The host restarts this task after a pause, which lists the settings again.
+    pub(crate) async fn follow(&self) -> Error {
+        let (pause_count, mut changes) = (self.host.pause_count(), self.mirror.changes());
+        let mark_filled = async {
+            // The mirror's first change is its listing.
+            if changes.changed().await.is_ok() {
+                self.filled_at.send_replace(Some(pause_count));
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            error = self.mirror.follow(&self.client, SETTINGS) => error,
+            never = mark_filled => never,
+        }
+    }
+
+    /// Signals each change of a setting.
+    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+        self.mirror.changes()
+    }
+
+    /// How a topic is kept; `None` if it is live.
+    pub(crate) async fn get(&self, topic: &str) -> Result<Option<Setting>, Problem> {
+        self.filled().await?;
+        if let Some(own) = self.mirror.get(&key_of(topic)) {
+            return Ok(Some(own));
+        }
+        let mut best = None;
+        self.mirror.each(SETTINGS, |key, setting| prefer_longer(&mut best, topic, key, &setting.value));
+        Ok(best.map(|(_, setting)| setting))
+    }
+
+    /// All settings, by topic or pattern.
+    pub(crate) async fn all(&self) -> Result<BTreeMap<String, Setting>, Problem> {
+        self.filled().await?;
+        let mut all = BTreeMap::new();
+        self.mirror.each(SETTINGS, |key, setting| {
+            all.insert(String::from_utf8_lossy(&key[SETTINGS.len()..]).into_owned(), setting.value.clone());
+        });
+        Ok(all)
+    }
+
+    /// Reads a topic's setting from the cluster.
+    pub(crate) async fn read(&self, topic: &str) -> Result<Option<Setting>, Error> {
+        let parse = |value: &[u8]| serde_json::from_slice::<Setting>(value).ok();
+        if let Some(own) = self.client.get(key_of(topic)).await?.and_then(|own| parse(&own.bytes)) {
+            return Ok(Some(own));
+        }
+        let mut best = None;
+        for record in self.client.scan(Range::prefix(SETTINGS)).collect(usize::MAX).await? {
+            if let Some(setting) = parse(&record.value) {
+                prefer_longer(&mut best, topic, &record.key, &setting);
+            }
+        }
+        Ok(best.map(|(_, setting)| setting))
+    }
+
+    /// Stores the setting of a topic or pattern; `None` removes it.
+    pub(crate) async fn write(&self, name: &str, setting: Option<&Setting>) -> Result<(), Error> {
+        match setting {
+            Some(setting) => {
+                let value = serde_json::to_vec(setting).expect("numbers are always JSON");
+                self.client.put(key_of(name), value).await?;
+            }
+            None => match self.client.delete(key_of(name)).await {
+                Ok(_) | Err(Error::NotFound) => {}
+                Err(error) => return Err(error),
+            },
+        }
+        Ok(())
+    }
+
+    async fn filled(&self) -> Result<(), Problem> {
+        let mut filled_at = self.filled_at.subscribe();
+        let is_current = |filled_at: &Option<u64>| *filled_at == Some(self.host.pause_count());
+        match timeout(FILL_TIMEOUT, filled_at.wait_for(is_current)).await {
+            Ok(_) => Ok(()),
+            Err(_) => {
+                let last = "this node cannot read the topics' settings".to_owned();
+                Err(Error::Unavailable { attempts: 1, last }.into())
+            }
+        }
+    }
+}
+
+fn key_of(name: &str) -> String {
+    format!("{SETTINGS}{name}")
+}
+
+/// Makes the setting at `key` the best one if its pattern matches `topic` and is the longest so far.
+fn prefer_longer(best: &mut Option<(usize, Setting)>, topic: &str, key: &[u8], setting: &Setting) {
+    let pattern = &key[SETTINGS.len()..];
+    let is_longer = best.as_ref().is_none_or(|(length, _)| *length < pattern.len());
+    if is_longer && Interest::Words(Bytes::copy_from_slice(pattern)).wants(topic.as_bytes()) {
+        *best = Some((pattern.len(), setting.clone()));
+    }
+}

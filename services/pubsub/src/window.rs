@@ -1,0 +1,208 @@
+//! The prefetch window of a group member: decides which messages it takes next. It does no I/O and reads no clock; the idle times
+//! that it is given are in cluster time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The default and the highest number of unacknowledged messages of a member.
+pub(crate) const PREFETCH_DEFAULT: usize = 8;
+pub(crate) const PREFETCH_MAX: usize = 256;
+
+/// Another member may claim a message that has been unacknowledged for this long.
+const ACK_TIMEOUT_MS: u64 = 30_000;
+
+/// A member gets its own message again only after this time: a member that hangs must not win the race for it.
+const OWN_TIMEOUT_MS: u64 = ACK_TIMEOUT_MS + 5_000;
+
+/// A timeout that has run for less than this is not worth a write to restart it.
+pub(crate) const RENEWAL_IDLE_MS: u64 = 1_000;
+
+/// A message of the group that was delivered and is not acknowledged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Pending {
+    pub(crate) number: u64,
+    /// Whether it is pending under this member's name.
+    pub(crate) is_own: bool,
+    /// The time since its delivery or renewal.
+    pub(crate) idle_ms: u64,
+}
+
+/// A pending message to take, on condition that no other member has taken it since.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Claim {
+    pub(crate) number: u64,
+    pub(crate) idle_ms_min: u64,
+}
+
+/// What a member does next.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct FetchPlan {
+    pub(crate) claims: Vec<Claim>,
+    /// Messages whose timeout restarts, because they waited behind one that the member has now acknowledged.
+    pub(crate) renewals: Vec<u64>,
+    /// The most messages to take that the group has not seen yet.
+    pub(crate) new_max: usize,
+    /// The time until the next pending message times out.
+    pub(crate) next_timeout_ms: Option<u64>,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Window {
+    prefetch: usize,
+    /// The unacknowledged messages that this subscription has delivered, in that order; at most `prefetch`.
+    held: Vec<u64>,
+    /// Messages pending under the member's name that this subscription has not delivered. It takes them without a timeout.
+    inherited: BTreeSet<u64>,
+    /// Whether the next plan fills `inherited`.
+    is_resuming: bool,
+}
+
+impl Window {
+    pub(crate) fn new(prefetch: usize) -> Self {
+        Self { prefetch, held: Vec::new(), inherited: BTreeSet::new(), is_resuming: true }
+    }
+
+    /// Notes that messages may have been taken in the member's name without reaching it.
+    pub(crate) fn resume(&mut self) {
+        self.is_resuming = true;
+    }
+
+    pub(crate) fn record_delivery(&mut self, number: u64) {
+        self.held.retain(|held| *held != number);
+        self.held.push(number);
+    }
+
+    /// Plans the next fetch from all of the group's pending messages, oldest first.
+    pub(crate) fn plan(&mut self, pending: &[Pending]) -> FetchPlan {
+        let by_number: BTreeMap<u64, &Pending> = pending.iter().map(|entry| (entry.number, entry)).collect();
+        let renewals = self.renewals(&by_number);
+        let is_own = |number: &u64| by_number.get(number).is_some_and(|entry| entry.is_own);
+        self.held.retain(is_own);
+        if std::mem::take(&mut self.is_resuming) {
+            self.inherited = by_number.keys().copied().collect();
+        }
+        self.inherited.retain(|number| is_own(number) && !self.held.contains(number));
+
+        let (held, others): (Vec<&Pending>, Vec<&Pending>) =
+            pending.iter().partition(|entry| self.held.contains(&entry.number));
+        let free = self.prefetch.saturating_sub(held.len());
+        let is_claimable =
+            |entry: &&&Pending| entry.idle_ms >= ACK_TIMEOUT_MS || self.inherited.contains(&entry.number);
+        let mut claims: Vec<Claim> =
+            others.iter().filter(is_claimable).take(free).map(|entry| entry.claim()).collect();
+        let new_max = free - claims.len();
+        // A member that is at work takes this one's expired messages as soon as it has room.
+        if others.iter().all(|entry| entry.idle_ms >= ACK_TIMEOUT_MS) {
+            claims.extend(
+                held.iter().filter(|entry| entry.idle_ms >= OWN_TIMEOUT_MS).map(|entry| entry.claim()),
+            );
+        }
+        let left_ms = held.iter().map(|entry| OWN_TIMEOUT_MS.saturating_sub(entry.idle_ms));
+        let left_ms = left_ms.chain(others.iter().map(|entry| ACK_TIMEOUT_MS.saturating_sub(entry.idle_ms)));
+        FetchPlan { claims, renewals, new_max, next_timeout_ms: left_ms.filter(|left_ms| *left_ms > 0).min() }
+    }
+
+    /// A message that the member has skipped is not renewed: it must time out.
+    fn renewals(&self, pending: &BTreeMap<u64, &Pending>) -> Vec<u64> {
+        let behind_acknowledged = self.held.iter().skip_while(|number| pending.contains_key(number));
+        behind_acknowledged
+            .filter_map(|number| pending.get(number))
+            .filter(|entry| entry.is_own && (RENEWAL_IDLE_MS..ACK_TIMEOUT_MS).contains(&entry.idle_ms))
+            .map(|entry| entry.number)
+            .collect()
+    }
+}
+
+impl Pending {
+    fn claim(&self) -> Claim {
+        Claim { number: self.number, idle_ms_min: self.idle_ms.min(ACK_TIMEOUT_MS) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn own(number: u64, idle_ms: u64) -> Pending {
+        Pending { number, is_own: true, idle_ms }
+    }
+
+    fn other(number: u64, idle_ms: u64) -> Pending {
+        Pending { number, is_own: false, idle_ms }
+    }
+
+    /// A window of three that has delivered these messages.
+    fn holding(numbers: &[u64]) -> Window {
+        let mut window = Window::new(3);
+        assert_eq!(window.plan(&[]), FetchPlan { new_max: 3, ..FetchPlan::default() });
+        numbers.iter().for_each(|number| window.record_delivery(*number));
+        window
+    }
+
+    fn claimed(plan: &FetchPlan) -> Vec<u64> {
+        plan.claims.iter().map(|claim| claim.number).collect()
+    }
+
+    /// A member with a full window takes nothing, not even expired messages, and each acknowledgement frees one place.
+    #[test]
+    fn the_window_bounds_all_fetches() {
+        let mut window = holding(&[3, 4, 5]);
+        let full = window.plan(&[other(1, 60_000), other(2, 60_000), own(3, 0), own(4, 0), own(5, 0)]);
+        assert_eq!((claimed(&full), full.new_max), (vec![], 0));
+        let freed = window.plan(&[other(1, 60_000), other(2, 60_000), own(4, 0), own(5, 0)]);
+        assert_eq!((claimed(&freed), freed.new_max), (vec![1], 0));
+        assert_eq!(window.plan(&[own(5, 0)]).new_max, 2);
+    }
+
+    /// A member claims another's message after the timeout and not before, and plans to wake up for it.
+    #[test]
+    fn claims_wait_for_the_timeout() {
+        let mut window = holding(&[]);
+        let early = window.plan(&[other(1, 29_000)]);
+        assert_eq!((claimed(&early), early.next_timeout_ms), (vec![], Some(1_000)));
+        assert_eq!(window.plan(&[other(1, 31_000)]).claims, [Claim { number: 1, idle_ms_min: 30_000 }]);
+    }
+
+    /// An acknowledgement restarts the timeout of the messages behind it, but not of one that the member skipped.
+    #[test]
+    fn progress_renews_the_messages_that_waited() {
+        let mut window = holding(&[1, 2, 3]);
+        assert!(window.plan(&[own(1, 20_000), own(2, 20_000), own(3, 20_000)]).renewals.is_empty());
+        assert_eq!(window.plan(&[own(1, 20_000), own(3, 20_000)]).renewals, [3]);
+        assert!(window.plan(&[own(1, 25_000), own(3, 5_000)]).renewals.is_empty());
+    }
+
+    /// A member that hangs does not renew its expired messages when another member finishes one of them.
+    #[test]
+    fn expired_messages_are_not_renewed() {
+        assert!(holding(&[1, 2]).plan(&[own(2, 30_500)]).renewals.is_empty());
+    }
+
+    /// A member gets its own expired message again only if no other member is there to take it.
+    #[test]
+    fn other_members_come_first() {
+        let mut window = holding(&[1]);
+        assert!(window.plan(&[own(1, 31_000)]).claims.is_empty());
+        assert!(window.plan(&[own(1, 36_000), other(2, 4_000)]).claims.is_empty());
+        assert_eq!(claimed(&window.plan(&[own(1, 36_000)])), [1]);
+    }
+
+    /// A member that returns takes what is pending under its name at once, one window at a time.
+    #[test]
+    fn a_member_resumes_its_own_messages() {
+        let mut window = Window::new(2);
+        let first = window.plan(&[own(1, 5), own(2, 5), own(3, 5), other(4, 5)]);
+        assert_eq!((claimed(&first), first.new_max), (vec![1, 2], 0));
+        window.record_delivery(1);
+        window.record_delivery(2);
+        assert_eq!(claimed(&window.plan(&[own(2, 5), own(3, 9), other(4, 9)])), [3]);
+    }
+
+    /// After a failure or a pause, a member takes again only what is still its own and has not reached it.
+    #[test]
+    fn resuming_skips_what_others_have_claimed() {
+        let mut window = holding(&[1]);
+        window.resume();
+        assert_eq!(claimed(&window.plan(&[own(1, 5), other(2, 5), own(3, 5)])), [3]);
+    }
+}
