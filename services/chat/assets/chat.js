@@ -30,6 +30,7 @@ if (location.hash.startsWith("#from=")) {
 }
 let nick = store.get("nick");
 let socket = null;
+let isWelcomed = false;
 let failures = 0;
 let pause = 300;
 let editing = null;
@@ -51,6 +52,7 @@ function remember() {
 }
 
 function connect() {
+  isWelcomed = false;
   socket = new WebSocket(`${location.protocol === "https:" ? "wss" : "ws"}://${location.host}/v1/chat/socket`);
   socket.onopen = () => send({ do: "hello", nick, secret: store.get("secret") });
   socket.onmessage = ({ data }) => hear(JSON.parse(data));
@@ -94,6 +96,11 @@ function hear(told) {
 
 function trouble({ error, id }) {
   const text = error.replace(/^[a-z_]+: /, "");
+  // Another person has taken the name while the page was not connected.
+  if (!isWelcomed && error.startsWith("bad_request")) {
+    $("chat").hidden = true;
+    $("hello").hidden = false;
+  }
   if ($("chat").hidden) {
     $("hello").querySelector(".trouble").textContent = text;
     nick = "";
@@ -110,6 +117,7 @@ function trouble({ error, id }) {
 }
 
 function welcome(told) {
+  isWelcomed = true;
   store.set("secret", told.secret);
   store.set("nick", nick);
   pause = 300;

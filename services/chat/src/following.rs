@@ -33,7 +33,8 @@ async fn follow(rooms: Weak<Rooms>, feed: Weak<Feed>) {
     };
     loop {
         let Some((rooms, feed)) = rooms.upgrade().zip(feed.upgrade()) else { return };
-        let known = *feed.last().borrow();
+        let mut feed_last = feed.last();
+        let known = *feed_last.borrow();
         let new = match known {
             Some(last) => rooms.events_after(&feed.room, last).await,
             // What came before is read by those who want it.
@@ -42,7 +43,11 @@ async fn follow(rooms: Weak<Rooms>, feed: Weak<Feed>) {
         match new {
             Ok(new) if new.is_empty() && known.is_some() => {
                 drop((rooms, feed));
-                changes.next().await;
+                tokio::select! {
+                    () = changes.next() => {}
+                    // Only this task sends there: the feed was dropped.
+                    Err(_) = feed_last.changed() => return,
+                }
             }
             Ok(new) => {
                 let last = new.last().map_or(known.unwrap_or_default(), |event| event.number);

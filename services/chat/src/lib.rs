@@ -7,6 +7,7 @@
 //! What is said in a room has numbers without a gap. Whoever comes back says the last one that it has, at any node, and is told all
 //! that came after it.
 
+mod attendance;
 mod event;
 mod feed;
 mod following;
@@ -15,6 +16,7 @@ mod names;
 mod page;
 mod person;
 mod presence;
+mod presence_writer;
 mod rooms;
 mod socket;
 
@@ -52,7 +54,7 @@ impl Service for Chat {
             let rooms = rooms.clone();
             move |_| {
                 let rooms = rooms.clone();
-                async move { Err(rooms.presence.keep().await.into()) }
+                async move { Err(presence_writer::run(&rooms.presence).await.into()) }
             }
         };
         let [writes, sweep] = rooms.data.tasks();
@@ -67,7 +69,8 @@ impl Service for Chat {
                 lines::talk(lines.clone(), connection)
             }))
             .task(Task::on_every_node("follow", follow))
-            .task(Task::on_every_node("presence", be_there))
+            // Its writes are conditional, and a restart would rewrite every key on a new lease.
+            .task(Task::on_every_node("presence", be_there).surviving_pauses())
             .task(writes)
             .task(sweep)
             .page(Page::new("Chat", page::stand_in))

@@ -3,6 +3,7 @@
 use crate::event::Event;
 use crate::person::{Person, Told};
 use crate::rooms::{Rooms, Said};
+use service_bus::escape_controls;
 use service_host::{Connection, Failure, Problem};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ pub(crate) async fn talk(rooms: Arc<Rooms>, mut connection: Connection) -> Resul
         let Some(nick) = connection.line().await? else { return Ok(()) };
         match Person::new(rooms.clone(), nick.trim(), &secret).await {
             Ok(person) => break person,
-            Err(problem) => connection.write_all(format!("! {problem}\n").as_bytes()).await?,
+            Err(problem) => write_lines(&mut connection, &[format!("! {problem}")]).await?,
         }
     };
     person.join(LOBBY, None).await?;
@@ -41,13 +42,14 @@ pub(crate) async fn talk(rooms: Arc<Rooms>, mut connection: Connection) -> Resul
                 Some(line) if line.trim() == "/quit" => return Ok(()),
                 Some(line) => match answer(&mut person, &mut room, &mut names, line.trim()).await {
                     Ok(answer) => answer,
-                    Err(problem) => format!("! {problem}\n"),
+                    Err(problem) => vec![format!("! {problem}")],
                 },
                 None => return Ok(()),
             },
             told = person.next() => match told {
-                Told::Event(event) => shown(&event, names.get(&event.room)),
-                Told::Banned { room } => format!("! you are banned from {room}\n"),
+                Told::Event(event) => vec![shown(&event, names.get(&event.room))],
+                Told::Banned { room } => vec![format!("! you are banned from {room}")],
+                Told::Evicted(problem) => return write_lines(&mut connection, &[format!("! {problem}")]).await,
                 Told::Private { room, nick } => {
                     names.insert(room.clone(), nick);
                     if person.is_in(&room).is_err() {
@@ -58,8 +60,14 @@ pub(crate) async fn talk(rooms: Arc<Rooms>, mut connection: Connection) -> Resul
                 Told::Here { .. } | Told::Typing { .. } => continue,
             },
         };
-        connection.write_all(answer.as_bytes()).await?;
+        write_lines(&mut connection, &answer).await?;
     }
+}
+
+/// Writes lines with their control characters escaped. All text that users supply leaves through here.
+async fn write_lines(connection: &mut Connection, lines: &[String]) -> Result<(), Failure> {
+    let text: String = lines.iter().map(|line| escape_controls(line.as_bytes()) + "\n").collect();
+    Ok(connection.write_all(text.as_bytes()).await?)
 }
 
 /// An event as a line; `with` is the other one where two talk alone.
@@ -68,11 +76,11 @@ fn shown(event: &Event, with: Option<&String>) -> String {
     let room = with.map_or_else(|| room.clone(), |with| format!("@{with}"));
     let text = text.as_deref().unwrap_or("(deleted)").replace(['\n', '\r'], " ");
     match (kind.as_str(), of) {
-        ("me", _) => format!("{room} #{number} * {who} {text}\n"),
-        ("topic", _) => format!("{room} #{number} * {who} has set the topic: {text}\n"),
-        ("edit", Some(of)) => format!("{room} #{number} * {who} has changed #{of}: {text}\n"),
-        ("delete", Some(of)) => format!("{room} #{number} * {who} has deleted #{of}\n"),
-        _ => format!("{room} #{number} <{who}> {text}\n"),
+        ("me", _) => format!("{room} #{number} * {who} {text}"),
+        ("topic", _) => format!("{room} #{number} * {who} has set the topic: {text}"),
+        ("edit", Some(of)) => format!("{room} #{number} * {who} has changed #{of}: {text}"),
+        ("delete", Some(of)) => format!("{room} #{number} * {who} has deleted #{of}"),
+        _ => format!("{room} #{number} <{who}> {text}"),
     }
 }
 
@@ -81,10 +89,10 @@ async fn answer(
     room: &mut String,
     names: &mut BTreeMap<String, String>,
     line: &str,
-) -> Result<String, Problem> {
+) -> Result<Vec<String>, Problem> {
     let Some(command) = line.strip_prefix('/') else {
         person.say(room, Said { kind: "say", text: line, stamp: None }).await?;
-        return Ok(String::new());
+        return Ok(Vec::new());
     };
     let (command, rest) = command.split_once(' ').unwrap_or((command, ""));
     let (first, text) = rest.split_once(' ').unwrap_or((rest, ""));
@@ -95,31 +103,31 @@ async fn answer(
             .map_err(|_| Problem::bad_request(format!("this is no number: {first}")))
     };
     match command {
-        "help" => return Ok(HELP.to_owned()),
+        "help" => return Ok(HELP.lines().map(str::to_owned).collect()),
         "join" => {
             if person.is_in(rest).is_err() {
                 person.join(rest, None).await?;
             }
             rest.clone_into(room);
             let topic = person.rooms.topic(room).await?;
-            return Ok(if topic.is_empty() {
-                format!("You are in {room}.\n")
+            return Ok(vec![if topic.is_empty() {
+                format!("You are in {room}.")
             } else {
-                format!("You are in {room}: {topic}\n")
-            });
+                format!("You are in {room}: {topic}")
+            }]);
         }
         "leave" => {
             person.leave(room);
             let left = std::mem::replace(room, LOBBY.to_owned());
-            return Ok(format!("You have left {left}.\n"));
+            return Ok(vec![format!("You have left {left}.")]);
         }
         "who" => {
             let people: Vec<String> = person.rooms.presence.people(room).into_iter().collect();
-            return Ok(format!("{room}: {}\n", people.join(" ")));
+            return Ok(vec![format!("{room}: {}", people.join(" "))]);
         }
         "rooms" => {
             let rooms = person.rooms.presence.rooms().into_iter();
-            return Ok(rooms.map(|(room, people)| format!("{room} ({people})\n")).collect());
+            return Ok(rooms.map(|(room, people)| format!("{room} ({people})")).collect());
         }
         "search" => {
             let found = person.rooms.search(room, rest, 10).await?;
@@ -136,9 +144,9 @@ async fn answer(
         "mute" | "unmute" | "ban" | "unban" => {
             let list = if command.ends_with("ban") { "banned" } else { "muted" };
             person.rooms.judge(room, &person.speaker, list, first, !command.starts_with("un")).await?;
-            return Ok("ok\n".to_owned());
+            return Ok(vec!["ok".to_owned()]);
         }
         other => return Err(Problem::bad_request(format!("/help lists what there is, not /{other}"))),
     }
-    Ok(String::new())
+    Ok(Vec::new())
 }

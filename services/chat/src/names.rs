@@ -7,6 +7,13 @@ use std::fmt::Write;
 /// No name has more letters.
 const LETTERS_MAX: usize = 30;
 
+/// Who speaks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Speaker {
+    pub(crate) nick: String,
+    pub(crate) identity: String,
+}
+
 /// Refuses a name that could be taken for something else.
 pub(crate) fn check(what: &str, name: &str) -> Result<(), Problem> {
     let is_bad = |letter: char| {
@@ -43,7 +50,13 @@ pub(crate) fn private(one: &str, other: &str) -> String {
 
 /// Whether somebody may be in a room: that of two people is theirs.
 pub(crate) fn may_enter(room: &str, identity: &str) -> bool {
-    room.strip_prefix('@').is_none_or(|people| people.split(',').any(|person| person == identity))
+    // The name becomes part of keys and of lines, so the other half must be an identity, too.
+    let is_identity =
+        |text: &str| text.len() == identity.len() && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    room.strip_prefix('@').is_none_or(|people| {
+        let pair = people.split_once(',').filter(|(one, other)| is_identity(one) && is_identity(other));
+        pair.is_some_and(|(one, other)| one == identity || other == identity)
+    })
 }
 
 #[cfg(test)]
@@ -64,5 +77,8 @@ mod tests {
         assert_eq!(private(&ann, &bob), private(&bob, &ann));
         assert!(may_enter(&private(&ann, &bob), &ann) && !may_enter(&private(&ann, &bob), &identity("c")));
         assert!(may_enter("lobby", &ann));
+        assert!(
+            !may_enter(&format!("@{ann},\x1b[2K"), &ann) && !may_enter(&format!("@{ann},{bob},{bob}"), &ann)
+        );
     }
 }

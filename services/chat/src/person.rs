@@ -1,9 +1,10 @@
 //! Somebody who is connected: in which rooms, and what they are told.
 
+use crate::attendance::Attendance;
 use crate::event::Event;
 use crate::feed::Feed;
-use crate::names::{check, identity};
-use crate::rooms::{Rooms, Said, Speaker};
+use crate::names::{Speaker, check, identity};
+use crate::rooms::{Rooms, Said};
 use bytes::Bytes;
 use service_bus::{Bounds, Ear, Heard, Interest, Message};
 use service_host::Problem;
@@ -31,6 +32,7 @@ const PRESENCE_PACE: Duration = Duration::from_millis(200);
 pub(crate) struct Person {
     pub(crate) rooms: Arc<Rooms>,
     pub(crate) speaker: Speaker,
+    attendance: Arc<Attendance>,
     /// The rooms that it is in, with what follows each.
     joined: BTreeMap<String, AbortHandle>,
     /// Hears what is for this person alone, and who types.
@@ -63,6 +65,8 @@ pub(crate) enum Told {
     Banned {
         room: String,
     },
+    /// Another person took the name while this node was out of reach. The connection must close.
+    Evicted(Problem),
 }
 
 impl Person {
@@ -70,11 +74,12 @@ impl Person {
     pub(crate) async fn new(rooms: Arc<Rooms>, nick: &str, secret: &str) -> Result<Self, Problem> {
         check("person", nick)?;
         let speaker = Speaker { nick: nick.to_owned(), identity: identity(secret) };
-        rooms.presence.claim(nick, &speaker.identity).await?;
+        let attendance = rooms.presence.register(speaker.clone());
         let ear = rooms.bus.listen(Bounds { messages: 1_000, ..Bounds::default() });
         let (tell, told) = mpsc::channel(UNDER_WAY);
         let allowance = (BURST, Instant::now());
-        let person = Self { rooms, speaker, joined: BTreeMap::new(), ear, tell, told, allowance };
+        let person = Self { rooms, speaker, attendance, joined: BTreeMap::new(), ear, tell, told, allowance };
+        person.attendance.fence().await?;
         person.ear.want(person.own_topic()).await;
         Ok(person)
     }
@@ -97,7 +102,7 @@ impl Person {
         let following =
             follow(self.rooms.clone(), room.to_owned(), after, self.speaker.clone(), self.tell.clone());
         self.joined.insert(room.to_owned(), tokio::spawn(following).abort_handle());
-        self.rooms.presence.enter(room, &self.speaker.nick);
+        self.attendance.enter(room);
         self.ear.want(Interest::Topic(Self::typing_topic(room))).await;
         Ok(())
     }
@@ -105,7 +110,7 @@ impl Person {
     pub(crate) fn leave(&mut self, room: &str) -> bool {
         let Some(following) = self.joined.remove(room) else { return false };
         following.abort();
-        self.rooms.presence.leave(Some(room), &self.speaker.nick);
+        self.attendance.leave(room);
         self.ear.leave(&Interest::Topic(Self::typing_topic(room)));
         true
     }
@@ -133,7 +138,7 @@ impl Person {
     pub(crate) async fn say(&mut self, room: &str, said: Said<'_>) -> Result<u64, Problem> {
         self.is_in(room)?;
         self.may_speak()?;
-        self.rooms.say(room, &self.speaker, said).await
+        self.rooms.say(room, &self.attendance, said).await
     }
 
     /// Changes or takes away what was said.
@@ -145,7 +150,7 @@ impl Person {
     ) -> Result<u64, Problem> {
         self.is_in(room)?;
         self.may_speak()?;
-        self.rooms.change(room, &self.speaker, number, text).await
+        self.rooms.change(room, &self.attendance, number, text).await
     }
 
     /// Says something to one person; the room in which they talk.
@@ -174,6 +179,7 @@ impl Person {
     pub(crate) async fn next(&mut self) -> Told {
         loop {
             tokio::select! {
+                () = self.attendance.evicted() => return Told::Evicted(self.attendance.name_taken()),
                 told = self.told.recv() => match told {
                     Some(Told::Banned { room }) => {
                         self.leave(&room);
@@ -204,11 +210,8 @@ impl Person {
 
 impl Drop for Person {
     fn drop(&mut self) {
-        for (room, following) in &self.joined {
-            following.abort();
-            self.rooms.presence.leave(Some(room), &self.speaker.nick);
-        }
-        self.rooms.presence.leave(None, &self.speaker.nick);
+        self.joined.values().for_each(AbortHandle::abort);
+        self.rooms.presence.deregister(&self.attendance);
     }
 }
 

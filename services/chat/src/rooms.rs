@@ -1,13 +1,14 @@
 //! Rooms, and what has been said in them.
 
+use crate::attendance::Attendance;
 use crate::event::{Event, events};
 use crate::feed::Feed;
-use crate::names::{check, may_enter};
-use crate::presence::Presence;
+use crate::names::{Speaker, check, may_enter};
+use crate::presence::{Presence, named};
 use bytes::Bytes;
 use service_bus::Bus;
 use service_host::{Host, Problem};
-use service_redis::{Changes, Collections, Reply, now_ms, refusal, words};
+use service_redis::{Changes, Collections, Reply, refusal, words};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 
@@ -23,9 +24,18 @@ const SEARCHED_MAX: usize = 20_000;
 /// Who says something twice with one stamp within so many ms has said it once.
 const STAMP_MS: &str = "600000";
 
+/// How often a write is tried while its author's name moves from lease to lease.
+const WRITE_ATTEMPTS_MAX: usize = 5;
+
+/// `KEYS`: a person's read marks. `ARGV`: a room and a number. Raises the mark, so that a late one does not undo a later one.
+const MARK_SCRIPT: &str = "
+local mark = tonumber(redis.call('hget', KEYS[1], ARGV[1]) or -1)
+if mark < tonumber(ARGV[2]) then redis.call('hset', KEYS[1], ARGV[1], ARGV[2]) end";
+
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Rooms {
+    host: Host,
     pub(crate) data: Collections,
     pub(crate) bus: Arc<Bus>,
     pub(crate) presence: Presence,
@@ -41,16 +51,10 @@ pub(crate) struct Said<'a> {
     pub(crate) stamp: Option<&'a str>,
 }
 
-/// Who speaks.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Speaker {
-    pub(crate) nick: String,
-    pub(crate) identity: String,
-}
-
 impl Rooms {
     pub(crate) fn new(host: &Host) -> Self {
         Self {
+            host: host.clone(),
             data: Collections::new(host),
             bus: Bus::of(host),
             presence: Presence::new(host.space()),
@@ -110,8 +114,8 @@ impl Rooms {
     }
 
     /// Says something: once this has returned, it is in the room for good. Its number.
-    pub(crate) async fn say(&self, room: &str, who: &Speaker, said: Said<'_>) -> Result<u64, Problem> {
-        let Said { kind, text, stamp } = said;
+    pub(crate) async fn say(&self, room: &str, author: &Attendance, said: Said<'_>) -> Result<u64, Problem> {
+        let (Said { kind, text, stamp }, who) = (said, &author.speaker);
         if text.trim().is_empty() || text.len() > TEXT_BYTES_MAX {
             return Err(Problem::bad_request(format!(
                 "something that is said has 1 to {TEXT_BYTES_MAX} bytes"
@@ -120,39 +124,60 @@ impl Rooms {
         if !room.starts_with('@') {
             tokio::try_join!(self.refuse_banned(room, who), self.refuse_muted(room, who))?;
         }
-        if kind == "topic" {
-            self.data.call([b"set", format!("topic:{{{room}}}").as_bytes(), text.as_bytes()]).await;
-        }
         let place = format!("{:016x}", rand::random::<u64>());
         let texts = words(&[b"hset", texts_of(room).as_bytes(), place.as_bytes(), text.as_bytes()]);
         let stamp = stamp.map(|stamp| format!("stamp:{{{room}}}:{}:{stamp}", who.identity));
-        let mut commands = vec![entry(room, who, kind, place.as_bytes(), None), texts];
+        let wall_ms = self.host.time().await?.wall_ms();
+        let mut commands = vec![entry(room, who, kind, place.as_bytes(), None, wall_ms), texts];
+        if kind == "topic" {
+            commands.push(words(&[b"set", format!("topic:{{{room}}}").as_bytes(), text.as_bytes()]));
+        }
         if let Some(stamp) = &stamp {
             commands.push(words(&[b"set", stamp.as_bytes(), b"", b"PX", STAMP_MS.as_bytes()]));
         }
-        self.written(commands, stamp.as_deref()).await
+        self.written(author, commands, stamp.as_deref()).await
     }
 
-    async fn written(&self, commands: Vec<Vec<Bytes>>, unless: Option<&str>) -> Result<u64, Problem> {
-        match self.data.together(commands, unless.map(str::as_bytes)).await.as_deref() {
-            Some([Reply::Bulk(id), ..]) => {
-                let number = std::str::from_utf8(id).ok().and_then(|id| id.strip_prefix("0-")?.parse().ok());
-                Ok(number.unwrap_or_default())
+    /// Adds an event while its author holds the name; its number, or 0 if the key `stamp` shows that it was added before.
+    async fn written(
+        &self,
+        author: &Attendance,
+        commands: Vec<Vec<Bytes>>,
+        stamp: Option<&str>,
+    ) -> Result<u64, Problem> {
+        let (name_key, stamp) = (named(&author.speaker.nick), stamp.map(str::as_bytes));
+        for _ in 0..WRITE_ATTEMPTS_MAX {
+            let fence = (name_key.as_bytes(), author.fence().await?);
+            match self.data.together_fenced(commands.clone(), stamp, fence).await.as_deref() {
+                Some([Reply::Bulk(id), ..]) => {
+                    let number =
+                        std::str::from_utf8(id).ok().and_then(|id| id.strip_prefix("0-")?.parse().ok());
+                    return Ok(number.unwrap_or_default());
+                }
+                Some([refused, ..]) => return Err(refusal(refused)),
+                _ => {}
             }
-            Some([refused, ..]) => Err(refusal(refused)),
-            // It was said already.
-            _ => Ok(0),
+            if let Some(stamp) = stamp {
+                match self.data.call([b"exists", stamp]).await {
+                    Reply::Integer(0) => {}
+                    Reply::Integer(_) => return Ok(0),
+                    refused => return Err(refusal(&refused)),
+                }
+            }
+            author.reconfirm();
         }
+        Err(author.name_unconfirmed())
     }
 
     /// Changes what somebody has said, or takes it away where `text` is `None`. Who looks after the room may take anything away.
     pub(crate) async fn change(
         &self,
         room: &str,
-        who: &Speaker,
+        author: &Attendance,
         number: u64,
         text: Option<&str>,
     ) -> Result<u64, Problem> {
+        let who = &author.speaker;
         if !room.starts_with('@') {
             self.refuse_banned(room, who).await?;
         }
@@ -180,7 +205,8 @@ impl Rooms {
             }
             None => ("delete", words(&[b"hdel", texts_of(room).as_bytes(), &found.place])),
         };
-        self.written(vec![entry(room, who, kind, &found.place, Some(number)), change], None).await
+        let event = entry(room, who, kind, &found.place, Some(number), self.host.time().await?.wall_ms());
+        self.written(author, vec![event, change], None).await
     }
 
     /// Puts somebody on a room's list, `muted` or `banned`, or takes them off it.
@@ -287,9 +313,17 @@ impl Rooms {
     }
 
     /// Notes how far somebody has read.
-    pub(crate) async fn read(&self, room: &str, who: &Speaker, number: u64) {
+    pub(crate) async fn read(&self, room: &str, who: &Speaker, number: u64) -> Result<(), Problem> {
         let key = format!("read:{}", who.identity);
-        self.data.call([b"hset", key.as_bytes(), room.as_bytes(), number.to_string().as_bytes()]).await;
+        let number = number.to_string();
+        match self
+            .data
+            .call([b"eval", MARK_SCRIPT.as_bytes(), b"1", key.as_bytes(), room.as_bytes(), number.as_bytes()])
+            .await
+        {
+            error @ Reply::Error(_) => Err(refusal(&error)),
+            _ => Ok(()),
+        }
     }
 
     /// How far somebody has read each room.
@@ -336,8 +370,8 @@ fn texts_of(room: &str) -> String {
     format!("texts:{{{room}}}")
 }
 
-fn entry(room: &str, who: &Speaker, kind: &str, place: &[u8], of: Option<u64>) -> Vec<Bytes> {
-    let time = now_ms().to_string();
+fn entry(room: &str, who: &Speaker, kind: &str, place: &[u8], of: Option<u64>, wall_ms: u64) -> Vec<Bytes> {
+    let time = wall_ms.to_string();
     let mut entry = words(&[
         b"xadd",
         log_of(room).as_bytes(),

@@ -62,7 +62,10 @@ async fn talk(rooms: Arc<Rooms>, host: Host, mut socket: WebSocket) {
                 Some(Ok(Message::Binary(_))) => json!({"error": "commands are text"}),
                 heard => return part(socket, heard).await,
             },
-            told = person.next() => shown(&told),
+            told = person.next() => match told {
+                Told::Evicted(_) => return close_with(socket, shown(&told)).await,
+                told => shown(&told),
+            },
             () = sleep(HEARTBEAT) => {
                 if socket.send(Message::Ping(Bytes::new())).await.is_err() {
                     return;
@@ -75,6 +78,16 @@ async fn talk(rooms: Arc<Rooms>, host: Host, mut socket: WebSocket) {
             return;
         }
     }
+}
+
+/// Sends a last message and closes the connection.
+async fn close_with(mut socket: WebSocket, last: Value) {
+    for message in [Message::Text(last.to_string().into()), Message::Close(None)] {
+        if socket.send(message).await.is_err() {
+            return;
+        }
+    }
+    part(socket, None).await;
 }
 
 /// What came instead of a command.
@@ -127,6 +140,7 @@ fn shown(told: &Told) -> Value {
         Told::Typing { room, nick } => json!({"typing": room, "who": nick}),
         Told::Private { room, nick } => json!({"private": room, "who": nick}),
         Told::Banned { room } => json!({"banned": room}),
+        Told::Evicted(problem) => json!({"error": problem.to_string()}),
     }
 }
 
@@ -167,7 +181,7 @@ async fn carry_out(person: &mut Person, asked: &Asked) -> Result<Value, Problem>
             json!({"ok": "typing"})
         }
         "read" => {
-            person.rooms.read(room, &person.speaker, *number).await;
+            person.rooms.read(room, &person.speaker, *number).await?;
             json!({"ok": "read"})
         }
         "history" => {

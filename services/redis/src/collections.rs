@@ -1,11 +1,12 @@
 //! Strings, lists, streams and all else that this door offers, for other services: each has keys of its own, in its own space.
 
-use crate::engine::{Asked, Engine};
+use crate::engine::Engine;
 use crate::place::place;
 use crate::reply::Reply;
 use crate::store::Store;
 use crate::sweep;
 use crate::table::{find, takes};
+use crate::unit::Asked;
 use crate::waiting::{Key, Waiting};
 use bytes::Bytes;
 use client::Expect;
@@ -95,6 +96,22 @@ impl Collections {
         self.engine
             .write(commands.into_iter().map(Self::asked).collect(), watched.into_iter().collect())
             .await
+    }
+
+    /// Like [`together`](Self::together), and `None` unless the plain key `fence` of the service's space is still `unchanged`, a
+    /// condition from [`client::Value::unchanged`].
+    ///
+    /// # Panics
+    /// As [`call`](Self::call).
+    pub async fn together_fenced(
+        &self,
+        commands: Vec<Vec<Bytes>>,
+        unless: Option<&[u8]>,
+        (fence, unchanged): (&[u8], Expect),
+    ) -> Option<Vec<Reply>> {
+        let mut watched = vec![((0, fence.to_vec()), unchanged)];
+        watched.extend(unless.map(|key| ((0, place(key)), Expect::Absent)));
+        self.engine.write(commands.into_iter().map(Self::asked).collect(), watched).await
     }
 
     /// The keys that a pattern means, in no order.

@@ -1,0 +1,101 @@
+//! One connection's claim on a name, and the rooms that it is in. The connection states them here; the node's presence task writes
+//! them to the cluster and reports back whether the name is held.
+
+use crate::names::Speaker;
+use client::{Error, Expect};
+use service_host::Problem;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+
+/// How long a connection waits for the cluster to confirm its name.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What the presence task last read of a connection's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NameStatus {
+    Unconfirmed,
+    /// The name is the connection's for as long as this condition on the name's key holds.
+    Held(Expect),
+    /// Another person has the name. This is final.
+    Taken,
+}
+
+/// The state that a connection shares with the presence task.
+#[derive(Debug)]
+pub(crate) struct Attendance {
+    pub(crate) speaker: Speaker,
+    rooms: Mutex<BTreeSet<String>>,
+    status: watch::Sender<NameStatus>,
+    /// Wakes the presence task.
+    changed: Arc<Notify>,
+}
+
+impl Attendance {
+    pub(crate) fn new(speaker: Speaker, changed: Arc<Notify>) -> Self {
+        Self {
+            speaker,
+            rooms: Mutex::default(),
+            status: watch::Sender::new(NameStatus::Unconfirmed),
+            changed,
+        }
+    }
+
+    pub(crate) fn rooms(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.rooms.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn enter(&self, room: &str) {
+        self.rooms().insert(room.to_owned());
+        self.changed.notify_one();
+    }
+
+    pub(crate) fn leave(&self, room: &str) {
+        self.rooms().remove(room);
+        self.changed.notify_one();
+    }
+
+    pub(crate) fn status(&self) -> NameStatus {
+        *self.status.borrow()
+    }
+
+    pub(crate) fn set_status(&self, new: NameStatus) {
+        self.status
+            .send_if_modified(|status| *status != NameStatus::Taken && std::mem::replace(status, new) != new);
+    }
+
+    /// The condition on the name's key under which this connection may write to a room.
+    pub(crate) async fn fence(&self) -> Result<Expect, Problem> {
+        let mut status = self.status.subscribe();
+        let confirmed =
+            timeout(CONFIRM_TIMEOUT, status.wait_for(|status| *status != NameStatus::Unconfirmed)).await;
+        match confirmed.map(|status| status.map(|status| *status)) {
+            Ok(Ok(NameStatus::Held(fence))) => Ok(fence),
+            Ok(_) => Err(self.name_taken()),
+            Err(_) => Err(self.name_unconfirmed()),
+        }
+    }
+
+    /// Has the presence task read the name again, after a write has failed its [`fence`](Self::fence).
+    pub(crate) fn reconfirm(&self) {
+        self.set_status(NameStatus::Unconfirmed);
+        self.changed.notify_one();
+    }
+
+    /// Returns once another person has the name.
+    pub(crate) async fn evicted(&self) {
+        let mut status = self.status.subscribe();
+        status.wait_for(|status| *status == NameStatus::Taken).await.expect("the sender is a field of self");
+    }
+
+    pub(crate) fn name_taken(&self) -> Problem {
+        Problem::bad_request(format!("{} is somebody else here: take another name", self.speaker.nick))
+    }
+
+    pub(crate) fn name_unconfirmed(&self) -> Problem {
+        let last = format!("the cluster does not confirm the name {}", self.speaker.nick);
+        Error::Unavailable { attempts: 1, last }.into()
+    }
+}
