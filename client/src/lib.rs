@@ -105,6 +105,7 @@
 
 mod call;
 mod client;
+mod clock;
 mod cluster;
 mod config;
 mod credentials;

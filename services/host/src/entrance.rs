@@ -5,9 +5,7 @@
 //! callers say with it. At any other a caller's first line says it: `auth fl_name_…`. Where nothing can be asked, as with
 //! datagrams, an operator says that all may come (`access.public`), or the door stays closed.
 
-use crate::host::Host;
-use access::{Authenticator, Caller, What, Witness, is_protected_space};
-use axum::http::StatusCode;
+use access::{Authenticator, Caller, What};
 use proto::{Code, Error, Right};
 use std::fmt;
 use std::sync::Arc;
@@ -62,32 +60,6 @@ impl Entrance {
 
     fn is_public(&self) -> bool {
         self.access.public.iter().any(|name| name == self.service)
-    }
-}
-
-impl Host {
-    /// Runs `write`, which changes a key that `caller` has named, under the rules of the node's own API: the caller must be
-    /// allowed to write that key, and a write to a [protected space](is_protected_space) leaves an audit entry. `verb` names the
-    /// change there, as in `put`; `status` tells how it ended.
-    ///
-    /// # Errors
-    /// [`Code::Unauthorized`] or [`Code::Forbidden`]; `write` has not been polled then.
-    pub async fn write_for<T>(
-        &self,
-        caller: &Caller,
-        (verb, space, key): (&str, &str, &[u8]),
-        write: impl Future<Output = T>,
-        status: impl FnOnce(&T) -> StatusCode,
-    ) -> Result<T, Error> {
-        caller.may(Right::Write, What::Key(space, key))?;
-        if !is_protected_space(space) {
-            return Ok(write.await);
-        }
-        let authenticator = self.entrance(Right::Write).access.authenticator;
-        let witness = Witness::new(&authenticator, caller, format!("{verb} {space}/{}", key.escape_ascii()));
-        let written = write.await;
-        witness.saw(status(&written).as_u16());
-        Ok(written)
     }
 }
 

@@ -2,14 +2,12 @@
 
 use crate::clock::ClockSkew;
 use crate::guard::Guard;
+use crate::pause::WallClock;
 use crate::sockets::{Sockets, SystemSockets};
 use client::Transport;
 use std::fmt;
 use std::sync::Arc;
 use traces::Tracer;
-
-/// Reads a machine's wall clock, in milliseconds since 1970.
-pub type WallClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// See the module. The default is this machine's clock and sockets, no guard and no traces.
 #[derive(Clone)]

@@ -5,14 +5,13 @@
 //! stopped process finds a gap in the monotonic clock, a suspended machine one in the wall clock. Where both stood still, the
 //! [cluster clock](crate::clock) reports the pause once it hears from other nodes.
 
-use crate::environment::WallClock;
 use proto::NodeId;
 use std::convert::Infallible;
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -26,6 +25,9 @@ pub(crate) const GAP_MS_MAX: u64 = 1_000;
 
 /// In place of the last tick while the ticker does not run: no gap is a pause then.
 const NOT_TICKING: u64 = u64::MAX;
+
+/// Reads a machine's wall clock, in milliseconds since 1970.
+pub type WallClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// The process was paused, and the work was dropped without being polled again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,7 +163,6 @@ impl std::error::Error for Paused {}
 mod tests {
     use super::*;
     use futures_util::FutureExt;
-    use std::sync::Arc;
     use tokio::time::advance;
 
     fn detector() -> (PauseDetector, Arc<AtomicU64>) {

@@ -1,6 +1,6 @@
 //! Where a body ends. It is followed as it stands on the wire, so that it can be handed on without being copied.
 
-use crate::head::is_hop_by_hop;
+use crate::head::{Framing, is_hop_by_hop};
 use std::fmt;
 
 /// What stands around the data of a chunked body is no longer, in bytes: chunks' extensions, and trailers.
@@ -8,19 +8,6 @@ const BESIDE_BYTES_MAX: usize = 16 << 10;
 
 /// The most trailers that [`Body::reframe`] forwards; of more it forwards none.
 const TRAILERS_MAX: usize = 32;
-
-/// How a message says where its body ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Framing {
-    /// There is none.
-    Empty,
-    /// After so many bytes, at least one.
-    Length(u64),
-    /// With the last of its chunks.
-    Chunked,
-    /// With the connection.
-    UntilClose,
-}
 
 /// The bytes are no chunks, or such as others may read differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,5 @@
 //! The heads of requests and responses: what they ask, and how long the bodies are that follow.
 
-use crate::body::Framing;
 use httparse::Status;
 use std::fmt;
 use std::mem::MaybeUninit;
@@ -41,6 +40,19 @@ impl std::error::Error for Refusal {}
 
 const fn bad(why: &'static str) -> Refusal {
     Refusal { status: 400, why }
+}
+
+/// How a message says where its body ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Framing {
+    /// There is none.
+    Empty,
+    /// After so many bytes, at least one.
+    Length(u64),
+    /// With the last of its chunks.
+    Chunked,
+    /// With the connection.
+    UntilClose,
 }
 
 /// A request's head.

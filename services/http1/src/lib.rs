@@ -13,8 +13,9 @@ mod body;
 mod head;
 mod wire;
 
-pub use body::{Body, Broken, Framing, Piece};
+pub use body::{Body, Broken, Piece};
 pub use head::{
-    HEAD_BYTES_MAX, Header, Refusal, Request, Response, Slots, is_hop_by_hop, is_host, name_of, slots,
+    Framing, HEAD_BYTES_MAX, Header, Refusal, Request, Response, Slots, is_hop_by_hop, is_host, name_of,
+    slots,
 };
 pub use wire::{HEAD_TIME, Wire};

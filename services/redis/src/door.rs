@@ -1,7 +1,6 @@
 //! The port: commands come in, answers go out in their order.
 
 use crate::clients::Client;
-use crate::engine::Asked;
 use crate::node::Node;
 use crate::place::place;
 use crate::reply::Reply;
@@ -9,6 +8,7 @@ use crate::request::{Broken, Reader};
 use crate::session::{FLUSH_BYTES, Session, Step};
 use crate::streams::from_now;
 use crate::table::Entry;
+use crate::unit::Asked;
 use bytes::Bytes;
 use futures_util::future::select_all;
 use service_host::{Connection, Failure};

@@ -15,9 +15,8 @@ use crate::known::{At, Known, Need};
 use crate::lane::{Lane, Schedule};
 use crate::place::place;
 use crate::reply::Reply;
-use crate::stop::Stop;
 use crate::store::{Store, failed};
-use crate::table::{Effect, Entry, call};
+use crate::unit::{Asked, Commands, Told, Unit, carry_out};
 use crate::view::{View, Viewed};
 use bytes::Bytes;
 use client::{Error, Expect};
@@ -45,64 +44,12 @@ const SCRIPT_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long a read starts over while its keys change.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a caller wants.
-#[derive(Clone, Debug)]
-pub(crate) struct Asked {
-    pub(crate) db: u16,
-    pub(crate) entry: &'static Entry,
-    /// The command as it came, its name first.
-    pub(crate) words: Vec<Bytes>,
-}
-
-/// Commands that take effect together.
-#[derive(Clone)]
-pub(crate) struct Commands {
-    pub(crate) asked: Vec<Asked>,
-    /// Heads that must be as they were: else nothing is done.
-    pub(crate) watched: Vec<(At, Expect)>,
-    pub(crate) script_time_left: Duration,
-}
-
-/// Commands, and the way back to their caller.
-pub(crate) struct Unit {
-    pub(crate) commands: Commands,
-    /// The replies, and the end of their [commit wait](crate::deadline::commit_wait) if they have one.
-    tell: oneshot::Sender<(Told, Option<Instant>)>,
-}
-
-/// An answer to each command; `None` where something that was watched has changed.
-pub(crate) type Told = Option<Vec<Reply>>;
-
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Engine {
     pub(crate) store: Store,
     queue: mpsc::Sender<Unit>,
     waiting: Mutex<mpsc::Receiver<Unit>>,
-}
-
-impl Unit {
-    /// Whether the caller no longer waits: its client has left, or its task was dropped after a pause.
-    pub(crate) fn is_abandoned(&self) -> bool {
-        self.tell.is_closed()
-    }
-
-    pub(crate) fn reply(self, told: Told, not_before: Option<Instant>) {
-        // Who has gone does not need an answer.
-        drop(self.tell.send((told, not_before)));
-    }
-
-    /// Answers each command with `error`.
-    pub(crate) fn fail(self, error: Reply) {
-        let replies = vec![error; self.commands.asked.len()];
-        self.reply(Some(replies), None);
-    }
-}
-
-impl std::fmt::Debug for Unit {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} commands", self.commands.asked.len())
-    }
 }
 
 /// How much of a collection is read with its head: many commands need nothing else then.
@@ -247,33 +194,5 @@ impl Engine {
                 }
             }
         }
-    }
-}
-
-/// Carries a command out; `None` where something has to be read first.
-pub(crate) fn carry_out(view: &mut View<'_>, asked: &Asked) -> Option<Reply> {
-    view.begin(asked.db);
-    view.commands = call;
-    match (asked.entry.run)(view, asked.arguments()) {
-        Ok(reply) => Some(reply),
-        Err(stop) => {
-            view.roll_back();
-            match stop {
-                Stop::Missing => None,
-                Stop::Refused(why) => Some(Reply::Error(why)),
-            }
-        }
-    }
-}
-
-impl Asked {
-    /// What follows the command's name.
-    pub(crate) fn arguments(&self) -> &[Bytes] {
-        &self.words[1..]
-    }
-
-    /// Whether it can be answered without changing anything.
-    pub(crate) fn reads(&self) -> bool {
-        self.entry.effect == Effect::Reads
     }
 }

@@ -8,11 +8,11 @@
 //! a duration first takes a fresh reading of the clock, which also finds a pause that the machine's clocks have not shown.
 
 use crate::deadline::commit_wait;
-use crate::engine::{Commands, Told, Unit, carry_out};
 use crate::known::{At, Known};
 use crate::marker::{UNCLAIMED, marker};
 use crate::reply::{REPLY_BYTES_MAX, Reply};
 use crate::store::{Store, failed};
+use crate::unit::{Commands, Told, Unit, carry_out};
 use crate::view::{Change, View, Viewed};
 use bytes::Bytes;
 use client::{ClusterTime, Error, Expect, Value, Version};
@@ -446,8 +446,8 @@ impl Tried {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::Asked;
     use crate::table::find;
+    use crate::unit::Asked;
 
     const NOW: u64 = 1_000_000;
 

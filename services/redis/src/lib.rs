@@ -45,6 +45,7 @@ mod streams;
 mod strings;
 mod sweep;
 mod table;
+mod unit;
 mod view;
 mod waiting;
 mod walk;

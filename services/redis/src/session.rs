@@ -3,7 +3,7 @@
 use crate::about;
 use crate::caller::Caller;
 use crate::clients::Registered;
-use crate::engine::{Asked, Engine};
+use crate::engine::Engine;
 use crate::keys::database;
 use crate::known::At;
 use crate::listening::{self, Listening, publish};
@@ -16,6 +16,7 @@ use crate::scan::{Scan, check_pattern};
 use crate::stop::{Done, Stop, refused};
 use crate::store::failed;
 use crate::table::{Effect, Entry, find, takes};
+use crate::unit::Asked;
 use crate::{strings, walk};
 use bytes::Bytes;
 use client::{Error, Expect, Value};

@@ -3,13 +3,15 @@
 //! Agreed wall time moves ahead of cluster time for two reasons: clocks were set forward, or the cluster was down and its time stood
 //! still. Only in the second case has time passed. A node that ran meanwhile tells them apart by its monotonic clock.
 
-use crate::timeline::STEP_MS_MIN;
 use client::{Client, ClusterTime, Error};
 use std::sync::{Mutex, PoisonError};
 use tokio::time::Instant;
 
 /// The route that returns the agreed wall time. No address of a schedule ends so, also where its name is `clock`.
 pub(crate) const PATH: &str = "/clock/now";
+
+/// A smaller change of the offset is noise between readings, in ms.
+pub(crate) const STEP_MS_MIN: u64 = 1_000;
 
 /// Cluster time, with what its reader knows about steps of wall time.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +44,8 @@ impl StepDetector {
     fn observe(&self, time: ClusterTime) -> Reading {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let stepped_at_ms = last.and_then(|(before, read_at)| {
-            let expected_ms = before.time.advanced_by(read_at.elapsed()).wall_ms();
+            // The upper bound does not fall behind when a failover costs cluster time a moment, for which the offset makes up later.
+            let expected_ms = before.time.to_wall_ms(before.time.advanced_by(read_at.elapsed()).latest_ms());
             // A paused machine's monotonic clock may have stood still, too; then the offset is unchanged.
             let has_stepped = time.wall_ms() >= expected_ms.saturating_add(STEP_MS_MIN)
                 && time.wall_offset_ms() >= before.time.wall_offset_ms().saturating_add_unsigned(STEP_MS_MIN);
@@ -73,5 +76,13 @@ mod tests {
         assert_eq!(stepped_at(61_000, 100_000), None, "a pause that the monotonic clock missed");
         assert_eq!(stepped_at(61_001, 200_000), Some(61_001));
         assert_eq!(stepped_at(61_002, 200_000), Some(61_001));
+    }
+
+    /// The correction of the offset after a failover is no step, though the lag came with an earlier reading.
+    #[tokio::test(start_paused = true)]
+    async fn a_failover_is_no_step() {
+        let detector = StepDetector::default();
+        detector.observe(ClusterTime::new(1_000, 2_400, 0));
+        assert_eq!(detector.observe(ClusterTime::new(1_000, 2_400, 1_400)).stepped_at_ms, None);
     }
 }

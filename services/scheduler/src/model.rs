@@ -5,12 +5,20 @@
 //! another node or by another clock, finds the state changed and decides anew: so each time is decided once.
 
 use crate::schedule::{Missed, Overlap, Schedule};
-use crate::timeline::Timetable;
 use crate::times::name;
 use serde::{Deserialize, Serialize};
 
 /// A time counts as missed once it is so long past, in ms. Until then a node that takes over from another is only late.
 pub(crate) const LATE_MS: u64 = 60_000;
+
+/// The times at which a schedule is due.
+pub(crate) trait DueTimes {
+    /// The first one after `after_ms`.
+    fn next(&self, after_ms: u64) -> Option<u64>;
+
+    /// The name of the run that is due at `at_ms`.
+    fn run_id(&self, at_ms: u64) -> String;
+}
 
 /// So many times are decided in one change.
 const TIMES_AT_ONCE: usize = 1_000;
@@ -177,7 +185,7 @@ impl State {
     }
 
     /// When there is something to decide, unless a run ends before.
-    pub(crate) fn next_ms(&self, schedule: &Schedule, times: &Timetable) -> Option<u64> {
+    pub(crate) fn next_ms(&self, schedule: &Schedule, times: &impl DueTimes) -> Option<u64> {
         let due = if self.is_paused { None } else { times.next(self.decided_ms) };
         let going = self.runs.iter().filter(|run| run.ending.is_none());
         let late = going.filter_map(|run| run.deadline(schedule)).min();
@@ -188,7 +196,7 @@ impl State {
     pub(crate) fn decide(
         &self,
         schedule: &Schedule,
-        times: &Timetable,
+        times: &impl DueTimes,
         now_ms: u64,
         fate: impl Fn(&Run) -> Option<Fate>,
     ) -> Decided {
@@ -226,7 +234,7 @@ impl State {
 
 impl Decided {
     /// Decides about the times that have come.
-    fn pass(&mut self, schedule: &Schedule, times: &Timetable, now_ms: u64) {
+    fn pass(&mut self, schedule: &Schedule, times: &impl DueTimes, now_ms: u64) {
         if self.state.is_paused {
             return;
         }
@@ -272,7 +280,12 @@ impl Decided {
 
     /// Decides in one change that the times from `first_ms` on are missed, up to but without the last missed one; `counted_ms` is the
     /// last that was counted. After a step of years, going through them one by one would keep the schedule silent for hours.
-    fn skip_to_last_missed(&mut self, times: &Timetable, (first_ms, counted_ms): (u64, u64), now_ms: u64) {
+    fn skip_to_last_missed(
+        &mut self,
+        times: &impl DueTimes,
+        (first_ms, counted_ms): (u64, u64),
+        now_ms: u64,
+    ) {
         // The time after `low_ms` is missed, the one after `high_ms` is not.
         let (mut low_ms, mut high_ms) = (counted_ms, now_ms);
         while high_ms - low_ms > 1 {
@@ -332,7 +345,7 @@ impl Decided {
 mod tests {
     use super::*;
     use crate::schedule::{Message, Target};
-    use crate::timeline::Timeline;
+    use crate::timeline::{Timeline, Timetable};
     use crate::times::{Times, When};
     use client::ClusterTime;
     use proptest::prelude::*;

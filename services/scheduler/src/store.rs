@@ -11,7 +11,7 @@
 //! A run is a job of `service_work`, whose name says which one it is: so its program, its tries and its output are there.
 
 use crate::clock::Reading;
-use crate::model::{Decided, Ended, Ending, State};
+use crate::model::{Decided, DueTimes, Ended, Ending, State};
 use crate::preview::Preview;
 use crate::schedule::{Schedule, check_name, refused};
 use crate::timeline::{Timeline, Timetable};

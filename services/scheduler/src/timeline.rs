@@ -11,14 +11,11 @@
 //! After a step back it is unknown which of the two clocks was wrong. The schedule skips the times that it has been through until the new
 //! clock has lasted for [`PROBATION_MS`]. Times that a forward step jumped over are not among them: they never had their proper turn.
 
-use crate::clock::Reading;
-use crate::model::{LATE_MS, State};
+use crate::clock::{Reading, STEP_MS_MIN};
+use crate::model::{DueTimes, LATE_MS, State};
 use crate::times::{Times, When, name};
 use client::ClusterTime;
 use serde::{Deserialize, Serialize};
-
-/// A smaller change of the offset is noise between readings, in ms.
-pub(crate) const STEP_MS_MIN: u64 = 1_000;
 
 /// For this long after a step back no time is repeated, in ms. A step of up to this size therefore repeats nothing, and no step keeps a
 /// schedule silent for longer.
@@ -190,9 +187,10 @@ impl Timetable {
     pub(crate) fn new(times: Times, timeline: Timeline) -> Self {
         Self { times, timeline }
     }
+}
 
-    /// The first time after `after_ms` at which the schedule is due.
-    pub(crate) fn next(&self, after_ms: u64) -> Option<u64> {
+impl DueTimes for Timetable {
+    fn next(&self, after_ms: u64) -> Option<u64> {
         let skipped_until_ms = match self.times {
             // An interval has moved with the step, so each of its times is new.
             Times::Every { .. } | Times::Never => 0,
@@ -208,9 +206,8 @@ impl Timetable {
         Some(next_ms)
     }
 
-    /// The name of the run that is due at `at_ms`. It differs from that of a run that had this time before a rewind: a job with a name
-    /// that is in use would not run.
-    pub(crate) fn run_id(&self, at_ms: u64) -> String {
+    /// It differs from that of a run that had this time before a rewind: a job with a name that is in use would not run.
+    fn run_id(&self, at_ms: u64) -> String {
         // Names have whole seconds.
         match self.timeline.has_rewound() && at_ms / 1_000 <= self.timeline.named_until_ms / 1_000 {
             true => format!("{}-{}", name(at_ms), u64::from(self.timeline.rewinds) + 1),

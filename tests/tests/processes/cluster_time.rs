@@ -13,7 +13,7 @@ const SLACK_MS: u64 = 30_000;
 
 /// A cluster whose nodes' clocks are so far ahead from their start.
 async fn skewed(offsets_ms: &[i64]) -> (Cluster, Vec<WallClock>) {
-    let nodes = u16::try_from(offsets_ms.len()).unwrap();
+    let nodes = u16::try_from(offsets_ms.len()).expect("a few nodes");
     let mut cluster = Cluster::prepare(&Shape { nodes, groups: 1, ..Shape::default() });
     let mut clocks = Vec::new();
     for (id, offset_ms) in (1..).zip(offsets_ms) {
@@ -29,12 +29,13 @@ async fn skewed(offsets_ms: &[i64]) -> (Cluster, Vec<WallClock>) {
 async fn time_at(cluster: &Cluster, id: usize) -> ClusterTime {
     let answer =
         eventually("the node tells the time", || cluster.nodes()[id - 1].get_json("/v1/services/time"));
-    serde_json::from_value(answer.await).unwrap()
+    serde_json::from_value(answer.await).expect("a cluster time")
 }
 
 #[expect(clippy::disallowed_methods, reason = "the test's own clock is the true time")]
 fn true_ms() -> u64 {
-    u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis()).unwrap()
+    u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_millis())
+        .expect("a time")
 }
 
 #[track_caller]
@@ -43,7 +44,7 @@ fn assert_near(ms: u64, expected_ms: u64) {
 }
 
 async fn printed(cluster: &Cluster, command: &str) -> String {
-    String::from_utf8(run([command, "--nodes", &cluster.seeds().join(",")]).await.stdout).unwrap()
+    String::from_utf8(run([command, "--nodes", &cluster.seeds().join(",")]).await.stdout).expect("text")
 }
 
 /// A node whose clock is 12 hours ahead says so in its log, `status`, `doctor` and metrics. It tells the true time all the same:

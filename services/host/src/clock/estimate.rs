@@ -86,7 +86,11 @@ impl Estimate {
     pub(super) fn time(&self, now: Instant) -> ClusterTime {
         let time = self.combined.extrapolate(now);
         let earliest_ms = time.earliest_ms().max(self.floor.earliest_ms());
-        ClusterTime::new(earliest_ms, time.latest_ms().max(self.floor.latest_ms()), time.wall_offset_ms())
+        // While the floor holds the time up, an offset that makes up for the setback would put the time of day ahead.
+        let unheld_offset_ms =
+            time.wall_offset_ms().saturating_sub_unsigned(earliest_ms - time.earliest_ms());
+        let offset_ms = time.wall_offset_ms().min(unheld_offset_ms.max(self.floor.wall_offset_ms()));
+        ClusterTime::new(earliest_ms, time.latest_ms().max(self.floor.latest_ms()), offset_ms)
     }
 
     /// Takes a newer reading.
@@ -178,6 +182,18 @@ mod tests {
         }
         let time = aware.time(start + ms(15_000));
         assert!(time.latest_ms() - time.earliest_ms() < 10, "{time:?}");
+    }
+
+    /// When the offset makes up for a setback, the time of day goes on evenly and is never ahead.
+    #[test]
+    fn a_setback_does_not_move_the_time_of_day() {
+        let start = Instant::now();
+        let mut estimate = Estimate::new(Reading::between(start, start, BEGIN_MS, 0));
+        estimate.add(Reading::between(start + ms(2_000), start + ms(2_000), BEGIN_MS + 600, 1_400));
+        for at in (2_000..5_000).step_by(100) {
+            let wall_ms = estimate.time(start + ms(at)).wall_ms();
+            assert!((BEGIN_MS + at - 5..=BEGIN_MS + at).contains(&wall_ms), "{wall_ms} at {at}");
+        }
     }
 
     /// A clock that a restore has replaced with an earlier one is followed at once.

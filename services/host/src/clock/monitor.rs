@@ -1,8 +1,7 @@
 //! Compares this node's wall clock with the other nodes', and reports it when it is wrong.
 
 use super::majority::{AgreedWallClock, CLOCK_SKEW_MS_MAX, ClockPoll, WallRange};
-use crate::environment::WallClock;
-use crate::pause::PauseDetector;
+use crate::pause::{PauseDetector, WallClock};
 use client::{Client, Code, Error, Node};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;

@@ -35,15 +35,15 @@ struct FakeState {
 
 impl FakeCluster {
     fn node_ms(&self) -> u64 {
-        START_MS + u64::try_from(self.started.elapsed().as_millis()).unwrap()
+        START_MS + u64::try_from(self.started.elapsed().as_millis()).expect("a short test")
     }
 
     fn now_ms(&self) -> u64 {
-        self.node_ms() + self.state.lock().unwrap().skipped_ms
+        self.node_ms() + self.state.lock().expect("no test panics here").skipped_ms
     }
 
     fn answer(&self, path: &str) -> Option<Result<serde_json::Value, TransportError>> {
-        let (now_ms, mut state) = (self.now_ms(), self.state.lock().unwrap());
+        let (now_ms, mut state) = (self.now_ms(), self.state.lock().expect("no test panics here"));
         if path == "/v1/services/clock" {
             return Some(Ok(json!({"clock_ms": now_ms})));
         }
@@ -51,13 +51,14 @@ impl FakeCluster {
         if state.has_no_quorum {
             return Some(Err(TransportError::NoAnswer("no quorum".into())));
         }
-        let number = |text: &str| text.split(['&', '?']).next().unwrap().parse::<u64>().unwrap();
+        let number =
+            |text: &str| text.split(['&', '?']).next().and_then(|n| n.parse::<u64>().ok()).expect("a number");
         if let Some(ttl_ms) = lease.strip_prefix("?ttl=").map(number) {
             state.leases.push((ttl_ms, now_ms + ttl_ms));
             return Some(Ok(json!({"lease": state.leases.len() - 1, "ttl_ms": ttl_ms})));
         }
         state.lookups += 1;
-        let (ttl_ms, end_ms) = state.leases[usize::try_from(number(&lease[1..])).unwrap()];
+        let (ttl_ms, end_ms) = state.leases[usize::try_from(number(&lease[1..])).expect("a lease")];
         Some(Ok(json!({"ttl_ms": ttl_ms, "left_ms": end_ms.saturating_sub(now_ms)})))
     }
 }
@@ -79,8 +80,9 @@ async fn start() -> (Arc<FakeCluster>, Host, Services) {
     let cluster =
         Arc::new(FakeCluster { keys: Network::calm(), started: Instant::now(), state: Mutex::default() });
     let config = Config { seed: Some(1), seeds: vec!["n1:1".into()], ..Config::default() };
-    let http = Http::new(&config).unwrap();
-    let client = Client::builder().config(config).transport(cluster.clone()).connect().await.unwrap();
+    let http = Http::new(&config).expect("the system has HTTP");
+    let client =
+        Client::builder().config(config).transport(cluster.clone()).connect().await.expect("a calm network");
     let (node, founder, log) = (NodeId(1), client.clone(), Arc::new(LogTail::new(1)));
     let (access, tls) = (Access::default(), Arc::default());
     let context = NodeContext { node, founder, client, log, playground: None, http, access, tls };
@@ -93,12 +95,12 @@ async fn start() -> (Arc<FakeCluster>, Host, Services) {
     let environment = Environment::default().with_wall_clock(Arc::new(move || wall.node_ms()));
     let (services, _) = Services::assemble_with(environment, context, [(service, Settings::default())]);
     services.start().await;
-    (cluster, host.get().unwrap().clone(), services)
+    (cluster, host.get().expect("the service was asked").clone(), services)
 }
 
 /// Asserts that the node's time is never ahead of the cluster's, and less than a second behind.
 async fn assert_current(cluster: &FakeCluster, host: &Host) {
-    let time = host.time().await.unwrap();
+    let time = host.time().await.expect("the time is known");
     let now_ms = cluster.now_ms();
     assert!((now_ms - 1_000..=now_ms).contains(&time.earliest_ms()), "{time:?} at {now_ms}");
     assert!((now_ms - 1_000..=now_ms).contains(&time.wall_ms()), "{time:?} at {now_ms}");

@@ -1,0 +1,32 @@
+//! Writes that a service makes for a caller, who has named the key.
+
+use crate::host::Host;
+use access::{Caller, What, Witness, is_protected_space};
+use axum::http::StatusCode;
+use proto::{Error, Right};
+
+impl Host {
+    /// Runs `write`, which changes a key that `caller` has named, under the rules of the node's own API: the caller must be
+    /// allowed to write that key, and a write to a [protected space](is_protected_space) leaves an audit entry. `verb` names the
+    /// change there, as in `put`; `status` tells how it ended.
+    ///
+    /// # Errors
+    /// [`Code::Unauthorized`](proto::Code::Unauthorized) or [`Code::Forbidden`](proto::Code::Forbidden); `write` has not been polled then.
+    pub async fn write_for<T>(
+        &self,
+        caller: &Caller,
+        (verb, space, key): (&str, &str, &[u8]),
+        write: impl Future<Output = T>,
+        status: impl FnOnce(&T) -> StatusCode,
+    ) -> Result<T, Error> {
+        caller.may(Right::Write, What::Key(space, key))?;
+        if !is_protected_space(space) {
+            return Ok(write.await);
+        }
+        let authenticator = self.entrance(Right::Write).access.authenticator;
+        let witness = Witness::new(&authenticator, caller, format!("{verb} {space}/{}", key.escape_ascii()));
+        let written = write.await;
+        witness.saw(status(&written).as_u16());
+        Ok(written)
+    }
+}
