@@ -3,12 +3,14 @@
 //! Any heartbeat may extend a key that exists: the sender may depend on it, and a late one only delays the sender's removal.
 //! Only a heartbeat that is certainly within its TTL may create one, so that a removed sender does not come back.
 
+use crate::backlog::Arrival;
 use crate::beats::Renewal;
 use crate::{Ear, HEARD, Noted};
 use client::{Client, Error, Expect};
 use futures_util::{StreamExt, stream};
 use service_host::{Failure, Host};
 use std::time::Duration;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 /// How often is looked for senders that others are to be told of.
@@ -20,6 +22,17 @@ const WRITES_AT_ONCE: usize = 32;
 /// A key lasts this much longer than its TTL, which covers the time from a last-moment heartbeat to its write.
 const WRITE_GRACE: Duration = Duration::from_millis(500);
 
+/// At most this many keys wait to be created. Further senders are tried again in the next round.
+const CREATIONS_MAX: usize = 4_096;
+
+/// A sender's key as it is to be written.
+struct KeyWrite {
+    id: String,
+    value: Vec<u8>,
+    ttl: Duration,
+    arrival: Arrival,
+}
+
 /// Has everybody see who was heard from.
 pub(crate) async fn note(ear: &Ear, host: &Host) -> Result<(), Failure> {
     // Slow writes must not look like a pause.
@@ -29,59 +42,88 @@ pub(crate) async fn note(ear: &Ear, host: &Host) -> Result<(), Failure> {
             sleep(PACE).await;
         }
     };
+    // A creation needs a lease, which another node may be slow to grant. Extensions must not wait for that.
+    let (creations, mut queued) = mpsc::channel(CREATIONS_MAX);
+    let create_all = stream::poll_fn(|context| queued.poll_recv(context)).for_each_concurrent(
+        WRITES_AT_ONCE,
+        async |write: KeyWrite| {
+            if let Err(error) = create(ear, host, &write).await {
+                retry(ear, &write.id, &error);
+            }
+        },
+    );
     tokio::select! {
         biased;
         never = tick => never,
-        never = write_renewals(ear, host) => never,
+        never = write_renewals(ear, host, &creations) => never,
+        () = create_all => unreachable!("this function holds the sender"),
     }
 }
 
-async fn write_renewals(ear: &Ear, host: &Host) -> Result<(), Failure> {
-    let client = &host.space();
+async fn write_renewals(ear: &Ear, host: &Host, creations: &mpsc::Sender<KeyWrite>) -> Result<(), Failure> {
     loop {
         let renewals = ear.beats().news(Instant::now());
-        let renew = async |renewal: Renewal| {
-            if let Err(error) = note_one(client, ear, host, &renewal).await {
-                tracing::warn!(id = renewal.id, %error, "others do not hear yet that somebody is alive");
-                ear.beats().untold(&renewal.id);
+        let renew = async |renewal: Renewal| match note_one(ear, host, &renewal).await {
+            Ok(None) => {}
+            Ok(Some(write)) => {
+                if creations.try_send(write).is_err() {
+                    ear.beats().untold(&renewal.id);
+                }
             }
+            Err(error) => retry(ear, &renewal.id, &error),
         };
         stream::iter(renewals).for_each_concurrent(WRITES_AT_ONCE, renew).await;
         sleep(PACE).await;
     }
 }
 
-async fn note_one(client: &Client, ear: &Ear, host: &Host, renewal: &Renewal) -> Result<(), Error> {
+fn retry(ear: &Ear, id: &str, error: &Error) {
+    tracing::warn!(id, %error, "others do not hear yet that somebody is alive");
+    ear.beats().untold(id);
+}
+
+/// Extends a sender's key; returns the write if the key does not exist.
+async fn note_one(ear: &Ear, host: &Host, renewal: &Renewal) -> Result<Option<KeyWrite>, Error> {
     let Renewal { id, heard, is_new, arrival } = renewal;
-    let (key, mut noted) = (format!("{HEARD}{id}"), Noted { node: host.node().0, heard: heard.clone() });
+    let (client, mut noted) = (host.space(), Noted { node: host.node().0, heard: heard.clone() });
     if *is_new
-        && let Some(before) = client.get(&key).await?
+        && let Some(before) = client.get(format!("{HEARD}{id}")).await?
         && let Ok(before) = serde_json::from_slice::<Noted>(&before.bytes)
     {
         // Another node has heard of it until now, or this one before it started anew.
         ear.beats().resume(id, &before.heard);
         noted.heard.for_ms += before.heard.for_ms;
     }
-    let ttl = Duration::from_millis(heard.ttl_ms);
     let value = serde_json::to_vec(&noted).expect("strings and numbers are always JSON");
-    let time_left = || ear.backlog().time_left(*arrival, ttl, || host.pause_count());
-    loop {
-        let extension =
-            client.transaction().when(&key, Expect::Present).put_for(&key, &value, ttl + WRITE_GRACE);
-        if extension.commit().await?.held {
-            return Ok(());
-        }
-        let Some(left) = time_left() else { return Ok(()) };
+    let write =
+        KeyWrite { id: id.clone(), value, ttl: Duration::from_millis(heard.ttl_ms), arrival: *arrival };
+    Ok((!extend(&client, &write).await?).then_some(write))
+}
+
+/// False if the key does not exist.
+async fn extend(client: &Client, KeyWrite { id, value, ttl, .. }: &KeyWrite) -> Result<bool, Error> {
+    let key = format!("{HEARD}{id}");
+    let extension = client.transaction().when(&key, Expect::Present).put_for(&key, value, *ttl + WRITE_GRACE);
+    Ok(extension.commit().await?.held)
+}
+
+/// Creates a sender's key for the time that its heartbeat has left.
+async fn create(ear: &Ear, host: &Host, write: &KeyWrite) -> Result<(), Error> {
+    let (client, key) = (host.space(), format!("{HEARD}{}", write.id));
+    let time_left = || ear.backlog().time_left(write.arrival, write.ttl, || host.pause_count());
+    while let Some(left) = time_left() {
         // A TTL would start when the write is applied, however late. A lease has started by the second check.
         let lease = client.lease_near(&key, left + WRITE_GRACE).await?;
         // This makes the host count a pause that no local clock has shown.
         host.fresh_time().await?;
         if time_left().is_none() {
-            return Ok(());
+            break;
         }
-        let creation = client.transaction().when(&key, Expect::Absent).put_leased(&key, &value, lease.id());
-        if creation.commit().await?.held {
-            return Ok(());
+        let creation =
+            client.transaction().when(&key, Expect::Absent).put_leased(&key, &write.value, lease.id());
+        if creation.commit().await?.held || extend(&client, write).await? {
+            break;
         }
     }
+    Ok(())
 }

@@ -8,7 +8,6 @@ use crate::program::{MACHINES, OF_MACHINE, checks, reports};
 use crate::registry::{RETRY_PAUSE, Registry};
 use client::{Client, Code, Error, Expect, LeaseId, Transaction, Value};
 use serde_json::Map;
-use std::time::Duration;
 use tokio::time::sleep;
 
 /// No program has more checks.
@@ -137,7 +136,7 @@ impl Registry {
                 Err(error) => return Err(error),
             }
         }
-        Ok(Some(self.client.lease_near(key, Duration::from_millis(ttl_ms)).await?.id()))
+        self.grant_lease(key, ttl_ms).await.map(Some)
     }
 
     /// Has something be checked no more. False where there is no check of that name.

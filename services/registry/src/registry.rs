@@ -4,6 +4,7 @@ use crate::SPACE;
 use crate::instance::{Entry, Instance, PREFIX, Registration, key, prefix};
 use crate::program::{Gathering, Item, Program, Snapshot, checks, reports};
 use client::{Client, Code, Error, LeaseId, Range, Record, Value, Watch, Watched};
+use futures_util::future::select_all;
 use serde_json::Map;
 use service_host::found_space;
 use std::time::Duration;
@@ -11,6 +12,10 @@ use tokio::time::sleep;
 
 /// The pause after a write of which it is not known whether it took effect.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// While a lease request is unanswered, another follows after each delay, up to this many in all.
+const GRANT_REQUESTS_MAX: u32 = 4;
+const GRANT_HEDGE_DELAY: Duration = Duration::from_millis(300);
 
 /// The way to registrations. Clones are cheap.
 #[derive(Clone, Debug)]
@@ -113,8 +118,21 @@ impl Registry {
                 Err(error) => return Err(error),
             }
         }
-        let lease = self.client.lease_near(key, Duration::from_millis(registration.ttl_ms)).await?;
-        Ok(Some(lease.id()))
+        self.grant_lease(key, registration.ttl_ms).await.map(Some)
+    }
+
+    /// A new lease near `key`. The request goes to any node, possibly a paused one, and an instance's time runs out meanwhile:
+    /// it is therefore hedged. Leases that are granted in vain expire.
+    pub(crate) async fn grant_lease(&self, key: &str, ttl_ms: u64) -> Result<LeaseId, Error> {
+        let requests = (0..GRANT_REQUESTS_MAX).map(|earlier| {
+            Box::pin(async move {
+                if earlier > 0 {
+                    sleep(GRANT_HEDGE_DELAY * earlier).await;
+                }
+                self.client.lease_near(key, Duration::from_millis(ttl_ms)).await
+            })
+        });
+        Ok(select_all(requests).await.0?.id())
     }
 
     /// Has a program count as there for its whole time again, which is returned; `None` where it is not registered. One that
