@@ -38,6 +38,9 @@ const SHARED_OFFSET_CLASSES: [RangeInclusive<i64>; 2] =
 const MINORITY_END: f64 = 0.55;
 const FAULTS_END: f64 = 0.9;
 
+/// No node is paused during this first part, so that the first pause finds entries, holders and subscribers to disturb.
+const WARM_UP: Duration = Duration::from_secs(3);
+
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -150,7 +153,7 @@ impl Plan {
     fn add_pauses(&mut self, rng: &mut StdRng, lane: usize) {
         let longest = PAUSE_MAX.min(self.duration / 2);
         let mut pauses = vec![(self.draw_gap(rng), rng.random_range(LONG_PAUSE_MIN.min(longest)..=longest))];
-        let mut left = self.duration.mul_f64(FAULTS_END) - pauses[0].0 - pauses[0].1;
+        let mut left = self.duration.mul_f64(FAULTS_END) - WARM_UP - pauses[0].0 - pauses[0].1;
         loop {
             let gap = self.draw_gap(rng);
             let Some(room) = left.checked_sub(gap).filter(|room| *room >= PAUSE_MIN) else { break };
@@ -161,7 +164,7 @@ impl Plan {
         }
         pauses.shuffle(rng);
         let nodes: Vec<usize> = (lane..self.node_count).step_by(self.minority()).collect();
-        let mut at = Duration::ZERO;
+        let mut at = WARM_UP;
         for (gap, length) in pauses {
             let node = nodes[rng.random_range(0..nodes.len())];
             self.events.push((at + gap, Fault::Pause { node }));

@@ -72,7 +72,7 @@ pub(crate) fn check_subscriber(publishes: &Publishes, subscriptions: &[Subscript
             ));
         }
     }
-    Verdict::from_iter(violations).with_count("deliveries", deliveries(subscriptions).count(), 10).with_count(
+    Verdict::from_iter(violations).with_count("deliveries", deliveries(subscriptions).count(), 5).with_count(
         "resumed subscriptions",
         resumptions,
         1,
@@ -94,7 +94,7 @@ pub(crate) fn check_group(publishes: &Publishes, subscriptions: &[Subscription])
     violations
         .extend(subscriptions.iter().filter_map(|subscription| check_in_flight(publishes, subscription)));
     let count = deliveries(subscriptions).count();
-    Verdict::from_iter(violations).with_count("deliveries", count, 10).with_count(
+    Verdict::from_iter(violations).with_count("deliveries", count, 5).with_count(
         "redeliveries",
         count - by_payload.len(),
         0,

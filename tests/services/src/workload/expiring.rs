@@ -109,11 +109,14 @@ async fn await_expiry<K: Expiring>(context: &Context, kind: &K, entry: &mut Entr
     }
 }
 
-/// Reads the entry after a short delay; false if it is gone.
+/// Reads the entry, and waits until the next read is due; false if the entry is gone.
 async fn read<K: Expiring>(context: &Context, kind: &K, entry: &mut Entry) -> bool {
-    sleep(READ_INTERVAL_MAX.min(K::TTL / 3).mul_f64(context.random(0.4..1.0))).await;
     let node = context.pick_node();
     let (span, is_present) = context.call(node, kind.read(node, &entry.name)).await;
     entry.reads.extend(is_present.map(|is_present| (span, is_present)));
-    is_present != Some(false)
+    if is_present == Some(false) {
+        return false;
+    }
+    sleep(READ_INTERVAL_MAX.min(K::TTL / 3).mul_f64(context.random(0.4..1.0))).await;
+    true
 }

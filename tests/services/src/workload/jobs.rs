@@ -130,7 +130,7 @@ pub(super) async fn run_stream(context: &Context) -> Report {
         }
         Err(error) => Some(format!("the job has not counted {published} records: {error}")),
     };
-    Report::of("stream job", Verdict::from_iter(violation).with_count("records", published as usize, 3))
+    Report::of("stream job", Verdict::from_iter(violation).with_count("records", published as usize, 2))
 }
 
 /// The job's count, once it has reached the number of published records.

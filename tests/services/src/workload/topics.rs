@@ -91,11 +91,21 @@ impl Expiring for RetainedMessages<'_> {
             .map(|number| number.to_string())
     }
 
-    /// The client publishes a message only after the previous one is gone, so the topic's length tells.
-    async fn read(&self, node: usize, _number: &str) -> io::Result<bool> {
-        let listing = self.0.http(node, Port::Http, "GET", "/v1/pubsub", "").await?.json()?;
-        let topics = listing["kept"].as_array().ok_or_else(|| unexpected(&listing))?;
-        Ok(topics.iter().any(|topic| topic["topic"] == SHORT_TOPIC && topic["messages"] != 0))
+    async fn read(&self, node: usize, number: &str) -> io::Result<bool> {
+        let mut connection = subscribe(self.0, node, &format!("{SHORT_TOPIC} FROM {number}")).await?;
+        // A subscription to an empty topic reports a loss only with the next message.
+        let line = match timeout(Duration::from_secs(1), connection.read_line()).await {
+            Ok(line) => line?,
+            Err(_) => {
+                publish(self.0, node, SHORT_TOPIC, "filler").await?;
+                connection.read_line().await?
+            }
+        };
+        match line.split(' ').collect::<Vec<_>>()[..] {
+            ["MSG", _, first, _] => Ok(first.strip_prefix('#') == Some(number)),
+            ["LOST", ..] => Ok(false),
+            _ => Err(unexpected(line)),
+        }
     }
 }
 
