@@ -53,14 +53,8 @@ struct Cli {
     /// of --seconds, and at most 60 s
     #[arg(long, conflicts_with_all = ["mutation", "lying_disks"])]
     services: bool,
-    /// The kinds of pauses to choose from
-    #[arg(
-        long,
-        requires = "services",
-        value_name = "KINDS",
-        value_delimiter = ',',
-        default_value = "stop,suspend,freeze"
-    )]
+    /// The kinds of pauses to choose from [default: freeze for every third seed, else stop,suspend]
+    #[arg(long, requires = "services", value_name = "KINDS", value_delimiter = ',')]
     pauses: Vec<PauseKind>,
     /// Prints its report as JSON, in the last line
     #[arg(long, requires = "seed")]

@@ -46,6 +46,9 @@ const SEALED_TIME: Duration = Duration::from_secs(1_000_000_000);
 /// One of so many seeds has five nodes, the others have three.
 const FIVE_NODES_EVERY: u64 = 4;
 
+/// By default, one of so many seeds has freezes. The others have none, so that they can check schedules.
+const FREEZES_EVERY: u64 = 3;
+
 /// How long doors and tasks may take to run again after the last fault: twice the host's longest restart delay.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -57,7 +60,7 @@ pub struct Scenario {
     pub seed: u64,
     /// For how long faults happen. The longest pause is half of it, and at most 60 s.
     pub duration: Duration,
-    /// Each pause is of one of these kinds.
+    /// Each pause is of one of these kinds. If there are none, the seed chooses them.
     pub pause_kinds: Vec<PauseKind>,
 }
 
@@ -121,6 +124,11 @@ async fn exercise(
     records: &Records,
 ) -> Result<BTreeMap<String, u64>, service_host::Failure> {
     let Scenario { seed, duration, pause_kinds } = scenario;
+    let pause_kinds = match (pause_kinds.is_empty(), seed.is_multiple_of(FREEZES_EVERY)) {
+        (false, _) => pause_kinds,
+        (true, true) => vec![PauseKind::Freeze],
+        (true, false) => vec![PauseKind::Stop, PauseKind::Suspend],
+    };
     let plan = Plan::generate(seed, machines.len(), duration);
     records.trace.note(format_args!("{plan}"));
     for (machine, offset_ms) in machines.iter().zip(&plan.initial_offsets_ms) {

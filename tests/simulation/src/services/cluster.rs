@@ -158,9 +158,15 @@ impl service_model::Cluster for SimulatedCluster {
         Ok(())
     }
 
-    /// MapReduce needs real files and threads, and the balancer real sockets.
     fn supports(&self, workload: Workload) -> bool {
-        !matches!(workload, Workload::MapReduce | Workload::Balancer)
+        match workload {
+            // MapReduce needs real files and threads, and the balancer real sockets.
+            Workload::MapReduce | Workload::Balancer => false,
+            // A freeze leaves a wall clock behind without the model's knowledge. The model would then expect punctual
+            // runs although no majority of clocks is right.
+            Workload::Schedules => !self.pause_kinds.contains(&PauseKind::Freeze),
+            _ => true,
+        }
     }
 
     fn published_page(&self) -> Option<String> {
