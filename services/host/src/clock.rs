@@ -24,7 +24,7 @@ use client::{Client, ClusterTime, Error, TimeSource};
 use estimate::{Estimate, Reading, VALIDITY};
 use futures_util::future::BoxFuture;
 use majority::WallRange;
-use monitor::ClockMonitor;
+use monitor::{ClockMonitor, PollWait};
 use proto::NodeId;
 use std::convert::Infallible;
 use std::fmt;
@@ -108,8 +108,9 @@ impl ClusterClock {
     pub(crate) async fn run(&self, on_skew: impl Fn(i64)) -> Infallible {
         let (mut fast_polls, mut upkeep) = (FAST_POLLS, Instant::now() + UPKEEP_INTERVAL);
         loop {
-            self.monitor.poll().await;
-            on_skew(self.own_clock().skew_ms);
+            if let Some(skew_ms) = self.monitor.poll(PollWait::All).await {
+                on_skew(skew_ms);
+            }
             if Instant::now() >= upkeep
                 && let Ok(stored) = self.store.load().await
             {
@@ -148,7 +149,7 @@ impl ClusterClock {
     async fn refresh(&self) -> Result<(), Error> {
         let pause_count = self.pauses.count();
         if !self.monitor.is_current() || self.monitor.addresses().is_empty() {
-            self.monitor.poll().await;
+            self.monitor.poll(PollWait::Majority).await;
         }
         let (stored, reading) = self.load_and_read().await?;
         let usable =
@@ -156,10 +157,12 @@ impl ClusterClock {
         let Some((anchor, reading)) = usable else {
             return self.anchor_anew(stored).await;
         };
-        let reading = self.correct_offset(stored, anchor, reading).await;
+        let Some(reading) = self.correct_wall_time(stored, anchor, reading).await else { return Ok(()) };
         self.remember(anchor, reading, pause_count);
         if anchor.is_due_for_renewal(reading.time.earliest_ms()) {
-            self.store.create(stored, reading).await?;
+            self.store.create(stored, reading, anchor.follows_wall_time).await?;
+        } else if anchor.follows_wall_time && self.monitor.has_old_builds() == Some(false) {
+            self.store.replace(stored, anchor.without_following()).await?;
         }
         Ok(())
     }
@@ -194,13 +197,16 @@ impl ClusterClock {
         let offset_ms = last_offset_ms.or(stored.anchor.map(|anchor| anchor.wall_offset_ms)).unwrap_or(0);
         let wall = self.agreed_wall_time().await;
         let time_ms = ClusterTime::new(0, 0, offset_ms).to_cluster_ms(wall.low_ms);
-        self.store.create(stored, Reading::between(wall.at, wall.at, time_ms, offset_ms)).await
+        let follows_wall_time = offset_ms == 0 && self.monitor.has_old_builds() == Some(true);
+        self.store
+            .create(stored, Reading::between(wall.at, wall.at, time_ms, offset_ms), follows_wall_time)
+            .await
     }
 
     /// The time of day by most nodes; by this node alone if the others cannot be asked by HTTP.
     async fn agreed_wall_time(&self) -> WallRange {
         for _ in 0..START_POLLS_MAX {
-            self.monitor.poll().await;
+            self.monitor.poll(PollWait::All).await;
             if let Some(agreed) = self.monitor.agreed() {
                 return agreed;
             }
@@ -209,20 +215,31 @@ impl ClusterClock {
         self.monitor.read_own()
     }
 
-    /// Stores another offset where most nodes say that the cluster's time of day is wrong, as it is after a downtime.
-    async fn correct_offset(&self, stored: StoredAnchor, anchor: Anchor, reading: Reading) -> Reading {
+    /// Corrects the cluster's time of day where most nodes say that it is wrong, as it is after a downtime. Returns `reading`
+    /// with that correction; `None` where the cluster time has moved with it, and must be read again.
+    async fn correct_wall_time(
+        &self,
+        stored: StoredAnchor,
+        anchor: Anchor,
+        reading: Reading,
+    ) -> Option<Reading> {
         let correction = || wall_offset_by(self.monitor.confirmed()?, reading);
         if correction().is_none() {
-            return reading;
+            return Some(reading);
         }
         // The last poll may be from before a pause that no clock of this machine has shown.
-        self.monitor.poll().await;
-        let Some(wall_offset_ms) = correction() else { return reading };
-        if let Err(error) = self.store.replace(stored, anchor.with_wall_offset(wall_offset_ms)).await {
-            tracing::debug!(node = %self.node, %error, "the offset to the time of day was not stored");
+        self.monitor.poll(PollWait::Majority).await;
+        let Some(wall_offset_ms) = correction() else { return Some(reading) };
+        let corrected = anchor.with_wall_time_moved(wall_offset_ms.saturating_sub(anchor.wall_offset_ms));
+        match self.store.replace(stored, corrected).await {
+            Ok(_) if anchor.follows_wall_time => return None,
+            Ok(_) => {}
+            Err(error) => {
+                tracing::debug!(node = %self.node, %error, "the corrected time of day was not stored")
+            }
         }
         let time = ClusterTime::new(reading.time.earliest_ms(), reading.time.latest_ms(), wall_offset_ms);
-        Reading { time, ..reading }
+        Some(Reading { time, ..reading })
     }
 
     fn remember(&self, anchor: Anchor, reading: Reading, pause_count: u64) {

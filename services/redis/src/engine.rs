@@ -19,7 +19,7 @@ use crate::store::{Store, failed};
 use crate::unit::{Asked, Commands, Told, Unit, carry_out};
 use crate::view::{View, Viewed};
 use bytes::Bytes;
-use client::{Error, Expect};
+use client::{ClusterTime, Error, Expect, Value};
 use service_host::{Failure, Host, Task};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -61,6 +61,11 @@ fn read_ahead(name: &str) -> usize {
         | "pttl" => 0,
         _ => 24,
     }
+}
+
+/// Whether a key of the store is the head of a key that expires. Only the keys of items have a zero byte.
+fn has_deadline(((_, key), value): (&At, &Value)) -> bool {
+    !key.contains(&0) && Head::read(&value.bytes).is_some_and(|head| head.until != 0)
 }
 
 impl Engine {
@@ -140,7 +145,13 @@ impl Engine {
                 self.store.read(keys.iter().map(need).collect(), &mut known).await?;
             }
             let (reply, heads) = loop {
-                let mut view = View::new(&known, keys.time().await?);
+                // What has no deadline can be read while the cluster time cannot.
+                let shows_idle_times = matches!(asked.entry.name, "xpending" | "xinfo");
+                let time = match shows_idle_times || known.items().any(has_deadline) {
+                    true => keys.time().await?,
+                    false => ClusterTime::exactly(0),
+                };
+                let mut view = View::new(&known, time);
                 view.luck = rand::random();
                 let reply = carry_out(&mut view, asked);
                 let Viewed { needs, heads, .. } = view.end();

@@ -51,6 +51,11 @@ impl Known {
         self.readings += 1;
     }
 
+    /// The keys that were found.
+    pub(crate) fn items(&self) -> impl Iterator<Item = (&At, &Value)> {
+        self.items.iter().filter_map(|(at, value)| Some((at, value.as_ref()?)))
+    }
+
     /// Learns what was read of keys in a row, and whether there are more beyond.
     pub(crate) fn learn_row(&mut self, need: &Need, records: Vec<Record>, is_cut: bool) {
         let end = records.last().filter(|_| is_cut).map(|record| record.key.to_vec());

@@ -31,6 +31,9 @@ pub(super) struct Anchor {
     end_ms: u64,
     /// The Unix time minus the cluster time.
     pub(super) wall_offset_ms: i64,
+    /// Set while an upgrade is under way: nodes of a build without cluster time judge stored deadlines by their wall clocks.
+    #[serde(default)]
+    pub(super) follows_wall_time: bool,
 }
 
 /// The key as it was read.
@@ -54,8 +57,16 @@ impl Anchor {
         (self.lease, self.ttl_ms) == (other.lease, other.ttl_ms)
     }
 
-    pub(super) fn with_wall_offset(self, wall_offset_ms: i64) -> Self {
-        Self { wall_offset_ms, ..self }
+    /// This anchor with its time of day moved: by the offset, or with the cluster time where that follows it.
+    pub(super) fn with_wall_time_moved(self, by_ms: i64) -> Self {
+        match self.follows_wall_time {
+            true => Self { end_ms: self.end_ms.saturating_add_signed(by_ms), ..self },
+            false => Self { wall_offset_ms: self.wall_offset_ms.saturating_add(by_ms), ..self },
+        }
+    }
+
+    pub(super) fn without_following(self) -> Self {
+        Self { follows_wall_time: false, ..self }
     }
 
     /// Whether less than half of the lease is left at `time_ms`.
@@ -109,13 +120,24 @@ impl AnchorStore {
     }
 
     /// Anchors the clock to a new lease, on which it goes on from `reading`. Of several nodes that do so at once, one succeeds.
-    pub(super) async fn create(&self, stored: StoredAnchor, reading: Reading) -> Result<(), Error> {
+    pub(super) async fn create(
+        &self,
+        stored: StoredAnchor,
+        reading: Reading,
+        follows_wall_time: bool,
+    ) -> Result<(), Error> {
         // The lease begins no earlier than it is requested, so the clock never gains by this.
         let time = reading.extrapolate(Instant::now());
         let ttl_ms = LEASE_TTL_MS_MAX - 1 - time.earliest_ms() % TTL_VARIATION_MS;
         let lease = self.writer.lease_near(CLOCK_KEY, Duration::from_millis(ttl_ms)).await?;
         let (end_ms, wall_offset_ms) = (time.earliest_ms().saturating_add(ttl_ms), time.wall_offset_ms());
-        match self.replace(stored, Anchor { lease: lease.id().0, ttl_ms, end_ms, wall_offset_ms }).await? {
+        match self
+            .replace(
+                stored,
+                Anchor { lease: lease.id().0, ttl_ms, end_ms, wall_offset_ms, follows_wall_time },
+            )
+            .await?
+        {
             true => Ok(()),
             false => lease.revoke().await,
         }

@@ -34,6 +34,15 @@ pub struct NodeClock {
     pub skew_ms: i64,
 }
 
+/// Which answers a poll waits for, each until its timeout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PollWait {
+    /// Those of a majority that agrees.
+    Majority,
+    /// All, which also tells the nodes' builds.
+    All,
+}
+
 /// See the [module](self).
 pub(super) struct ClockMonitor {
     node: NodeId,
@@ -53,6 +62,7 @@ struct PollHistory {
     confirmed: Option<WallRange>,
     /// The count of pauses when the last poll began; `None` before the first.
     pause_count: Option<u64>,
+    has_old_builds: Option<bool>,
 }
 
 impl ClockSkew {
@@ -114,28 +124,38 @@ impl ClockMonitor {
         WallRange { low_ms: clock_ms, high_ms: clock_ms.saturating_add(1), at: Instant::now() }
     }
 
-    /// Asks the nodes for their clocks. A poll that a pause interrupts counts for nothing.
-    pub(super) async fn poll(&self) {
+    /// Whether a node's services go by its own wall clock; `None` until one has said so, or all have said otherwise.
+    pub(super) fn has_old_builds(&self) -> Option<bool> {
+        self.lock().has_old_builds
+    }
+
+    /// Asks the nodes for their clocks, and returns this node's skew if a majority has answered. A poll that a pause
+    /// interrupts counts for nothing.
+    pub(super) async fn poll(&self, wait: PollWait) -> Option<i64> {
         let pause_count = self.pauses.count();
-        let Ok(poll) = self.pauses.guard(pause_count, self.ask_majority()).await else { return };
+        let poll = self.pauses.guard(pause_count, self.ask_nodes(wait)).await.ok()?;
         let mut state = self.lock();
         state.pause_count = Some(pause_count);
         state.confirmed = poll.filter(|poll| state.agreed.observe(*poll)).map(|poll| poll.range);
-        if let Some(poll) = poll {
-            self.publish_skew(state.agreed.nearest(poll).lead_of(self.read_own()));
-        }
+        let skew_ms = state.agreed.nearest(poll?).lead_of(self.read_own());
+        self.publish_skew(skew_ms);
+        Some(skew_ms)
     }
 
-    /// Asks all nodes, until most agree or all have answered or timed out.
-    async fn ask_majority(&self) -> Option<ClockPoll> {
+    async fn ask_nodes(&self, wait: PollWait) -> Option<ClockPoll> {
         let nodes = self.list_nodes().await;
         let mut answers: FuturesUnordered<_> = nodes.iter().map(|node| self.ask(node)).collect();
-        let (mut clocks, mut poll) = (Vec::new(), None::<ClockPoll>);
-        while poll.is_none_or(|poll| poll.spread_ms > CLOCK_SKEW_MS_MAX)
+        let (mut clocks, mut poll, mut has_old_builds) = (Vec::new(), None::<ClockPoll>, false);
+        while (wait == PollWait::All || poll.is_none_or(|poll| poll.spread_ms > CLOCK_SKEW_MS_MAX))
             && let Some(answer) = answers.next().await
         {
-            clocks.extend(answer);
+            let Some((clock, is_old_build)) = answer else { continue };
+            clocks.push(clock);
+            has_old_builds |= is_old_build;
             poll = ClockPoll::of(&clocks, nodes.len(), Instant::now());
+        }
+        if has_old_builds || (poll.is_some() && clocks.len() == nodes.len()) {
+            self.lock().has_old_builds = Some(has_old_builds);
         }
         poll
     }
@@ -148,24 +168,25 @@ impl ClockMonitor {
         self.lock().nodes.clone()
     }
 
-    async fn ask(&self, node: &Node) -> Option<WallRange> {
+    /// A node's clock, and whether its build is one without cluster time.
+    async fn ask(&self, node: &Node) -> Option<(WallRange, bool)> {
         if node.id == self.node {
-            return Some(self.read_own());
+            return Some((self.read_own(), false));
         }
         let sent = Instant::now();
         let request = async {
             match self.client.look(&node.http, CLOCK_PATH).await {
                 Err(Error::Rejected { code: Code::NotFound, .. }) => {
-                    self.client.look(&node.http, STATUS_PATH).await
+                    (self.client.look(&node.http, STATUS_PATH).await, true)
                 }
-                answer => answer,
+                answer => (answer, false),
             }
         };
-        let body = timeout(POLL_TIMEOUT, request).await.ok()?.ok()?;
-        let NodeClock { clock_ms, .. } = serde_json::from_slice(&body).ok()?;
+        let (body, is_old_build) = timeout(POLL_TIMEOUT, request).await.ok()?;
+        let NodeClock { clock_ms, .. } = serde_json::from_slice(&body.ok()?).ok()?;
         // The node read its clock at some moment since the request was sent.
         let latest = WallRange { low_ms: clock_ms, high_ms: clock_ms.saturating_add(1), at: sent };
-        Some(WallRange { low_ms: clock_ms, ..latest.extrapolate(Instant::now()) })
+        Some((WallRange { low_ms: clock_ms, ..latest.extrapolate(Instant::now()) }, is_old_build))
     }
 
     fn publish_skew(&self, skew_ms: i64) {

@@ -31,6 +31,9 @@ struct FakeState {
     leases: Vec<(u64, u64)>,
     lookups: usize,
     has_no_quorum: bool,
+    /// Time that replicated time has lost.
+    lost_ms: u64,
+    has_old_builds: bool,
 }
 
 impl FakeCluster {
@@ -44,13 +47,14 @@ impl FakeCluster {
 
     fn answer(&self, path: &str) -> Option<Result<serde_json::Value, TransportError>> {
         let (now_ms, mut state) = (self.now_ms(), self.state.lock().expect("no test panics here"));
-        if path == "/v1/services/clock" {
+        if path == "/v1/status" || (path == "/v1/services/clock" && !state.has_old_builds) {
             return Some(Ok(json!({"clock_ms": now_ms})));
         }
         let lease = path.strip_prefix("/v1/leases")?;
         if state.has_no_quorum {
             return Some(Err(TransportError::NoAnswer("no quorum".into())));
         }
+        let now_ms = now_ms - state.lost_ms;
         let number =
             |text: &str| text.split(['&', '?']).next().and_then(|n| n.parse::<u64>().ok()).expect("a number");
         if let Some(ttl_ms) = lease.strip_prefix("?ttl=").map(number) {
@@ -65,7 +69,14 @@ impl FakeCluster {
 
 impl Transport for FakeCluster {
     fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Response, TransportError>> {
-        let Some(answer) = self.answer(request.path) else { return self.keys.send(request) };
+        let Some(answer) = self.answer(request.path) else {
+            if request.path != "/v1/services/clock" {
+                return self.keys.send(request);
+            }
+            let body =
+                json!({"code": "unknown_path", "retryable": false, "outcome": "none"}).to_string().into();
+            return Box::pin(std::future::ready(Ok(Response { status: 404, body, ..Response::default() })));
+        };
         let response = |json: serde_json::Value| Response {
             status: 200,
             body: json.to_string().into(),
@@ -170,6 +181,25 @@ async fn the_clock_outlasts_its_leases() {
         leases[4].1 = now_ms + leases[4].0;
     }
     skip_days(0).await;
+}
+
+/// While nodes of an earlier build judge deadlines by their wall clocks, cluster time makes up for a downtime; afterwards only
+/// the time of day does.
+#[tokio::test(start_paused = true)]
+async fn cluster_time_follows_the_time_of_day_during_an_upgrade() {
+    let (cluster, host, _services) = start().await;
+    cluster.state.lock().unwrap().has_old_builds = true;
+    let offset_after_downtime = async || {
+        host.fresh_time().await.unwrap();
+        sleep(Duration::from_secs(20)).await;
+        cluster.state.lock().unwrap().lost_ms += 20_000;
+        host.fresh_time().await.unwrap().wall_offset_ms()
+    };
+    assert_eq!(offset_after_downtime().await, 0);
+    assert_current(&cluster, &host).await;
+    cluster.state.lock().unwrap().has_old_builds = false;
+    sleep(Duration::from_secs(10)).await;
+    assert!((19_000..=20_100).contains(&offset_after_downtime().await));
 }
 
 /// Without a quorum the node goes by its last reading for some seconds, then fails rather than guesses.
