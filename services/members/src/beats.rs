@@ -61,7 +61,7 @@ struct Sender {
     heard: Heard,
     /// When others were told last.
     told: Option<Instant>,
-    /// Set when a fresh heartbeat follows a delayed one, whose write may not have created the key.
+    /// Set when the TTL changes, or a fresh heartbeat follows a delayed one, whose write may not have created the key.
     is_urgent: bool,
 }
 
@@ -139,7 +139,9 @@ impl Beats {
             sender.seq = if is_late { sender.seq } else { Some(seq) };
         }
         heard.received += 1;
-        heard.ttl_ms = beat.ttl_ms.unwrap_or(TTL_MS);
+        let ttl_ms = beat.ttl_ms.unwrap_or(TTL_MS);
+        // The key still has the old TTL, and would end before the pace of a longer one is due.
+        sender.is_urgent |= std::mem::replace(&mut heard.ttl_ms, ttl_ms) != ttl_ms;
         sender.is_urgent |= sender.last.is_delayed() && !arrival.is_delayed();
         sender.last = arrival;
         true
@@ -192,6 +194,17 @@ mod tests {
 
     fn fresh(now: Instant) -> Arrival {
         Arrival { read_at: now, earliest: Some(now), pauses: 0 }
+    }
+
+    /// A longer TTL is written at once, before the key ends by the shorter one.
+    #[test]
+    fn another_ttl_is_not_held_back() {
+        let (mut beats, now) = (Beats::default(), Instant::now());
+        beats.hear(beat(1), fresh(now));
+        assert_eq!(beats.news(now).len(), 1);
+        let later = now + Duration::from_millis(100);
+        beats.hear(Heartbeat { ttl_ms: Some(3_600_000), ..beat(2) }, fresh(later));
+        assert_eq!(beats.news(later)[0].heard.ttl_ms, 3_600_000);
     }
 
     /// The first fresh heartbeat after delayed ones is written at once.
