@@ -315,7 +315,9 @@ impl Rooms {
     /// Notes how far somebody has read.
     pub(crate) async fn read(&self, room: &str, who: &Speaker, number: u64) -> Result<(), Problem> {
         let key = format!("read:{}", who.identity);
-        let number = number.to_string();
+        // Marks only rise, so one beyond the room's end would hide all later messages.
+        let last = self.last_events(room, None, 1).await?.pop().map_or(0, |event| event.number);
+        let number = number.min(last).to_string();
         match self
             .data
             .call([b"eval", MARK_SCRIPT.as_bytes(), b"1", key.as_bytes(), room.as_bytes(), number.as_bytes()])

@@ -13,6 +13,9 @@ const ACK_TIMEOUT_MS: u64 = 30_000;
 /// A member gets its own message again only after this time: a member that hangs must not win the race for it.
 const OWN_TIMEOUT_MS: u64 = ACK_TIMEOUT_MS + 5_000;
 
+/// A message that leaves the window after this time counts as timed out: another member may have claimed and finished it unseen.
+const OVERDUE_MS: u64 = ACK_TIMEOUT_MS - 1_000;
+
 /// A timeout that has run for less than this is not worth a write to restart it.
 pub(crate) const RENEWAL_IDLE_MS: u64 = 1_000;
 
@@ -55,11 +58,16 @@ pub(crate) struct Window {
     inherited: BTreeSet<u64>,
     /// Whether the next plan fills `inherited`.
     is_resuming: bool,
+    /// The held messages that were overdue at the last plan.
+    overdue: BTreeSet<u64>,
+    /// Set from a timeout until the next acknowledgement in time. The member then holds one message, so one that hangs delays few.
+    is_stalled: bool,
 }
 
 impl Window {
     pub(crate) fn new(prefetch: usize) -> Self {
-        Self { prefetch, held: Vec::new(), inherited: BTreeSet::new(), is_resuming: true }
+        let (held, inherited, overdue) = Default::default();
+        Self { prefetch, held, inherited, is_resuming: true, overdue, is_stalled: false }
     }
 
     /// Notes that messages may have been taken in the member's name without reaching it.
@@ -77,7 +85,11 @@ impl Window {
         let by_number: BTreeMap<u64, &Pending> = pending.iter().map(|entry| (entry.number, entry)).collect();
         let renewals = self.renewals(&by_number);
         let is_own = |number: &u64| by_number.get(number).is_some_and(|entry| entry.is_own);
-        self.held.retain(is_own);
+        let gone: Vec<u64> = self.held.extract_if(.., |number| !is_own(number)).collect();
+        if !gone.is_empty() {
+            self.is_stalled =
+                gone.iter().all(|number| self.overdue.contains(number) || by_number.contains_key(number));
+        }
         if std::mem::take(&mut self.is_resuming) {
             self.inherited = by_number.keys().copied().collect();
         }
@@ -85,7 +97,9 @@ impl Window {
 
         let (held, others): (Vec<&Pending>, Vec<&Pending>) =
             pending.iter().partition(|entry| self.held.contains(&entry.number));
-        let free = self.prefetch.saturating_sub(held.len());
+        self.overdue =
+            held.iter().filter(|entry| entry.idle_ms >= OVERDUE_MS).map(|entry| entry.number).collect();
+        let free = if self.is_stalled { 1 } else { self.prefetch }.saturating_sub(held.len());
         let is_claimable =
             |entry: &&&Pending| entry.idle_ms >= ACK_TIMEOUT_MS || self.inherited.contains(&entry.number);
         let mut claims: Vec<Claim> =
@@ -97,7 +111,9 @@ impl Window {
                 held.iter().filter(|entry| entry.idle_ms >= OWN_TIMEOUT_MS).map(|entry| entry.claim()),
             );
         }
-        let left_ms = held.iter().map(|entry| OWN_TIMEOUT_MS.saturating_sub(entry.idle_ms));
+        let left_ms = held
+            .iter()
+            .flat_map(|entry| [OVERDUE_MS, OWN_TIMEOUT_MS].map(|ms| ms.saturating_sub(entry.idle_ms)));
         let left_ms = left_ms.chain(others.iter().map(|entry| ACK_TIMEOUT_MS.saturating_sub(entry.idle_ms)));
         FetchPlan { claims, renewals, new_max, next_timeout_ms: left_ms.filter(|left_ms| *left_ms > 0).min() }
     }
@@ -185,6 +201,19 @@ mod tests {
         assert!(window.plan(&[own(1, 31_000)]).claims.is_empty());
         assert!(window.plan(&[own(1, 36_000), other(2, 4_000)]).claims.is_empty());
         assert_eq!(claimed(&window.plan(&[own(1, 36_000)])), [1]);
+    }
+
+    /// A member that has let its messages time out gets one at a time, until it acknowledges one in time.
+    #[test]
+    fn a_member_that_hangs_gets_one_message() {
+        assert_eq!(holding(&[1, 2]).plan(&[other(1, 0), other(2, 0)]).new_max, 1);
+        let mut window = holding(&[1, 2]);
+        assert_eq!(window.plan(&[own(1, 0), own(2, 0)]).next_timeout_ms, Some(OVERDUE_MS));
+        window.plan(&[own(1, OVERDUE_MS), own(2, OVERDUE_MS)]);
+        assert_eq!(window.plan(&[]).new_max, 1, "another member has claimed and finished both");
+        window.record_delivery(3);
+        assert_eq!(window.plan(&[own(3, 5)]).new_max, 0);
+        assert_eq!(window.plan(&[]).new_max, 3);
     }
 
     /// A member that returns takes what is pending under its name at once, one window at a time.
