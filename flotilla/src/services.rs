@@ -12,7 +12,9 @@ use client::Credentials;
 use inside::Inside;
 use kvserver::{Mount, NodeConfig};
 use service_console::Console;
-use service_host::{Access, ClockSkew, Environment, LogTail, NodeContext, Playground, Service, Services, Settings};
+use service_host::{
+    Access, ClockSkew, Environment, LogTail, NodeContext, Playground, Service, Services, Settings,
+};
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use tls::Tls;

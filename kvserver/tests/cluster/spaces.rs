@@ -96,7 +96,14 @@ async fn a_space_keeps_to_its_rules() {
         ask(door, 204, Method::DELETE, "/v1/kv/key10", "").await;
     }
     let set = async |rules: Value| {
-        ask(fleet.door(2), 200, Method::PUT, "/v1/spaces/small", &rules.to_string()).await
+        ask(fleet.door(2), 200, Method::PUT, "/v1/spaces/small", &rules.to_string()).await;
+        // The leader of a key's group checks the rules, too, and may hear of them a moment after the answer.
+        for door in NODES.map(|node| fleet.door(node)) {
+            eventually("the node knows the new rules", async || {
+                told(door, "small").await.filter(|shown| shown["access"] == rules["access"])
+            })
+            .await;
+        }
     };
     set(json!({"access": "read-only"})).await;
     let door = fleet.door(2);

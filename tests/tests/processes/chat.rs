@@ -94,11 +94,19 @@ async fn terminals_get_no_control_characters() {
     assert!(tom.ask("/msg \x07 hi").await.ends_with(r"\x07 is not here"));
 }
 
-/// A read mark that arrives late does not undo a later one.
+/// A read mark that arrives late does not undo a later one, and none lies beyond the room's last message.
 #[tokio::test(flavor = "multi_thread")]
 async fn read_marks_only_advance() {
     let nodes = Messaging::start(1).await;
-    for (number, mark) in [(10, json!(null)), (9, json!(10)), (9, json!(10))] {
+    let mut author = Peer::websocket(nodes.http(1), "/v1/chat/socket").await;
+    author.send_json(json!({"do": "hello", "nick": "bob"})).await;
+    author.send_json(json!({"do": "join", "room": "lobby"})).await;
+    let mut last = 0;
+    for _ in 0..2 {
+        author.send_json(json!({"do": "say", "room": "lobby", "text": "hi"})).await;
+        last = author.json_with("said").await["said"].as_u64().unwrap();
+    }
+    for (number, mark) in [(last + 100, json!(null)), (last - 1, json!(last)), (last - 1, json!(last))] {
         let mut socket = Peer::websocket(nodes.http(1), "/v1/chat/socket").await;
         socket.send_json(json!({"do": "hello", "nick": "ann", "secret": "s"})).await;
         assert_eq!(socket.json_with("welcome").await["read"]["lobby"], mark);

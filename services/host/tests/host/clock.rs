@@ -193,6 +193,9 @@ async fn cluster_time_follows_the_time_of_day_during_an_upgrade() {
         host.fresh_time().await.unwrap();
         sleep(Duration::from_secs(20)).await;
         cluster.state.lock().unwrap().lost_ms += 20_000;
+        host.fresh_time().await.unwrap();
+        // The offset is complete once cluster time has passed what the node had extrapolated.
+        sleep(Duration::from_secs(6)).await;
         host.fresh_time().await.unwrap().wall_offset_ms()
     };
     assert_eq!(offset_after_downtime().await, 0);
