@@ -151,8 +151,15 @@ async fn wait(node: &Node, asked: Asked, ms: u64) -> Reply {
         keys: (0, 0, 0),
         run: from_now,
     };
+    static RETRY_XREADGROUP: Entry = Entry {
+        name: "xreadgroup",
+        arity: -7,
+        effect: crate::table::Effect::Waits,
+        keys: (0, 0, 0),
+        run: crate::groups::retry_xreadgroup,
+    };
     let until = (ms > 0).then(|| Instant::now() + Duration::from_millis(ms));
-    let asked = match asked.entry.name {
+    let mut asked = match asked.entry.name {
         "xread" => match node.engine.read(&Asked { entry: &FROM_NOW, ..asked.clone() }).await {
             Reply::Array(words) => {
                 let word = |word| if let Reply::Bulk(word) = word { word } else { Bytes::new() };
@@ -196,6 +203,9 @@ async fn wait(node: &Node, asked: Asked, ms: u64) -> Reply {
         if is_late {
             let is_moved = ["brpoplpush", "blmove"].contains(&asked.entry.name);
             break if is_moved { Reply::Nothing } else { Reply::NoArray };
+        }
+        if asked.entry.name == RETRY_XREADGROUP.name {
+            asked.entry = &RETRY_XREADGROUP;
         }
         let changed = changes.iter_mut().map(|changes| Box::pin(changes.changed()));
         tokio::select! {

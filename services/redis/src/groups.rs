@@ -240,6 +240,15 @@ pub(crate) fn xgroup(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
 }
 
 pub(crate) fn xreadgroup(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+    read_group(view, arguments, false)
+}
+
+/// `XREADGROUP` for a blocked client that was woken. Its consumer was noted when it asked, so a vain wake-up writes nothing.
+pub(crate) fn retry_xreadgroup(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+    read_group(view, arguments, true)
+}
+
+fn read_group(view: &mut View<'_>, arguments: &[Bytes], is_retry: bool) -> Done {
     let read = Read::of(arguments)?;
     let Some((name, consumer)) = &read.group else {
         return refused("ERR Missing GROUP option for XREADGROUP");
@@ -255,6 +264,9 @@ pub(crate) fn xreadgroup(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
                 Some(from) => entries(view, &stream, (from, Id::LAST), most)?,
                 None => Vec::new(),
             };
+            if is_retry && new.is_empty() {
+                continue;
+            }
             let is_changed = see(view, &stream, name, consumer, !new.is_empty())?;
             if let Some((last, _)) = new.last() {
                 group.read = group.read.map(|read| read + new.len() as u64).or_else(|| {
