@@ -38,7 +38,7 @@ def readers_do_not_queue() -> None:
     """Who waits for what is new keeps nobody from what is there."""
     one, other = caller(), caller()
     one.xadd("log", {"n": 1})
-    waiting = threading.Thread(target=lambda: one.xread({"log": "$"}, block=0))
+    waiting = threading.Thread(target=lambda: one.xread({"log": "$"}, block=0), daemon=True)
     waiting.start()
     time.sleep(0.3)
     assert len(other.xread({"log": "0"}, block=5_000)) == 1
@@ -50,7 +50,7 @@ def idle_consumers_are_idle() -> None:
     """A consumer without anything to do is noted once, and not again and again."""
     one, other = caller(), caller()
     other.xgroup_create("log", "group", id="$")
-    waiting = threading.Thread(target=lambda: one.xreadgroup("group", "one", {"log": ">"}, block=0))
+    waiting = threading.Thread(target=lambda: one.xreadgroup("group", "one", {"log": ">"}, block=0), daemon=True)
     waiting.start()
     time.sleep(2.5)
     (consumer,) = other.xinfo_consumers("log", "group")
