@@ -37,17 +37,17 @@ pub fn redact_audit_entry(text: &str) -> Cow<'_, str> {
 }
 
 /// Text without its percent-encoding, in lowercase.
-struct Decoded {
+struct DecodedText {
     bytes: Vec<u8>,
     /// Where each of `bytes` starts in the original text, and then the length of that text.
     offsets: Vec<usize>,
 }
 
-/// Consecutive hexadecimal digits, as positions in [`Decoded::bytes`].
+/// Consecutive hexadecimal digits, as positions in [`DecodedText::bytes`].
 type Group = Range<usize>;
 
 fn redact(text: &str, digits_min: usize) -> Cow<'_, str> {
-    let Decoded { bytes, offsets } = decode(text);
+    let DecodedText { bytes, offsets } = decode(text);
     let groups = groups(&bytes);
     let is_prefixed = |group: &Group| ends_with_token_prefix(&bytes[..group.start]);
     let (mut redacted, mut copied) = (String::new(), 0);
@@ -64,8 +64,8 @@ fn redact(text: &str, digits_min: usize) -> Cow<'_, str> {
     if redacted.is_empty() { Cow::Borrowed(text) } else { Cow::Owned(redacted + &text[copied..]) }
 }
 
-fn decode(text: &str) -> Decoded {
-    let mut decoded = Decoded { bytes: Vec::new(), offsets: Vec::new() };
+fn decode(text: &str) -> DecodedText {
+    let mut decoded = DecodedText { bytes: Vec::new(), offsets: Vec::new() };
     let mut rest = text.as_bytes();
     while let Some((&first, tail)) = rest.split_first() {
         decoded.offsets.push(text.len() - rest.len());

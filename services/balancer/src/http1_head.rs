@@ -28,7 +28,7 @@ pub(crate) enum ConnectionMode {
 
 /// What the client's request said about the response that it can read.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ClientTerms {
+pub(crate) struct ClientCapabilities {
     /// Whether it speaks HTTP/1.1, and so knows chunks.
     pub(crate) is_modern: bool,
     pub(crate) keeps_alive: bool,
@@ -71,7 +71,7 @@ pub(crate) fn write_request(request: &Request<'_, '_>, caller: &Caller, out: &mu
 }
 
 /// Appends the head of `response` as the client receives it.
-pub(crate) fn write_response(response: &Response<'_, '_>, client: ClientTerms, out: &mut Vec<u8>) {
+pub(crate) fn write_response(response: &Response<'_, '_>, client: ClientCapabilities, out: &mut Vec<u8>) {
     let status = response.status;
     let digits = [status / 100, status / 10 % 10, status % 10]
         .map(|digit| b'0' + u8::try_from(digit).unwrap_or_default());

@@ -9,7 +9,7 @@ use crate::balancer::Balancer;
 use crate::caller::Caller;
 use crate::config::Key;
 use crate::headers::FORWARDED_FOR;
-use crate::http1_head::{self, ClientTerms, ConnectionMode};
+use crate::http1_head::{self, ClientCapabilities, ConnectionMode};
 use crate::plan::{Next, Patience, Plan, Trouble};
 use crate::table::Pool;
 use crate::translate;
@@ -180,7 +180,8 @@ impl<'a> Relay<'a> {
                 read.map(|(response, end)| {
                     // Others may come before the answer; the caller can do without them.
                     if response.status >= 200 || response.status == 101 {
-                        let client = ClientTerms { is_modern: plan.is_modern, keeps_alive: plan.keeps_alive };
+                        let client =
+                            ClientCapabilities { is_modern: plan.is_modern, keeps_alive: plan.keeps_alive };
                         self.answer.clear();
                         http1_head::write_response(&response, client, &mut self.answer);
                     }

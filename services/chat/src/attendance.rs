@@ -25,7 +25,7 @@ pub(crate) enum NameStatus {
 
 /// The state that a connection shares with the presence task.
 #[derive(Debug)]
-pub(crate) struct Attendance {
+pub(crate) struct PresenceState {
     pub(crate) speaker: Speaker,
     rooms: Mutex<BTreeSet<String>>,
     status: watch::Sender<NameStatus>,
@@ -33,7 +33,7 @@ pub(crate) struct Attendance {
     changed: Arc<Notify>,
 }
 
-impl Attendance {
+impl PresenceState {
     pub(crate) fn new(speaker: Speaker, changed: Arc<Notify>) -> Self {
         Self {
             speaker,

@@ -1,6 +1,6 @@
 //! Somebody who is connected: in which rooms, and what they are told.
 
-use crate::attendance::Attendance;
+use crate::attendance::PresenceState;
 use crate::event::Event;
 use crate::feed::Feed;
 use crate::names::{Speaker, check, identity};
@@ -32,7 +32,7 @@ const PRESENCE_PACE: Duration = Duration::from_millis(200);
 pub(crate) struct Person {
     pub(crate) rooms: Arc<Rooms>,
     pub(crate) speaker: Speaker,
-    attendance: Arc<Attendance>,
+    attendance: Arc<PresenceState>,
     /// The rooms that it is in, with what follows each.
     joined: BTreeMap<String, AbortHandle>,
     /// Hears what is for this person alone, and who types.

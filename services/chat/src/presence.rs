@@ -1,6 +1,6 @@
 //! Who is here: keys that go with a lease of the node where somebody is connected, so that a dead node's people leave by themselves.
 
-use crate::attendance::{Attendance, NameStatus};
+use crate::attendance::{NameStatus, PresenceState};
 use crate::names::Speaker;
 use bytes::Bytes;
 use client::{Client, Error, Record};
@@ -19,7 +19,7 @@ pub(crate) struct Presence {
     pub(crate) client: Client,
     known: Mirror<Bytes>,
     /// This node's connections.
-    connections: Mutex<Vec<Arc<Attendance>>>,
+    connections: Mutex<Vec<Arc<PresenceState>>>,
     /// Signals that a connection has come, gone or changed.
     pub(crate) changed: Arc<Notify>,
 }
@@ -38,7 +38,7 @@ impl Presence {
         Self { client, known: Mirror::new(read), connections: Mutex::default(), changed: Arc::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Arc<Attendance>>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<Arc<PresenceState>>> {
         self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -85,22 +85,22 @@ impl Presence {
         self.known.get(key)
     }
 
-    /// Adds a connection. [`Attendance::fence`] tells whether it got its name.
-    pub(crate) fn register(&self, speaker: Speaker) -> Arc<Attendance> {
-        let attendance = Arc::new(Attendance::new(speaker, self.changed.clone()));
+    /// Adds a connection. [`PresenceState::fence`] tells whether it got its name.
+    pub(crate) fn register(&self, speaker: Speaker) -> Arc<PresenceState> {
+        let attendance = Arc::new(PresenceState::new(speaker, self.changed.clone()));
         self.lock().push(attendance.clone());
         self.changed.notify_one();
         attendance
     }
 
     /// Removes a connection, which frees its name and leaves its rooms.
-    pub(crate) fn deregister(&self, attendance: &Arc<Attendance>) {
+    pub(crate) fn deregister(&self, attendance: &Arc<PresenceState>) {
         self.lock().retain(|other| !Arc::ptr_eq(other, attendance));
         self.changed.notify_one();
     }
 
     /// The connections that hold a name or wait for one.
-    pub(crate) fn connections(&self) -> Vec<Arc<Attendance>> {
+    pub(crate) fn connections(&self) -> Vec<Arc<PresenceState>> {
         self.lock().iter().filter(|connection| connection.status() != NameStatus::Taken).cloned().collect()
     }
 

@@ -4,7 +4,7 @@
 //! identity, writes a membership only while the name is held, and deletes only revisions that it wrote. So it is safe after a pause
 //! of any length: if the lease has ended and another person has taken a name, it evicts this node's connections of that name.
 
-use crate::attendance::{Attendance, NameStatus};
+use crate::attendance::{NameStatus, PresenceState};
 use crate::names::Speaker;
 use crate::presence::{Presence, named, placed};
 use client::{Client, Code, Error, Expect, Lease, LeaseId, Value};
@@ -30,7 +30,7 @@ struct PersonWriter {
     client: Client,
     lease: LeaseId,
     speaker: Speaker,
-    connections: Vec<Arc<Attendance>>,
+    connections: Vec<Arc<PresenceState>>,
     /// The keys written on this lease, each with the condition that it is unchanged.
     written: BTreeMap<String, Expect>,
 }

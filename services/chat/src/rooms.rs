@@ -1,6 +1,6 @@
 //! Rooms, and what has been said in them.
 
-use crate::attendance::Attendance;
+use crate::attendance::PresenceState;
 use crate::event::{Event, events};
 use crate::feed::Feed;
 use crate::names::{Speaker, check, may_enter};
@@ -114,7 +114,12 @@ impl Rooms {
     }
 
     /// Says something: once this has returned, it is in the room for good. Its number.
-    pub(crate) async fn say(&self, room: &str, author: &Attendance, said: Said<'_>) -> Result<u64, Problem> {
+    pub(crate) async fn say(
+        &self,
+        room: &str,
+        author: &PresenceState,
+        said: Said<'_>,
+    ) -> Result<u64, Problem> {
         let (Said { kind, text, stamp }, who) = (said, &author.speaker);
         if text.trim().is_empty() || text.len() > TEXT_BYTES_MAX {
             return Err(Problem::bad_request(format!(
@@ -141,7 +146,7 @@ impl Rooms {
     /// Adds an event while its author holds the name; its number, or 0 if the key `stamp` shows that it was added before.
     async fn written(
         &self,
-        author: &Attendance,
+        author: &PresenceState,
         commands: Vec<Vec<Bytes>>,
         stamp: Option<&str>,
     ) -> Result<u64, Problem> {
@@ -173,7 +178,7 @@ impl Rooms {
     pub(crate) async fn change(
         &self,
         room: &str,
-        author: &Attendance,
+        author: &PresenceState,
         number: u64,
         text: Option<&str>,
     ) -> Result<u64, Problem> {

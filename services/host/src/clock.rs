@@ -21,7 +21,7 @@ use crate::environment::Environment;
 use crate::pause::PauseDetector;
 use anchor::{Anchor, AnchorStore, StoredAnchor};
 use client::{Client, ClusterTime, Error, TimeSource};
-use estimate::{Estimate, Reading, VALIDITY};
+use estimate::{Reading, TimeEstimate, VALIDITY};
 use futures_util::future::BoxFuture;
 use majority::WallRange;
 use monitor::{ClockMonitor, PollWait};
@@ -63,14 +63,14 @@ pub(crate) struct ClusterClock {
     store: AnchorStore,
     monitor: ClockMonitor,
     pauses: Arc<PauseDetector>,
-    cache: Mutex<Cache>,
+    cache: Mutex<ReadingCache>,
     /// The error of the refresh that ended last.
     refreshed: watch::Sender<Option<Error>>,
 }
 
 #[derive(Default)]
-struct Cache {
-    estimate: Option<Estimate>,
+struct ReadingCache {
+    estimate: Option<TimeEstimate>,
     /// The newest reading, and its anchor.
     last: Option<(Anchor, Reading)>,
     /// The count of pauses when that reading began. It is not used after another.
@@ -130,7 +130,7 @@ impl ClusterClock {
     }
 
     /// Reads the clock in a task of its own, so that callers who give up do not cancel it for the others.
-    fn start_refresh(&self, cache: &mut Cache) {
+    fn start_refresh(&self, cache: &mut ReadingCache) {
         let Some(this) = self.this.upgrade().filter(|_| !cache.is_refreshing) else { return };
         cache.is_refreshing = true;
         cache.refreshes_started += 1;
@@ -250,13 +250,13 @@ impl ClusterClock {
         }
         match &mut cache.estimate {
             Some(estimate) => estimate.add(reading),
-            None => cache.estimate = Some(Estimate::new(reading)),
+            None => cache.estimate = Some(TimeEstimate::new(reading)),
         }
         (cache.last, cache.pause_count) = (Some((anchor, reading)), pause_count);
         cache.refresh = cache.refreshes_started;
     }
 
-    fn lock(&self) -> MutexGuard<'_, Cache> {
+    fn lock(&self) -> MutexGuard<'_, ReadingCache> {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -279,7 +279,7 @@ fn wall_offset_by(majority: WallRange, reading: Reading) -> Option<i64> {
     })
 }
 
-impl Cache {
+impl ReadingCache {
     /// The time and the age of the last reading, unless that is too old or from before a pause.
     fn valid_time(&self, pause_count: u64) -> Option<(ClusterTime, Duration)> {
         let (estimate, now) = (self.estimate.as_ref()?, Instant::now());

@@ -113,12 +113,12 @@ impl Invalidates for Told {
 }
 
 /// Hands on events, and remembers which.
-struct Herald {
+struct EventBroadcaster {
     known: VecDeque<Told>,
     events: broadcast::Sender<Event>,
 }
 
-impl BroadcastHandler<Peer> for Herald {
+impl BroadcastHandler<Peer> for EventBroadcaster {
     type Key = Told;
     type Error = serde_json::Error;
 
@@ -138,7 +138,7 @@ impl BroadcastHandler<Peer> for Herald {
 
 /// See the module.
 pub(crate) struct Swim {
-    foca: Foca<Peer, PostcardCodec, StdRng, Herald>,
+    foca: Foca<Peer, PostcardCodec, StdRng, EventBroadcaster>,
     runtime: AccumulatingRuntime<Peer>,
     /// By their time and a serial number.
     timers: BTreeMap<(Instant, u64), Timer<Peer>>,
@@ -155,7 +155,7 @@ impl Swim {
         config.notify_down_members = true;
         // Others remember the numbers of an earlier run. 52 bits are exact in any JSON reader.
         let event_number = random.next_u64() >> 12;
-        let herald = Herald { known: VecDeque::new(), events };
+        let herald = EventBroadcaster { known: VecDeque::new(), events };
         Self {
             foca: Foca::with_custom_broadcast(own, config, random, PostcardCodec, herald),
             runtime: AccumulatingRuntime::new(),

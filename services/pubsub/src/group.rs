@@ -52,7 +52,7 @@ pub(crate) struct Member<'a> {
 
 /// The result of a fetch.
 #[derive(Debug, Default)]
-struct Fetched {
+struct FetchResult {
     messages: Vec<Entry>,
     /// How many messages retention removed before the group had acknowledged them.
     lost: u64,
@@ -117,7 +117,7 @@ impl<'a> Member<'a> {
         if host.pause_count() != pause_count {
             return Ok(NextRound::Now);
         }
-        let Fetched { messages, lost, member_records } = self.fetch(&plan, removed).await?;
+        let FetchResult { messages, lost, member_records } = self.fetch(&plan, removed).await?;
         if lost > 0 && !outbox.send(Told::Lost { name: self.topic.to_owned(), count: lost }).await {
             return Ok(NextRound::Never);
         }
@@ -160,7 +160,7 @@ impl<'a> Member<'a> {
         Ok((plan, removed))
     }
 
-    async fn fetch(&mut self, plan: &FetchPlan, removed: u64) -> Result<Fetched, Problem> {
+    async fn fetch(&mut self, plan: &FetchPlan, removed: u64) -> Result<FetchResult, Problem> {
         let claims = plan.claims.iter().map(|claim| self.claim(claim.number, claim.idle_ms_min, &[]));
         let renewals = plan.renewals.iter().map(|number| self.claim(*number, RENEWAL_IDLE_MS, &[b"JUSTID"]));
         // No message has the number 0: this only advances the cursor, and never moves it back.
@@ -192,7 +192,7 @@ impl<'a> Member<'a> {
         let skipped = new.first().map_or(removed, |first| first.number - 1).saturating_sub(cursor);
         self.cursor = new.last().map_or(cursor.max(removed), |last| last.number);
         messages.extend(new);
-        Ok(Fetched { messages, lost: lost_pending as u64 + skipped, member_records })
+        Ok(FetchResult { messages, lost: lost_pending as u64 + skipped, member_records })
     }
 
     fn list_pending(&self) -> Vec<Bytes> {

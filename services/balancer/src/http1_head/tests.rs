@@ -196,7 +196,7 @@ proptest! {
         prop_assert_eq!(parsed.is_err(), sent.has_conflict);
         let Ok(Some((response, end))) = parsed else { return Ok(()) };
         let mut out = Vec::new();
-        write_response(&response, ClientTerms { is_modern: true, keeps_alive: true }, &mut out);
+        write_response(&response, ClientCapabilities { is_modern: true, keeps_alive: true }, &mut out);
         let body = Body::new(response.framing).keeping_trailers();
         prop_assert_eq!(forward_body(body, &wire.as_bytes()[end..], step, &mut out), NEXT_MESSAGE.as_bytes());
         let received = Reparsed::new(&out);

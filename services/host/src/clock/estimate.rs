@@ -38,7 +38,7 @@ pub(super) struct Reading {
 
 /// See the [module](self).
 #[derive(Clone, Debug)]
-pub(super) struct Estimate {
+pub(super) struct TimeEstimate {
     /// Of the last [`HISTORY`], the newest last.
     readings: VecDeque<Reading>,
     /// What they add up to.
@@ -72,7 +72,7 @@ impl Reading {
     }
 }
 
-impl Estimate {
+impl TimeEstimate {
     pub(super) fn new(reading: Reading) -> Self {
         Self { readings: [reading].into(), combined: reading, floor: ClusterTime::exactly(0) }
     }
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn bounds_hold_the_time() {
         let (start, mut random) = (Instant::now(), StdRng::seed_from_u64(1));
-        let mut estimate = Estimate::new(Reading::between(start, start, BEGIN_MS, 0));
+        let mut estimate = TimeEstimate::new(Reading::between(start, start, BEGIN_MS, 0));
         let (mut now, mut last) = (0, ClusterTime::exactly(0));
         for _ in 0..2_000 {
             let sent = now + random.random_range(0..1_000);
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn a_slow_reading_is_narrowed_by_earlier_ones() {
         let start = Instant::now();
-        let mut estimate = Estimate::new(Reading::between(start, start + ms(2), BEGIN_MS + 1, 0));
+        let mut estimate = TimeEstimate::new(Reading::between(start, start + ms(2), BEGIN_MS + 1, 0));
         estimate.add(Reading::between(start + ms(500), start + ms(2_500), BEGIN_MS + 1_500, 0));
         let time = estimate.time(start + ms(2_500));
         assert!(time.latest_ms() - time.earliest_ms() < 10, "{time:?}");
@@ -171,7 +171,7 @@ mod tests {
     fn a_setback_makes_nothing_expire_early() {
         let start = Instant::now();
         let exact = |at, time_ms| Reading::between(start + ms(at), start + ms(at), time_ms, 0);
-        let unaware = Estimate::new(exact(0, BEGIN_MS));
+        let unaware = TimeEstimate::new(exact(0, BEGIN_MS));
         let mut aware = unaware.clone();
         for at in (3_500..=15_000).step_by(500) {
             aware.add(exact(at, BEGIN_MS + at - 3_000));
@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn a_setback_does_not_move_the_time_of_day() {
         let start = Instant::now();
-        let mut estimate = Estimate::new(Reading::between(start, start, BEGIN_MS, 0));
+        let mut estimate = TimeEstimate::new(Reading::between(start, start, BEGIN_MS, 0));
         estimate.add(Reading::between(start + ms(2_000), start + ms(2_000), BEGIN_MS + 600, 1_400));
         for at in (2_000..5_000).step_by(100) {
             let wall_ms = estimate.time(start + ms(at)).wall_ms();
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn another_clock_is_followed() {
         let start = Instant::now();
-        let mut estimate = Estimate::new(Reading::between(start, start, BEGIN_MS, 0));
+        let mut estimate = TimeEstimate::new(Reading::between(start, start, BEGIN_MS, 0));
         estimate.add(Reading::between(start, start, 5_000, 0));
         assert_eq!(estimate.time(start).earliest_ms(), 5_000);
     }
