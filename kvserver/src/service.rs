@@ -25,15 +25,15 @@ pub use metrics::{MetricKind, MetricsText, MoreMetrics};
 pub use spaces::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
 pub use tokens::{AuditJson, DeedJson, MadeTokenJson, NewTokenJson, TokenJson, TokensJson};
 pub use transaction::{
-    KeyAction, KeyFound, KeyNumbered, KeyPlace, KeyTest, LeaseAsk, LeaseTerms, SEQUENCE_NUMBER_MAX,
-    TRANSACTION_ACTIONS_MAX, Transacted, Transaction,
+    BULK_ACTIONS_MAX, BULK_BYTES_MAX, KeyAction, KeyFound, KeyNumbered, KeyPlace, KeyTest, LeaseAsk,
+    LeaseTerms, SEQUENCE_NUMBER_MAX, TRANSACTION_ACTIONS_MAX, Transacted, Transaction,
 };
 pub use upgrade::{NodeBuildJson, UpgradeJson};
 pub use view::{
     ClusterGroup, ClusterLimits, ClusterNode, ClusterView, DiskRoomStatus, EndedMoveStatus, FollowerStatus,
     GroupStatus, LeaseStatus, MoveStatus, NodeStatus, Role, SnapshotStatus, WatchStatus,
 };
-pub use watch::{KeyChange, Told, Wanted, Watch, Watched};
+pub use watch::{FreshnessCheck, KeyChange, Told, Wanted, Watch, Watched};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -130,6 +130,19 @@ pub trait Service: Send + Sync + 'static {
         _transaction: Transaction,
     ) -> BoxFuture<'a, Result<Transacted, proto::Error>> {
         Box::pin(ready(Err(proto::Error::new(Code::Unavailable, "this service carries out no transactions"))))
+    }
+
+    /// As [`transact`](Self::transact), for the services in this process, with the limits [`BULK_ACTIONS_MAX`] and
+    /// [`BULK_BYTES_MAX`]. Each shard's part must still fit one log entry.
+    ///
+    /// # Errors
+    /// As [`transact`](Self::transact).
+    fn transact_bulk<'a>(
+        &'a self,
+        space: &'a str,
+        transaction: Transaction,
+    ) -> BoxFuture<'a, Result<Transacted, proto::Error>> {
+        self.transact(space, transaction)
     }
 
     /// Grants a lease, or does something with one.

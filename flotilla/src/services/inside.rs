@@ -1,6 +1,6 @@
 //! The client's way into the cluster from within a node: batches go straight to the node's own service, bytes in and bytes
 //! out, and the node sends on what others lead, as it does for every caller. So do transactions. So a service shares its node's fate:
-//! what cuts the node off cuts the service off. Leases, watches and looks at other nodes are HTTP.
+//! what cuts the node off cuts the service off. Leases and watches are HTTP, to this node first; so are looks at other nodes.
 //!
 //! `tests/simulation` compiles this file, too, so it must not use other modules of this crate.
 
@@ -96,11 +96,11 @@ impl Inside {
             if space == access::SPACE || transaction.spaces().flatten().any(|space| space == access::SPACE) {
                 return Err(not_for_services());
             }
-            let answered = self.node.transact(space, transaction.clone()).await;
+            let answered = self.node.transact_bulk(space, transaction).await;
             match &answered {
                 Err(error) if error.code == Code::UnknownSpace && self.founds => {
                     self.found(space).await;
-                    self.node.transact(space, transaction).await
+                    self.node.transact_bulk(space, Transaction::read(message, u64::MAX)?).await
                 }
                 _ => answered,
             }
@@ -141,14 +141,17 @@ impl Inside {
         trace: Option<TraceContext>,
     ) -> Result<Response, TransportError> {
         let answer = self.pass_on(request.clone(), trace.clone()).await?;
-        let is_missing = |Refusal { code }| code == Code::UnknownSpace.to_string();
-        if answer.status != Code::UnknownSpace.http_status()
-            || !serde_json::from_slice(&answer.body).is_ok_and(is_missing)
-        {
+        if !is_unknown_space(&answer) {
             return Ok(answer);
         }
         self.found(space).await;
         self.pass_on(request, trace).await
+    }
+
+    /// The space that `path` names, where this client creates missing ones.
+    fn space_to_found<'a>(&self, path: &'a str) -> Option<&'a str> {
+        let (space, _) = path.strip_prefix(SPACES_PATH)?.split_once('/')?;
+        self.founds.then_some(space)
     }
 
     /// Sends by HTTP what the node's own service does not answer.
@@ -177,6 +180,27 @@ impl Inside {
 }
 
 impl Transport for Inside {
+    fn local_address(&self) -> Option<&str> {
+        Some(&self.address)
+    }
+
+    fn long_poll<'a>(
+        &'a self,
+        request: Request<'a>,
+        on_keep_alive: &'a (dyn Fn() + Sync),
+    ) -> BoxFuture<'a, Result<Response, TransportError>> {
+        Box::pin(async move {
+            let answer = self.http.long_poll(request.clone(), on_keep_alive).await?;
+            match self.space_to_found(request.path) {
+                Some(space) if is_unknown_space(&answer) => {
+                    self.found(space).await;
+                    self.http.long_poll(request, on_keep_alive).await
+                }
+                _ => Ok(answer),
+            }
+        })
+    }
+
     fn listen<'a>(
         &'a self,
         address: &'a str,
@@ -216,14 +240,18 @@ impl Inside {
             (_, Request { body: None, path: CLUSTER_PATH, address, .. }) if address == self.address => {
                 Box::pin(self.cluster())
             }
-            (_, request) => {
-                match request.path.strip_prefix(SPACES_PATH).and_then(|path| path.split_once('/')) {
-                    Some((space, _)) if self.founds => Box::pin(self.send_in(space, request, trace)),
-                    _ => self.pass_on(request, trace),
-                }
-            }
+            (_, request) => match self.space_to_found(request.path) {
+                Some(space) => Box::pin(self.send_in(space, request, trace)),
+                None => self.pass_on(request, trace),
+            },
         }
     }
+}
+
+fn is_unknown_space(answer: &Response) -> bool {
+    let is_missing = |Refusal { code }| code == Code::UnknownSpace.to_string();
+    answer.status == Code::UnknownSpace.http_status()
+        && serde_json::from_slice(&answer.body).is_ok_and(is_missing)
 }
 
 /// What is read of a refusal by HTTP.

@@ -20,7 +20,7 @@ use crate::service::{
 };
 use crate::startup::voter_readiness::VoterReadiness;
 use crate::transactions::Shards;
-use crate::transactions::coordinator::Coordinator;
+use crate::transactions::coordinator::{Coordinator, SizeClass};
 use crate::watching::hub::Hub;
 use crate::watching::selection::Selection;
 use crate::watching::watcher::Watcher;
@@ -32,7 +32,7 @@ use proto::{
 };
 use raftstore::{Address, DiskRoom, Host};
 use shardctrler::{ControllerHandle, ExecuteError, Plan};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -187,6 +187,26 @@ impl Frontend {
     }
 }
 
+impl Frontend {
+    /// Resolves the names of a transaction's spaces, and executes it within the limits of `class`.
+    async fn transact_within(
+        &self,
+        class: SizeClass,
+        space: &str,
+        transaction: Transaction,
+    ) -> Result<Transacted, Error> {
+        self.all_read(Level::SPACES)?;
+        let mut ids = BTreeMap::new();
+        for name in transaction.spaces() {
+            if !ids.contains_key(name) {
+                let id = self.space_named(name.as_deref().unwrap_or(space), transaction.deadline).await?;
+                ids.insert(name.clone(), id);
+            }
+        }
+        self.coordinator.carry_out(transaction.within(|name| ids[&name]), class).await
+    }
+}
+
 impl Service for Frontend {
     fn batch(&self, request: Bytes) -> BoxFuture<'_, Result<BatchAnswer, Error>> {
         self.answer((SpaceId::DEFAULT, DEFAULT_SPACE), request, None).boxed()
@@ -256,17 +276,15 @@ impl Service for Frontend {
         space: &'a str,
         transaction: Transaction,
     ) -> BoxFuture<'a, Result<Transacted, Error>> {
-        async move {
-            self.all_read(Level::SPACES)?;
-            let mut ids = BTreeMap::new();
-            let names: BTreeSet<Option<String>> = transaction.spaces().cloned().collect();
-            for name in names {
-                let id = self.space_named(name.as_deref().unwrap_or(space), transaction.deadline).await?;
-                ids.insert(name, id);
-            }
-            self.coordinator.carry_out(transaction.within(|name| ids[&name])).await
-        }
-        .boxed()
+        self.transact_within(SizeClass::Ordinary, space, transaction).boxed()
+    }
+
+    fn transact_bulk<'a>(
+        &'a self,
+        space: &'a str,
+        transaction: Transaction,
+    ) -> BoxFuture<'a, Result<Transacted, Error>> {
+        self.transact_within(SizeClass::Bulk, space, transaction).boxed()
     }
 
     fn lease(

@@ -11,6 +11,12 @@ use tokio::time::Instant;
 /// The most leases that a transaction may rest on, conditions that it may have, and actions in each of its two lists.
 pub const TRANSACTION_ACTIONS_MAX: usize = 1_024;
 
+/// The same for [`Service::transact_bulk`](crate::Service::transact_bulk).
+pub const BULK_ACTIONS_MAX: usize = 1 << 18;
+
+/// The most bytes of keys and values in the actions of such a transaction, unless `batch_bytes_max` is higher.
+pub const BULK_BYTES_MAX: usize = 24 << 20;
+
 /// The highest number of a sequence: numbers have ten digits.
 pub const SEQUENCE_NUMBER_MAX: u64 = 9_999_999_999;
 

@@ -14,8 +14,8 @@ use crate::refusal::within;
 use crate::routing::settlement::settle_in;
 use crate::routing::spaces::Patience;
 use crate::service::{
-    Answer, Call, KeyAction, KeyFound, KeyTest, Operation, Reply, TRANSACTION_ACTIONS_MAX, Transacted,
-    Transaction,
+    Answer, BULK_ACTIONS_MAX, BULK_BYTES_MAX, Call, KeyAction, KeyFound, KeyTest, Operation, Reply,
+    TRANSACTION_ACTIONS_MAX, Transacted, Transaction,
 };
 use futures_util::future::join_all;
 use proto::{
@@ -32,8 +32,19 @@ use tokio::time::Instant;
 /// How long a shard may take to prepare: the others hold their keys meanwhile.
 const PREPARE_TIME: Duration = Duration::from_secs(1);
 
+/// The same where the parts together exceed one log entry.
+const BULK_PREPARE_TIME: Duration = Duration::from_secs(5);
+
 /// After so many vain attempts a transaction that only reads holds its keys while it does.
 const ATTEMPTS_FREE: u32 = 3;
+
+/// Which limits apply to a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SizeClass {
+    Ordinary,
+    /// See [`Service::transact_bulk`](crate::Service::transact_bulk).
+    Bulk,
+}
 
 /// What was read of each key.
 pub(super) type Seen = BTreeMap<Key, Option<KeyFound>>;
@@ -49,6 +60,7 @@ pub(crate) struct Coordinator {
 pub(super) struct Run {
     pub(super) shards: Shards,
     pub(super) transaction: Transaction<SpaceId>,
+    class: SizeClass,
 }
 
 /// Why an attempt did not succeed. Nothing was done, unless the error says otherwise.
@@ -84,9 +96,13 @@ impl Coordinator {
     ///
     /// # Errors
     /// See [`Service::transact`](crate::Service::transact).
-    pub(crate) async fn carry_out(&self, transaction: Transaction<SpaceId>) -> Result<Transacted, Error> {
-        check(&transaction)?;
-        let run = Run { shards: self.shards.clone(), transaction };
+    pub(crate) async fn carry_out(
+        &self,
+        transaction: Transaction<SpaceId>,
+        class: SizeClass,
+    ) -> Result<Transacted, Error> {
+        check(&transaction, class)?;
+        let run = Run { shards: self.shards.clone(), transaction, class };
         self.see_through(async move { run.finish().await }).await
     }
 
@@ -95,7 +111,7 @@ impl Coordinator {
         let (conditions, then, otherwise) = (Vec::new(), Vec::new(), Vec::new());
         let transaction =
             Transaction { leases: Vec::new(), conditions, then, otherwise, deadline, request_id };
-        Run { shards: self.shards.clone(), transaction }
+        Run { shards: self.shards.clone(), transaction, class: SizeClass::Ordinary }
     }
 
     /// Has `work` come to its end, whether or not its caller waits. It is answered once it has taken effect; who else is to
@@ -130,7 +146,7 @@ impl Coordinator {
 }
 
 /// Refuses a transaction that no cluster would carry out.
-fn check(transaction: &Transaction<SpaceId>) -> Result<(), Error> {
+fn check(transaction: &Transaction<SpaceId>, class: SizeClass) -> Result<(), Error> {
     let Transaction { leases, conditions, then, otherwise, .. } = transaction;
     let lists = [
         ("leases", leases.len()),
@@ -138,14 +154,20 @@ fn check(transaction: &Transaction<SpaceId>) -> Result<(), Error> {
         ("actions in then", then.len()),
         ("actions in else", otherwise.len()),
     ];
-    if let Some((what, count)) = lists.into_iter().find(|(_, count)| *count > TRANSACTION_ACTIONS_MAX) {
-        let why = format!("transaction has {count} {what}, limit is {TRANSACTION_ACTIONS_MAX}");
+    let most = match class {
+        SizeClass::Ordinary => TRANSACTION_ACTIONS_MAX,
+        SizeClass::Bulk => BULK_ACTIONS_MAX,
+    };
+    if let Some((what, count)) = lists.into_iter().find(|(_, count)| *count > most) {
+        let why = format!("transaction has {count} {what}, limit is {most}");
         return Err(Error::new(Code::BatchTooLarge, why));
     }
     for actions in [then, otherwise] {
-        let mut changed = BTreeSet::new();
         let changes = actions.iter().filter(|action| !matches!(action, KeyAction::Get(_)));
-        if let Some(twice) = changes.map(KeyAction::place).find(|place| !changed.insert(*place)) {
+        let mut changed: Vec<&Key> = changes.map(KeyAction::place).collect();
+        // The stable sort takes linear time for the few sorted runs that large transactions consist of.
+        changed.sort();
+        if let Some([twice, _]) = changed.windows(2).find(|pair| pair[0] == pair[1]) {
             let why = format!("key is changed twice: {}", String::from_utf8_lossy(&twice.key));
             return Err(Error::new(Code::BadRequest, why));
         }
@@ -192,7 +214,10 @@ impl Run {
             KeyAction::Get(place) | KeyAction::Delete(place) => place.key.len(),
         };
         let total: usize = then.iter().chain(otherwise).map(bytes).sum();
-        let most = router.limits.batch_bytes_max;
+        let most = match self.class {
+            SizeClass::Ordinary => router.limits.batch_bytes_max,
+            SizeClass::Bulk => router.limits.batch_bytes_max.max(BULK_BYTES_MAX),
+        };
         if total > most {
             let why = format!("transaction has {total} bytes of keys and values, limit is {most}");
             return Err(Error::new(Code::BatchTooLarge, why));
@@ -253,7 +278,9 @@ impl Run {
         if !otherwise.is_empty()
             || then.is_empty()
             || reads
-            || then.iter().any(|of| self.is_limited(of.place()))
+            || then
+                .chunk_by(|one, next| one.place().space == next.place().space)
+                .any(|of_space| self.is_limited(of_space[0].place()))
         {
             return None;
         }
@@ -358,7 +385,13 @@ impl Run {
         let decided = decider.and_then(|shard| parts.remove_entry(&shard)).or_else(|| parts.pop_last());
         let (decider, last) = decided.expect("a plan changes something");
         let (transaction, others) = (draw(), parts.keys().copied().collect::<Vec<ShardId>>());
-        if !others.is_empty() && shards.are_together(others.iter().copied().chain([decider])) {
+        // A bulk transaction that is too large for one log entry prepares each shard in an entry of its own.
+        let fits_one_entry =
+            self.class == SizeClass::Ordinary || plan.encoded_bytes() <= shards.router.limits.batch_bytes_max;
+        if !others.is_empty()
+            && fits_one_entry
+            && shards.are_together(others.iter().copied().chain([decider]))
+        {
             let commit = last.commit_together(shards, decider, &parts);
             // Where it is called off, one of the shards has gone elsewhere.
             if let Some(committed) = self.ask_to_commit(commit, began_ms, (transaction, &[], decider)).await?
@@ -367,7 +400,8 @@ impl Run {
             }
         }
         if !others.is_empty() {
-            let until = self.transaction.deadline.min(Instant::now() + PREPARE_TIME);
+            let time = if fits_one_entry { PREPARE_TIME } else { BULK_PREPARE_TIME };
+            let until = self.transaction.deadline.min(Instant::now() + time);
             let prepare = parts.iter().map(|(at, part)| part.prepare(shards, *at, transaction, decider));
             let answers = shards.ask(prepare.collect(), until, request_id).await;
             let answers: Vec<Result<Standing, Error>> =

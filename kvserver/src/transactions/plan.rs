@@ -43,6 +43,17 @@ pub(super) fn changes(actions: &[KeyAction<SpaceId>]) -> Vec<Change> {
 }
 
 impl Plan {
+    /// About how many bytes its guards and changes take in a log entry.
+    pub(super) fn encoded_bytes(&self) -> usize {
+        const GUARD_BYTES: usize = 12;
+        const CHANGE_BYTES: usize = 6;
+        let guards = self.guards.iter().map(|(place, _)| place.key.len() + GUARD_BYTES);
+        let changes = self.changes.iter();
+        let changes = changes
+            .map(|(place, value, _)| place.key.len() + value.as_ref().map_or(0, Bytes::len) + CHANGE_BYTES);
+        guards.chain(changes).sum()
+    }
+
     /// The parts of all shards that it concerns, of so many.
     pub(super) fn parts(&self, shards: u32) -> BTreeMap<ShardId, ShardPlan> {
         let mut parts = BTreeMap::<ShardId, ShardPlan>::new();
