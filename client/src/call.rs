@@ -253,6 +253,7 @@ impl<'c> Call<'c> {
             if fault.is_unserved {
                 // A node of a later build may know of it.
                 self.tried.add(&lane);
+                self.tried.include_silent();
                 if self.core.directory.has_untried(&self.tried) {
                     self.last = Some(fault);
                     continue;

@@ -5,6 +5,7 @@ use crate::call::{Core, Terms};
 use crate::cluster::Cluster;
 use crate::directory::Directory;
 use crate::following::Following;
+use crate::health::FailureDetector;
 use crate::http::Http;
 use crate::lane::Shared;
 use crate::lease::{self, Lease, LeaseTtl};
@@ -106,7 +107,8 @@ impl Builder {
         };
         let random = Random::new(config.seed);
         let (limits, epoch) = (Mutex::default(), AtomicU64::default());
-        Ok(Arc::new(Shared { config, limits, epoch, transport, random }))
+        let detector = FailureDetector::new(transport.clone(), &config);
+        Ok(Arc::new(Shared { config, limits, epoch, transport, random, detector }))
     }
 }
 
@@ -482,6 +484,18 @@ impl Client {
     /// [`Error::Rejected`] where no node is at `address` or it refuses, [`Error::Unavailable`] where it does not answer.
     pub async fn look(&self, address: &str, path: &str) -> Result<Bytes, Error> {
         match tokio::time::timeout(self.terms.deadline, self.core.directory.look(address, path)).await {
+            Ok(seen) => seen,
+            Err(_) => Err(Error::Unavailable { attempts: 1, last: "deadline passed".to_owned() }),
+        }
+    }
+
+    /// What any node answers to a `GET` of `path`. A node that hangs, fails or does not serve the path is passed over.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] where a node refuses or none serves the path, [`Error::Unavailable`] where none answers.
+    pub async fn look_anywhere(&self, path: &str) -> Result<Bytes, Error> {
+        let seen = self.core.directory.look_anywhere(path, self.core.shared.answer_timeout());
+        match tokio::time::timeout(self.terms.deadline, seen).await {
             Ok(seen) => seen,
             Err(_) => Err(Error::Unavailable { attempts: 1, last: "deadline passed".to_owned() }),
         }

@@ -8,9 +8,10 @@
 
 use crate::cluster::{Cluster, Group, address};
 use crate::fault::Fault;
+use crate::health::Wait;
 use crate::lane::{Lane, Shared};
 use crate::sync::lock;
-use crate::transport::TransportError;
+use crate::transport::{Response, TransportError};
 use crate::{Error, Misfit};
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -58,20 +59,29 @@ pub(crate) enum Aim {
     Any,
 }
 
-/// The lanes that a call has tried, and how often; at most one entry for each node.
+/// The lanes that a call has tried.
 #[derive(Debug, Default)]
-pub(crate) struct Tried(Vec<(Arc<Lane>, u32)>);
+pub(crate) struct Tried {
+    /// With how often; at most one entry for each node.
+    lanes: Vec<(Arc<Lane>, u32)>,
+    includes_silent: bool,
+}
 
 impl Tried {
     pub(crate) fn add(&mut self, lane: &Arc<Lane>) {
-        match self.0.iter_mut().find(|(tried, _)| Arc::ptr_eq(tried, lane)) {
+        match self.lanes.iter_mut().find(|(tried, _)| Arc::ptr_eq(tried, lane)) {
             Some((_, times)) => *times += 1,
-            None => self.0.push((lane.clone(), 1)),
+            None => self.lanes.push((lane.clone(), 1)),
         }
     }
 
+    /// Has the call try silent nodes, too: one of them may be the only node that serves the request.
+    pub(crate) fn include_silent(&mut self) {
+        self.includes_silent = true;
+    }
+
     pub(crate) fn times(&self, lane: &Arc<Lane>) -> u32 {
-        self.0.iter().find(|(tried, _)| Arc::ptr_eq(tried, lane)).map_or(0, |(_, times)| *times)
+        self.lanes.iter().find(|(tried, _)| Arc::ptr_eq(tried, lane)).map_or(0, |(_, times)| *times)
     }
 }
 
@@ -202,8 +212,8 @@ impl Directory {
         lock(&self.view).cluster.clone()
     }
 
-    /// The node to try next: least tried by this call, not suspect, best fitting the aim, in this order; among
-    /// equals the one that `spin` points at.
+    /// The node to try next: not silent, least tried by this call, not suspect, best fitting the aim, in this order;
+    /// among equals the one that `spin` points at.
     pub(crate) fn pick(self: &Arc<Self>, aim: Aim, tried: &Tried, spin: usize) -> Arc<Lane> {
         let mut view = lock(&self.view);
         let lane = view.pick(aim, tried, spin);
@@ -219,9 +229,15 @@ impl Directory {
         lane
     }
 
-    /// Whether some node has not been tried yet.
+    /// Whether some node that is not avoided has not been tried yet.
     pub(crate) fn has_untried(&self, tried: &Tried) -> bool {
-        lock(&self.view).peers.iter().any(|peer| tried.times(&peer.lane) == 0)
+        let view = lock(&self.view);
+        view.peers.iter().any(|peer| tried.times(&peer.lane) == 0 && !view.avoids(&peer.lane, tried))
+    }
+
+    /// Whether calls pass over the node at `lane`.
+    pub(crate) fn avoids(&self, lane: &Lane) -> bool {
+        lock(&self.view).avoids(lane, &Tried::default())
     }
 
     /// Learns from a failed attempt: a hint names the leader, and a node that cannot serve is not it. Returns
@@ -278,11 +294,9 @@ impl Directory {
     /// What the node at `address` says at `path`. Other addresses than those of the cluster's nodes are not asked: the
     /// caller may have them from a stranger.
     pub(crate) async fn look(self: &Arc<Self>, address: &str, path: &str) -> Result<Bytes, Error> {
-        if !path.starts_with('/') {
-            return Err(Error::rejected(Code::BadRequest, format!("path must start with a slash: {path}")));
-        }
+        check_path(path)?;
         let lane = self.lane_at(address).await?;
-        seen(&lane, path, self.shared.answer_timeout()).await.map_err(Fault::into_error)
+        body_of(lane.get(path, self.shared.answer_timeout(), None).await).map_err(Fault::into_error)
     }
 
     /// The lane to the node at `address`, which must be one of the cluster's.
@@ -306,6 +320,16 @@ impl Directory {
 
     /// What a node answers to a `GET` of `path`, within `patience`: one after the other is asked until one does.
     pub(crate) async fn look_anywhere(&self, path: &str, patience: Duration) -> Result<Bytes, Error> {
+        check_path(path)?;
+        self.get_anywhere(path, patience, false).await
+    }
+
+    /// As [`look_anywhere`](Self::look_anywhere), for a request that a node may hold until `timeout` while it sends keep-alives.
+    pub(crate) async fn long_poll_anywhere(&self, path: &str, timeout: Duration) -> Result<Bytes, Error> {
+        self.get_anywhere(path, timeout, true).await
+    }
+
+    async fn get_anywhere(&self, path: &str, timeout: Duration, is_long_poll: bool) -> Result<Bytes, Error> {
         let (spin, mut tried) = (self.shared.random.spin(), Tried::default());
         let (mut attempts, mut last) = (0, "no node is known".to_owned());
         let (mut unserved, mut failed) = (None, false);
@@ -313,10 +337,18 @@ impl Directory {
             let lane = lock(&self.view).pick(Aim::Any, &tried, spin);
             tried.add(&lane);
             attempts += 1;
-            match seen(&lane, path, patience).await {
+            let keep_alive_at = &Mutex::default();
+            let wait = match is_long_poll {
+                true => Wait::LongPoll { keep_alive_at },
+                false => Wait::Reply { at_least: Duration::ZERO },
+            };
+            match body_of(lane.get(path, timeout, Some(wait)).await) {
                 Ok(seen) => return Ok(seen),
                 // Another node may be of another build, or have other services.
-                Err(fault) if fault.is_unserved => unserved = Some(fault),
+                Err(fault) if fault.is_unserved => {
+                    tried.include_silent();
+                    unserved = Some(fault);
+                }
                 Err(fault) if fault.retryable => {
                     last = format!("{}: {}", lane.address(), fault.describe());
                     failed = true;
@@ -498,6 +530,12 @@ impl View {
         self.leaders.get(&group).and_then(|leader| leader.node).and_then(|node| self.lane_of(node))
     }
 
+    /// A silent node is passed over as long as another one responds.
+    fn avoids(&self, lane: &Lane, tried: &Tried) -> bool {
+        let has_substitute = || self.peers.iter().any(|peer| peer.lane.health.is_responsive());
+        lane.health.is_silent() && !tried.includes_silent && has_substitute()
+    }
+
     fn pick(&self, aim: Aim, tried: &Tried, spin: usize) -> Arc<Lane> {
         let (leader, group) = match aim {
             Aim::Leader(group) => (self.leader_lane(group), self.cluster.group(group)),
@@ -507,6 +545,7 @@ impl View {
         if let Some(lane) = leader
             && tried.times(lane) == 0
             && !lane.is_suspect()
+            && !self.avoids(lane, tried)
         {
             return lane.clone();
         }
@@ -515,8 +554,15 @@ impl View {
             let is_leader = leader.is_some_and(|lane| Arc::ptr_eq(lane, &peer.lane));
             let is_replica =
                 group.is_some_and(|group| peer.node.is_some_and(|id| group.replicas.contains(&id)));
-            let class = (peer.node.is_none(), !is_leader, !is_replica);
-            (tried.times(&peer.lane), peer.lane.is_suspect(), class, (index + spin) % count)
+            let class = (peer.node.is_none(), !is_leader, !is_replica, !peer.lane.is_local());
+            let is_suspect = peer.lane.is_suspect() || peer.lane.health.is_silent();
+            (
+                self.avoids(&peer.lane, tried),
+                tried.times(&peer.lane),
+                is_suspect,
+                class,
+                (index + spin) % count,
+            )
         };
         let best = self.peers.iter().enumerate().min_by_key(rank);
         best.map(|(_, peer)| peer.lane.clone()).expect("a cluster has at least one node: checked when parsed")
@@ -645,14 +691,22 @@ async fn ask_all(
     }
 }
 
-/// What one node answers to a `GET` of `path`.
-async fn seen(lane: &Lane, path: &str, patience: Duration) -> Result<Bytes, Fault> {
-    let response = lane.get(path, patience).await?;
+/// Refuses a path that could change the host of a URL.
+fn check_path(path: &str) -> Result<(), Error> {
+    match path.starts_with('/') {
+        true => Ok(()),
+        false => Err(Error::rejected(Code::BadRequest, format!("path must start with a slash: {path}"))),
+    }
+}
+
+/// The body of a node's answer to a `GET`, unless it is a refusal.
+fn body_of(response: Result<Response, TransportError>) -> Result<Bytes, Fault> {
+    let response = response?;
     if response.status == 200 { Ok(response.body) } else { Err(Fault::of_refusal(&response)) }
 }
 
 async fn fetch(lane: &Lane, shared: &Shared) -> Result<Cluster, Silence> {
-    let response = lane.get(CLUSTER_PATH, shared.answer_timeout()).await?;
+    let response = lane.get(CLUSTER_PATH, shared.answer_timeout(), None).await?;
     if response.status != 200 {
         let fault = Fault::of_refusal(&response);
         return Err(match fault.code {

@@ -71,6 +71,7 @@ impl Http {
         &self,
         request: Request<'_>,
         trace: Option<TraceContext>,
+        on_chunk: &(dyn Fn() + Sync),
     ) -> Result<Response, TransportError> {
         let is_read = request.body.is_none();
         let to = |method| self.request(method, request.address, request.path);
@@ -91,13 +92,13 @@ impl Http {
         let retry_after = number(&response, RETRY_AFTER.as_str()).map(Duration::from_secs);
         let epoch = number(&response, EPOCH_HEADER);
         let forwarded = number(&response, FORWARDED_HEADER).unwrap_or(0);
-        Ok(Response { status, retry_after, epoch, forwarded, body: read_body(response).await? })
+        Ok(Response { status, retry_after, epoch, forwarded, body: read_body(response, on_chunk).await? })
     }
 }
 
 impl Transport for Http {
     fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Response, TransportError>> {
-        Box::pin(self.exchange(request, None))
+        Box::pin(self.exchange(request, None, &|| {}))
     }
 
     fn send_traced<'a>(
@@ -105,7 +106,15 @@ impl Transport for Http {
         request: Request<'a>,
         trace: TraceContext,
     ) -> BoxFuture<'a, Result<Response, TransportError>> {
-        Box::pin(self.exchange(request, Some(trace)))
+        Box::pin(self.exchange(request, Some(trace), &|| {}))
+    }
+
+    fn long_poll<'a>(
+        &'a self,
+        request: Request<'a>,
+        on_keep_alive: &'a (dyn Fn() + Sync),
+    ) -> BoxFuture<'a, Result<Response, TransportError>> {
+        Box::pin(self.exchange(request, None, on_keep_alive))
     }
 
     fn listen<'a>(
@@ -138,9 +147,13 @@ fn number<T: FromStr>(response: &reqwest::Response, header: &str) -> Option<T> {
     response.headers().get(header).and_then(|value| value.to_str().ok()?.parse().ok())
 }
 
-async fn read_body(mut response: reqwest::Response) -> Result<Bytes, TransportError> {
+async fn read_body(
+    mut response: reqwest::Response,
+    on_chunk: &(dyn Fn() + Sync),
+) -> Result<Bytes, TransportError> {
     let mut body = BytesMut::new();
     while let Some(chunk) = response.chunk().await.map_err(failure)? {
+        on_chunk();
         if body.len() + chunk.len() > ANSWER_BYTES_MAX {
             return Err(TransportError::TooLarge { bytes_max: ANSWER_BYTES_MAX });
         }

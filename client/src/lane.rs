@@ -12,6 +12,7 @@
 
 use crate::fault::Fault;
 use crate::following::{self, Seen};
+use crate::health::{FailureDetector, NodeHealth, Wait};
 use crate::operation::{Answered, Kind, Operation};
 use crate::random::Random;
 use crate::space::Space;
@@ -19,6 +20,7 @@ use crate::sync::lock;
 use crate::transport::{Request, Response, Transport, TransportError};
 use crate::{Config, Error};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use proto::{Answer, BatchReply, BatchRequest, Code, Consistency, Item, Limits, Stamp};
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -68,6 +70,7 @@ pub(crate) struct Shared {
     pub(crate) epoch: AtomicU64,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) random: Random,
+    pub(crate) detector: Arc<FailureDetector>,
 }
 
 /// One copy of a call on its way to one node.
@@ -158,6 +161,7 @@ impl Waiting {
 pub(crate) struct Lane {
     address: String,
     shared: Arc<Shared>,
+    pub(crate) health: Arc<NodeHealth>,
     state: Mutex<State>,
 }
 
@@ -190,11 +194,16 @@ impl Lane {
             failures: 0,
             suspect_until: None,
         };
-        Self { address, shared, state: Mutex::new(state) }
+        Self { health: shared.detector.track(&address), address, shared, state: Mutex::new(state) }
     }
 
     pub(crate) fn address(&self) -> &str {
         &self.address
+    }
+
+    /// Whether the client is a part of this node.
+    pub(crate) fn is_local(&self) -> bool {
+        self.shared.transport.local_address() == Some(&self.address)
     }
 
     /// Whether the node failed so lately that others are better asked first.
@@ -227,48 +236,67 @@ impl Lane {
         Some(Driver { lane: self.clone(), stage: Stage::Gathering })
     }
 
-    /// Asks outside the gathering, without a body.
-    pub(crate) async fn get(&self, path: &str, timeout: Duration) -> Result<Response, TransportError> {
-        let response =
-            self.exchange(path, None, (self.shared.random.request_id(), None), timeout, || {}).await?;
+    /// Asks outside the gathering, without a body. With `wait`, the request is abandoned once the node is silent.
+    pub(crate) async fn get(
+        &self,
+        path: &str,
+        timeout: Duration,
+        wait: Option<Wait<'_>>,
+    ) -> Result<Response, TransportError> {
+        let response = self.exchange(self.request(path, None, timeout), None, wait, || {}).await?;
         self.note(true);
         Ok(response)
     }
 
-    /// Sends one message of its own, outside the gathering.
+    /// Sends one message of its own, outside the gathering. It is abandoned once the node is silent, but not before `at_least`.
     pub(crate) async fn post(
         &self,
-        path: &str,
-        body: Bytes,
+        (path, body): (&str, Bytes),
         timeout: Duration,
+        at_least: Duration,
         trace: Option<TraceContext>,
     ) -> Result<Response, TransportError> {
-        let request_id = self.shared.random.request_id();
-        let response = self.exchange(path, Some(body), (request_id, trace), timeout, || {}).await?;
+        let wait = self.wait_for_post(&body, at_least);
+        let response = self.exchange(self.request(path, Some(body), timeout), trace, wait, || {}).await?;
         self.note(true);
         Ok(response)
+    }
+
+    /// The client's own node is never abandoned: it cannot be silent while the client runs.
+    fn wait_for_post(&self, body: &[u8], at_least: Duration) -> Option<Wait<'static>> {
+        (!self.is_local()).then(|| Wait::Reply { at_least: at_least + transfer_time(body.len()) })
+    }
+
+    fn request<'a>(&'a self, path: &'a str, body: Option<Bytes>, timeout: Duration) -> Request<'a> {
+        Request { address: &self.address, path, body, request_id: self.shared.random.request_id(), timeout }
     }
 
     /// `when_slow` is called once if the answer takes longer than [`HOLDS_UP_MAX`]. An exchange that does not take so
     /// long, as nearly all, takes one timer: each wakes the thread that waits for the next.
     async fn exchange(
         &self,
-        path: &str,
-        body: Option<Bytes>,
-        (request_id, trace): (u128, Option<TraceContext>),
-        timeout: Duration,
+        request: Request<'_>,
+        trace: Option<TraceContext>,
+        wait: Option<Wait<'_>>,
         when_slow: impl FnOnce(),
     ) -> Result<Response, TransportError> {
-        let began = Instant::now();
-        let request = Request { address: &self.address, path, body, request_id, timeout };
-        let mut answer = match trace {
-            Some(trace) => self.shared.transport.send_traced(request, trace),
-            None => self.shared.transport.send(request),
+        let (began, timeout, transport) = (Instant::now(), request.timeout, &self.shared.transport);
+        let is_sign_of_life = request.body.is_none() || transport.local_address().is_none();
+        let on_keep_alive = || {
+            self.health.record_answer();
+            if let Some(Wait::LongPoll { keep_alive_at }) = wait {
+                *lock(keep_alive_at) = Some(Instant::now());
+            }
+        };
+        let mut answer = match (trace, wait) {
+            (_, Some(Wait::LongPoll { .. })) => transport.long_poll(request, &on_keep_alive),
+            (Some(trace), _) => transport.send_traced(request, trace),
+            (None, _) => transport.send(request),
         };
         let mut result = tokio::time::timeout_at(began + timeout.min(HOLDS_UP_MAX), &mut answer).await;
         if result.is_err() && timeout > HOLDS_UP_MAX {
             when_slow();
-            result = tokio::time::timeout_at(began + timeout, answer).await;
+            result = tokio::time::timeout_at(began + timeout, self.unless_silent(answer, began, wait)).await;
         }
         let result = match result {
             Ok(result) => result,
@@ -277,13 +305,35 @@ impl Lane {
         match &result {
             Ok(response) => {
                 self.shared.epoch.fetch_max(response.epoch.unwrap_or(0), Ordering::Relaxed);
+                if is_sign_of_life {
+                    self.health.record_answer();
+                }
             }
             Err(error) => {
                 tracing::debug!(address = %self.address, %error, "node did not answer");
-                self.note(matches!(error, TransportError::TooLarge { .. }));
+                let has_answered = matches!(error, TransportError::TooLarge { .. });
+                self.note(has_answered);
+                if !has_answered && !self.is_local() {
+                    self.health.record_failure(began);
+                }
             }
         }
         result
+    }
+
+    /// `answer`, unless the node turns out to be silent first.
+    pub(crate) async fn unless_silent<T>(
+        &self,
+        answer: BoxFuture<'_, Result<T, TransportError>>,
+        began: Instant,
+        wait: Option<Wait<'_>>,
+    ) -> Result<T, TransportError> {
+        let Some(wait) = wait else { return answer.await };
+        tokio::select! {
+            biased;
+            answer = answer => answer,
+            error = self.health.silence(began, wait) => Err(error),
+        }
     }
 
     /// Remembers whether the node is one to turn to; where it is not, others are asked first for a while. Once for
@@ -325,8 +375,10 @@ impl Lane {
         let body = encode(&batch, request_id, timeout);
         let path = batch.first().map_or_else(Cow::default, |waiting| waiting.attempt.space.batch_path());
         let path = following::path(path, batch.iter().filter_map(|waiting| waiting.attempt.seen));
-        let named = (request_id, trace_of(&batch));
-        match self.exchange(&path, Some(body), named, timeout + ANSWER_GRACE, when_slow).await {
+        let wait = self.wait_for_post(&body, Duration::ZERO);
+        let (address, body, timeout) = (&self.address, Some(body), timeout + ANSWER_GRACE);
+        let request = Request { address, path: &path, body, request_id, timeout };
+        match self.exchange(request, trace_of(&batch), wait, when_slow).await {
             Ok(response) if response.status == 200 => self.answer(batch, &response, request_id),
             Ok(response) => {
                 let fault = Fault::of_refusal(&response);
@@ -342,8 +394,7 @@ impl Lane {
         let now = Instant::now();
         let left = batch.iter().map(|waiting| waiting.attempt.deadline.saturating_duration_since(now)).max();
         let bytes: usize = batch.iter().map(|waiting| waiting.attempt.operation.weight()).sum();
-        let on_the_way = Duration::from_millis(bytes as u64 * 1_000 / LINK_BYTES_PER_SECOND_MIN);
-        let max = self.shared.config.attempt_timeout + on_the_way.min(ON_THE_WAY_MAX);
+        let max = self.shared.config.attempt_timeout + transfer_time(bytes);
         // Nodes are told milliseconds, though an attempt may have been given less than one.
         left.unwrap_or_default().min(max).max(Duration::from_millis(1))
     }
@@ -544,6 +595,11 @@ impl Batch {
         self.consistency = self.consistency.or(waiting.attempt.consistency);
         self.items.push(waiting);
     }
+}
+
+/// How long so many bytes may take to reach a node.
+fn transfer_time(bytes: usize) -> Duration {
+    Duration::from_millis(bytes as u64 * 1_000 / LINK_BYTES_PER_SECOND_MIN).min(ON_THE_WAY_MAX)
 }
 
 /// What a batch is a part of: the first trace in it that is told to anybody, or else the first.

@@ -151,7 +151,7 @@ pub(crate) async fn ttl(
 ) -> Result<Option<LeaseTtl>, Error> {
     let path = format!("/v1/leases/{lease}?timeout={}", timeout.as_millis().max(1));
     let lane = core.directory.lane_at(address).await?;
-    let response = lane.get(&path, timeout).await.map_err(|error| Fault::from(error).into_error())?;
+    let response = lane.get(&path, timeout, None).await.map_err(|error| Fault::from(error).into_error())?;
     if response.status == 200 {
         return serde_json::from_slice(&response.body).map_err(senseless);
     }

@@ -6,13 +6,18 @@ use crate::Error;
 use crate::call::{Core, Terms};
 use crate::directory::{Aim, Tried};
 use crate::fault::Fault;
-use crate::lane::ANSWER_GRACE;
+use crate::health::Wait;
+use crate::lane::{ANSWER_GRACE, Lane};
+use crate::transport::Response;
 use bytes::Bytes;
 use proto::{Code, Outcome};
 use std::borrow::Cow;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use traces::Context as TraceContext;
+
+/// Answered by every node whose process runs.
+const LIVENESS_PATH: &str = "/healthz";
 
 /// What may become of a message that is sent twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +28,7 @@ pub(crate) enum Twice {
     /// The same as once: another node is asked likewise. Where none answers in the end, one may have carried
     /// it out.
     Idempotent(Duration),
-    /// It would take effect twice: whoever may have carried it out is waited for until the deadline.
+    /// It would take effect twice: a node that may have carried it out is waited for until the deadline, or until it is silent.
     Harmful,
 }
 
@@ -48,17 +53,9 @@ impl Core {
         // Whether a node may have carried out a change and has not said so.
         let mut is_unsettled = false;
         while Instant::now() < deadline {
-            let left = deadline - Instant::now();
-            let (time, grace) = match twice {
-                Twice::Harmless(most) | Twice::Idempotent(most) => (left.min(most), ANSWER_GRACE),
-                Twice::Harmful => (left, shared.answer_timeout()),
-            };
             let lane = directory.pick(Aim::Any, &tried, spin);
             attempts += 1;
-            let (path, body) = message(time);
-            // The node answers by then, and says what became of it.
-            let answer = lane.post(&path, body, time + grace, trace.clone()).await;
-            let fault = match answer.map_err(Fault::from) {
+            let fault = match self.post_once(&lane, &message, deadline, twice, trace.clone()).await {
                 Ok(response) if response.status == 200 => return Ok(response.body),
                 Ok(response) => {
                     let fault = Fault::of_refusal(&response);
@@ -78,6 +75,9 @@ impl Core {
                 }
             }
             tried.add(&lane);
+            if fault.is_unserved {
+                tried.include_silent();
+            }
             may_come |= fault.retryable;
             // Where one node knows nothing of it, another may, of a later build or with more services.
             let may_try =
@@ -97,6 +97,36 @@ impl Core {
             true => Error::Indeterminate { attempts, last },
             false => Error::Unavailable { attempts, last },
         })
+    }
+
+    /// One attempt at one node.
+    async fn post_once(
+        &self,
+        lane: &Lane,
+        message: impl Fn(Duration) -> Message,
+        deadline: Instant,
+        twice: Twice,
+        trace: Option<TraceContext>,
+    ) -> Result<Response, Fault> {
+        let shared = &self.shared;
+        let left = || deadline.saturating_duration_since(Instant::now());
+        if twice == Twice::Harmful && !lane.is_local() && lane.health.is_unconfirmed() {
+            // Sent to a node that hangs, the message could not be sent to another.
+            let wait = Some(Wait::Reply { at_least: Duration::ZERO });
+            let checked = lane.get(LIVENESS_PATH, left().min(shared.answer_timeout()), wait).await;
+            checked.map_err(|error| {
+                Fault::not_sent(format!("{}: liveness check failed: {error}", lane.address()))
+            })?;
+        }
+        let (time, grace, at_least) = match twice {
+            Twice::Harmless(most) | Twice::Idempotent(most) => {
+                (left().min(most), ANSWER_GRACE, Duration::ZERO)
+            }
+            Twice::Harmful => (left(), shared.answer_timeout(), shared.config.attempt_timeout),
+        };
+        let (path, body) = message(time);
+        // The node answers by then, and says what became of it.
+        Ok(lane.post((&path, body), time + grace, at_least, trace).await?)
     }
 
     /// A pause before the next attempt, no longer than until `deadline`.

@@ -3,21 +3,23 @@
 
 use crate::call::{Core, Terms};
 use crate::fault::Fault;
+use crate::health::{NodeHealth, Wait};
+use crate::lane::Lane;
 use crate::operation::owned;
 use crate::post::{Twice, senseless};
 use crate::transport::{Response, TransportError};
-use crate::{Client, Error};
+use crate::{Client, Error, Node};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
-use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, TryStreamExt};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use std::fmt::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// A node says something at least so often.
 const SILENCE_MAX: Duration = Duration::from_secs(40);
@@ -99,6 +101,13 @@ impl fmt::Debug for Subscription {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "subscription to {}", self.topic)
     }
+}
+
+/// `pieces`, which end once their node is silent.
+fn until_silent(pieces: Pieces, health: Arc<NodeHealth>) -> Pieces {
+    let (began, node) = (Instant::now(), health.clone());
+    let pieces = pieces.inspect_ok(move |_| node.record_answer());
+    pieces.take_until(async move { health.silence(began, Wait::Event).await }).boxed()
 }
 
 fn encoded(text: &str) -> impl fmt::Display + '_ {
@@ -251,17 +260,33 @@ impl Subscription {
         query
     }
 
+    /// The node whose turn it is. Silent nodes are passed over, unless no other may serve topics.
+    async fn next_lane(&mut self, nodes: &[Node]) -> Option<Arc<Lane>> {
+        let directory = &self.core.directory;
+        for node in nodes.iter().cycle().skip(self.turn % nodes.len().max(1)).take(nodes.len()) {
+            self.turn += 1;
+            // The node may have left the cluster meanwhile.
+            if let Ok(lane) = directory.lane_at(&node.http).await
+                && (self.unserved > 0 || !directory.avoids(&lane))
+            {
+                return Some(lane);
+            }
+        }
+        None
+    }
+
     async fn connect(&mut self) -> Result<(), Error> {
         let nodes = self.core.directory.cluster().nodes.clone();
-        let node = nodes.get(self.turn % nodes.len().max(1));
-        self.turn += 1;
         let unavailable = |last: String| Error::Unavailable { attempts: 1, last };
-        let address = node.ok_or_else(|| unavailable("no node is known".to_owned()))?.http.clone();
+        let lane = self.next_lane(&nodes).await.ok_or_else(|| unavailable("no node responds".to_owned()))?;
         let from = self.from.map(|from| format!("&from={from}")).unwrap_or_default();
         let prefetch = self.prefetch.map(|count| format!("&prefetch={count}")).unwrap_or_default();
         let path = format!("/v1/pubsub/events{}{from}{prefetch}", self.query());
-        let listening = self.core.shared.transport.listen(&address, &path);
-        let (status, mut pieces) = listening.await.map_err(|error| unavailable(error.to_string()))?;
+        let listening = self.core.shared.transport.listen(lane.address(), &path);
+        let listening =
+            lane.unless_silent(listening, Instant::now(), Some(Wait::Reply { at_least: Duration::ZERO }));
+        let (status, pieces) = listening.await.map_err(|error| unavailable(error.to_string()))?;
+        let mut pieces = until_silent(pieces, lane.health.clone());
         if status != 200 {
             let body = pieces.next().await.and_then(Result::ok).unwrap_or_default();
             let fault = Fault::of_refusal(&Response { status, body, ..Response::default() });

@@ -92,6 +92,22 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
         self.send(request)
     }
 
+    /// Sends a long poll, and calls `on_keep_alive` whenever a piece of the response's body arrives. A transport that cannot
+    /// tell sends a plain request; the client then probes the node while it waits.
+    fn long_poll<'a>(
+        &'a self,
+        request: Request<'a>,
+        _on_keep_alive: &'a (dyn Fn() + Sync),
+    ) -> BoxFuture<'a, Result<Response, TransportError>> {
+        self.send(request)
+    }
+
+    /// The address of the node that this transport is a part of. The client asks that node first where any node will do, and
+    /// allows for it to answer a `POST` in place of the node that was addressed.
+    fn local_address(&self) -> Option<&str> {
+        None
+    }
+
     /// Asks the node at `address` for something that goes on as long as somebody listens: the status of its answer, and the pieces of
     /// the body as they arrive. A transport that has no such thing says so.
     fn listen<'a>(

@@ -1,18 +1,22 @@
 //! Changes of keys as they happen. A watch asks any node for what came after its token, and waits there for the next change:
-//! it outlives nodes and connections, misses nothing and tells nothing twice. It owns no more than the token.
+//! it outlives nodes and connections, misses nothing and tells nothing twice. It leaves a node whose keep-alives stop.
 
 use crate::Error;
 use crate::call::{Core, Terms};
 use crate::operation::owned;
+use crate::sync::lock;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::Stream;
+use futures_util::future::BoxFuture;
 use futures_util::stream::try_unfold;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use proto::{Code, Revision, ShardId, Version};
 use serde::Deserialize;
-use std::sync::Arc;
+use std::fmt;
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -101,6 +105,17 @@ pub struct Watch {
     terms: Terms,
     watched: Watched,
     token: String,
+    in_flight: Option<InflightPoll>,
+}
+
+/// A request for what follows the watch's token. It outlives a dropped call of `next`, so that a caller with a short timeout
+/// neither repeats the request nor restarts the wait for a keep-alive. The mutex only keeps [`Watch`] `Sync`.
+struct InflightPoll(Mutex<BoxFuture<'static, Result<Bytes, Error>>>);
+
+impl fmt::Debug for InflightPoll {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("long poll")
+    }
 }
 
 /// What a node answers.
@@ -126,13 +141,13 @@ struct Told {
 
 impl Watch {
     pub(crate) async fn begin(core: Arc<Core>, terms: Terms, watched: Watched) -> Result<Self, Error> {
-        let mut watch = Self { core, terms, watched, token: String::new() };
+        let mut watch = Self::resumed(core, terms, watched, String::new());
         watch.ask(Duration::ZERO).await?;
         Ok(watch)
     }
 
     pub(crate) fn resumed(core: Arc<Core>, terms: Terms, watched: Watched, token: String) -> Self {
-        Self { core, terms, watched, token }
+        Self { core, terms, watched, token, in_flight: None }
     }
 
     /// Where the watch stands: [`Client::watch_from`](crate::Client::watch_from) goes on from here, whenever and wherever.
@@ -162,22 +177,16 @@ impl Watch {
         })
     }
 
-    /// Asks node after node until one answers.
     async fn ask(&mut self, wait: Duration) -> Result<Changes, Error> {
         self.terms.space.check()?;
-        let path = self.path(wait);
-        let mut failed_at = None;
-        loop {
-            let error = match self.core.directory.look_anywhere(&path, wait + WAIT_GRACE).await {
-                Ok(answer) => return self.take(&answer),
-                Err(error) => error,
-            };
-            let failing = failed_at.get_or_insert_with(Instant::now).elapsed();
-            if !error.retryable() || failing >= self.terms.deadline {
-                return Err(error);
-            }
-            sleep(RETRY_PAUSE).await;
-        }
+        let poll = self.in_flight.take().unwrap_or_else(|| {
+            let poll = long_poll(self.core.clone(), self.path(wait), wait, self.terms.deadline);
+            InflightPoll(Mutex::new(Box::pin(poll)))
+        });
+        let InflightPoll(poll) = self.in_flight.insert(poll);
+        let answer = poll_fn(|context| lock(poll).as_mut().poll(context)).await;
+        self.in_flight = None;
+        self.take(&answer?)
     }
 
     fn path(&self, wait: Duration) -> String {
@@ -199,6 +208,27 @@ impl Watch {
         let changes = changes.map_err(|error| senseless(error.to_string()))?;
         self.token = answer.token;
         Ok(Changes { changes, compacted: answer.compacted })
+    }
+}
+
+/// Asks node after node until one answers, or until none has for `deadline`.
+async fn long_poll(
+    core: Arc<Core>,
+    path: String,
+    wait: Duration,
+    deadline: Duration,
+) -> Result<Bytes, Error> {
+    let mut failed_at = None;
+    loop {
+        let error = match core.directory.long_poll_anywhere(&path, wait + WAIT_GRACE).await {
+            Ok(answer) => return Ok(answer),
+            Err(error) => error,
+        };
+        let failing = failed_at.get_or_insert_with(Instant::now).elapsed();
+        if !error.retryable() || failing >= deadline {
+            return Err(error);
+        }
+        sleep(RETRY_PAUSE).await;
     }
 }
 

@@ -4,6 +4,7 @@
 mod deadlines;
 mod exactly_once;
 mod gathering;
+mod hangs;
 mod http;
 mod looks;
 mod machine;

@@ -164,13 +164,16 @@ impl Network {
     }
 
     async fn exchange(&self, node: u64, request: Request<'_>) -> Result<Response, TransportError> {
-        self.state().view_requests += usize::from(request.body.is_none());
+        self.state().view_requests += usize::from(request.path == "/v1/cluster");
         if self.state().down.contains(&node) || self.chance(|faults| faults.refuse_connection) {
             return Err(TransportError::NotSent("connection refused".into()));
         }
         self.travel().await;
         if self.state().hung.contains(&node) || self.chance(|faults| faults.drop_request) {
             std::future::pending::<()>().await;
+        }
+        if ["/healthz", "/readyz"].contains(&request.path) {
+            return Ok(Response { status: 200, ..Response::default() });
         }
         let Some(body) = request.body else { return Ok(self.view(node)) };
         let rate = self.state().faults.bytes_per_second;

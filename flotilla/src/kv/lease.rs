@@ -92,9 +92,7 @@ pub(super) async fn run(client: &Client, output: OutputFormat, command: Command)
 }
 
 async fn look(client: &Client, output: OutputFormat, lease: u64) -> Result<(), Failure> {
-    let cluster = client.cluster().await?;
-    let node = cluster.nodes.first().ok_or_else(|| Failure::Failed("the cluster has no nodes".into()))?;
-    let seen = client.look(&node.http, &format!("/v1/leases/{lease}")).await;
+    let seen = client.look_anywhere(&format!("/v1/leases/{lease}")).await;
     let seen = seen.map_err(|error| ended(lease, error))?;
     let text = String::from_utf8_lossy(&seen).into_owned();
     let View { ttl_ms, left_ms } = serde_json::from_str(&text)

@@ -89,12 +89,5 @@ impl Command {
 /// # Errors
 /// Where no node runs the service, or none can be reached.
 pub async fn found_space(client: &Client, service: &str) -> Result<(), Error> {
-    let mut last = Error::Unavailable { attempts: 1, last: "no node is known".to_owned() };
-    for node in client.cluster().await?.nodes {
-        match client.look(&node.http, &format!("/v1/{service}")).await {
-            Ok(_) => return Ok(()),
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
+    client.look_anywhere(&format!("/v1/{service}")).await.map(drop)
 }

@@ -124,8 +124,21 @@ impl Http {
     /// # Errors
     /// Says truthfully whether the request may have been sent.
     pub async fn exchange(&self, message: &Message) -> Result<Reply, TransportError> {
+        self.exchange_with(message, &|| {}).await
+    }
+
+    /// Calls `on_frame` for each piece of the answer's body.
+    async fn exchange_with(
+        &self,
+        message: &Message,
+        on_frame: &(dyn Fn() + Sync),
+    ) -> Result<Reply, TransportError> {
         let (mut connection, response) = self.request(message).await?;
         let (head, body) = response.into_parts();
+        let body = body.map_frame(|frame| {
+            on_frame();
+            frame
+        });
         let body = body.collect().await.map_err(no_answer)?.to_bytes();
         if connection.ready().await.is_ok() {
             self.idle().entry(message.address.clone()).or_default().push(connection);
@@ -183,6 +196,17 @@ impl Transport for Http {
         Box::pin(async move {
             let message = Message::of(&request);
             Ok(in_time(request.timeout, self.exchange(&message)).await?.into())
+        })
+    }
+
+    fn long_poll<'a>(
+        &'a self,
+        request: Request<'a>,
+        on_keep_alive: &'a (dyn Fn() + Sync),
+    ) -> BoxFuture<'a, Result<Response, TransportError>> {
+        Box::pin(async move {
+            let message = Message::of(&request);
+            Ok(in_time(request.timeout, self.exchange_with(&message, on_keep_alive)).await?.into())
         })
     }
 

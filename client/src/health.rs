@@ -1,0 +1,242 @@
+//! The failure detector: finds the node that hangs, so that requests leave it and later ones avoid it.
+//!
+//! A request that waits without a sign of life has its node probed. The node counts as *silent* only if it ignores the probe
+//! while another node answers one: a slow request, a loaded cluster and a paused client therefore silence no node. A silent
+//! node is avoided until a probe finds it ready.
+//!
+//! ```text
+//!   request ── no sign of life ──▶ probe ── 1 step ──▶ probe other nodes ── 2 steps ──▶ silent
+//! ```
+//! The detector only chooses nodes and ends waits. An abandoned request may have taken effect, like any without an answer.
+
+use crate::Config;
+use crate::random::Random;
+use crate::sync::lock;
+use crate::transport::{Request, Transport, TransportError};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+/// Any answer shows that the process runs; a status below 500 shows that its replicas are current, too.
+const PROBE_PATH: &str = "/readyz";
+
+/// The shortest step of the detector. A step is an eighth of [`Config::attempt_timeout`] where that is longer.
+const STEP_MIN: Duration = Duration::from_millis(250);
+const STEPS_PER_ATTEMPT: u32 = 8;
+
+/// For how many steps a node may ignore a probe.
+const PROBE_STEPS: u32 = 3;
+
+/// How often a node sends a keep-alive in a long poll.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How many other nodes are probed for comparison.
+const WITNESSES_MAX: usize = 2;
+
+/// What the nodes of one client share.
+#[derive(Debug)]
+pub(crate) struct FailureDetector {
+    transport: Arc<dyn Transport>,
+    random: Random,
+    step: Duration,
+    nodes: Mutex<Vec<Weak<NodeHealth>>>,
+}
+
+/// What the client knows of one node's health.
+#[derive(Debug)]
+pub(crate) struct NodeHealth {
+    address: String,
+    detector: Arc<FailureDetector>,
+    state: Mutex<State>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct State {
+    /// The last response or keep-alive, whatever it said.
+    answered_at: Option<Instant>,
+    /// The last probe that found the node ready.
+    ready_at: Option<Instant>,
+    /// When the last probe that got a response began.
+    answered_probe_began: Option<Instant>,
+    /// No probe starts before this: one is in flight, or has just ended.
+    next_probe_at: Option<Instant>,
+    is_silent: bool,
+    /// The last request got no response.
+    is_unreachable: bool,
+}
+
+/// What a request waits for, which decides what counts as a sign of life.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Wait<'a> {
+    /// A reply that is due at once. Any response of the node counts; the request is not abandoned before `at_least`.
+    Reply { at_least: Duration },
+    /// The next event of a stream. Any response of the node counts.
+    Event,
+    /// A long poll. Only its own keep-alives count; until the first one, as with a node that sends none, a ready probe does.
+    LongPoll { keep_alive_at: &'a Mutex<Option<Instant>> },
+}
+
+impl FailureDetector {
+    pub(crate) fn new(transport: Arc<dyn Transport>, config: &Config) -> Arc<Self> {
+        let step = (config.attempt_timeout / STEPS_PER_ATTEMPT).max(STEP_MIN);
+        let random = Random::new(config.seed.map(|seed| !seed));
+        Arc::new(Self { transport, random, step, nodes: Mutex::default() })
+    }
+
+    /// Tracks the node at `address` for as long as the result lives.
+    pub(crate) fn track(self: &Arc<Self>, address: &str) -> Arc<NodeHealth> {
+        let (address, detector) = (address.to_owned(), self.clone());
+        let node = Arc::new(NodeHealth { address, detector, state: Mutex::default() });
+        let mut nodes = lock(&self.nodes);
+        nodes.retain(|node| node.strong_count() > 0);
+        nodes.push(Arc::downgrade(&node));
+        node
+    }
+}
+
+impl NodeHealth {
+    /// Records a response or a keep-alive.
+    pub(crate) fn record_answer(&self) {
+        let mut state = lock(&self.state);
+        (state.answered_at, state.is_unreachable) = (Some(Instant::now()), false);
+    }
+
+    /// Records that a request from `began` got no response. A deadline may have ended it before the detector could.
+    pub(crate) fn record_failure(&self, began: Instant) {
+        let mut state = lock(&self.state);
+        state.is_unreachable = true;
+        state.is_silent |= began.elapsed() >= self.detector.step && state.answered_at < Some(began);
+    }
+
+    /// Whether to avoid the node. Asking starts the probe that may bring it back.
+    pub(crate) fn is_silent(self: &Arc<Self>) -> bool {
+        let is_silent = self.state().is_silent;
+        if is_silent {
+            self.probe();
+        }
+        is_silent
+    }
+
+    /// Whether the node can take the requests of a silent one.
+    pub(crate) fn is_responsive(&self) -> bool {
+        let state = self.state();
+        !state.is_silent && !state.is_unreachable
+    }
+
+    /// Whether the node may hang unnoticed, and another could take its place.
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        let recent = self.detector.step * (PROBE_STEPS + 1);
+        self.state().answered_at.is_none_or(|at| at.elapsed() > recent) && !self.others().is_empty()
+    }
+
+    /// Resolves once the node has turned out to be silent; a request that has waited since `began` runs beside this.
+    pub(crate) async fn silence(self: &Arc<Self>, began: Instant, wait: Wait<'_>) -> TransportError {
+        let (quiet_max, at_least) = match wait {
+            Wait::Reply { at_least } => (self.detector.step, at_least),
+            Wait::Event | Wait::LongPoll { .. } => (KEEP_ALIVE_INTERVAL + self.detector.step, Duration::ZERO),
+        };
+        loop {
+            let quiet_since = self.last_sign(wait).map_or(began, |sign| sign.max(began));
+            sleep_until(quiet_since + quiet_max).await;
+            if self.stays_quiet(wait, quiet_since, quiet_since + at_least).await {
+                lock(&self.state).is_silent = true;
+                tracing::debug!(address = %self.address, "node is silent; avoiding it until it is ready");
+                return TransportError::NoAnswer(format!(
+                    "node was silent for {:.1?}",
+                    quiet_since.elapsed()
+                ));
+            }
+        }
+    }
+
+    /// Probes until the node gives a sign after `since` (false), or has given none by `earliest` while another node has (true).
+    async fn stays_quiet(self: &Arc<Self>, wait: Wait<'_>, since: Instant, earliest: Instant) -> bool {
+        let (probed_at, step) = (Instant::now(), self.detector.step);
+        let mut verdict_at = None;
+        while self.last_sign(wait) <= Some(since) {
+            let now = Instant::now();
+            match verdict_at {
+                Some(at) if now >= at => return true,
+                // The node gets one more step: if this process was paused, its answer may be unread.
+                None if self.has_witness(wait, probed_at) => {
+                    verdict_at = Some((now + step).max(probed_at + step * PROBE_STEPS).max(earliest));
+                }
+                None if now >= probed_at + step => self.probe_witnesses(),
+                _ => {}
+            }
+            self.probe();
+            sleep(step / 2).await;
+        }
+        false
+    }
+
+    fn last_sign(&self, wait: Wait<'_>) -> Option<Instant> {
+        match wait {
+            Wait::LongPoll { keep_alive_at } => lock(keep_alive_at).or_else(|| self.state().last_sign(wait)),
+            Wait::Reply { .. } | Wait::Event => self.state().last_sign(wait),
+        }
+    }
+
+    /// Whether another node could serve the request, by a probe that began no earlier than `since`. A late answer to an older
+    /// request would not show that this node is the slower one.
+    fn has_witness(&self, wait: Wait<'_>, since: Instant) -> bool {
+        let mut others = self.others().into_iter().map(|other| other.state());
+        others.any(|other| other.answered_probe_began.min(other.last_sign(wait)) >= Some(since))
+    }
+
+    fn probe_witnesses(&self) {
+        let mut others = self.others();
+        others.sort_by_cached_key(|other| !other.is_responsive());
+        others.iter().take(WITNESSES_MAX).for_each(Self::probe);
+    }
+
+    fn others(&self) -> Vec<Arc<Self>> {
+        let nodes = lock(&self.detector.nodes);
+        nodes.iter().filter_map(Weak::upgrade).filter(|node| node.address != self.address).collect()
+    }
+
+    /// Starts a probe, unless one is in flight or began less than a step ago.
+    fn probe(self: &Arc<Self>) {
+        let (began, time_max) = (Instant::now(), self.detector.step * STEPS_PER_ATTEMPT);
+        {
+            let mut state = lock(&self.state);
+            if state.next_probe_at > Some(began) {
+                return;
+            }
+            state.next_probe_at = Some(began + time_max);
+        }
+        tokio::spawn(self.clone().run_probe(began, time_max));
+    }
+
+    async fn run_probe(self: Arc<Self>, began: Instant, time_max: Duration) {
+        let FailureDetector { transport, random, step, .. } = &*self.detector;
+        let (address, request_id) = (&self.address, random.request_id());
+        let request = Request { address, path: PROBE_PATH, body: None, request_id, timeout: time_max };
+        let response = timeout(time_max, transport.send(request)).await;
+        let (mut state, now) = (lock(&self.state), Some(Instant::now()));
+        state.next_probe_at = Some(began + *step);
+        match response {
+            Ok(Ok(response)) => {
+                (state.answered_at, state.is_unreachable) = (now, false);
+                state.answered_probe_began = Some(began);
+                if response.status < 500 {
+                    (state.ready_at, state.is_silent) = (now, false);
+                }
+            }
+            Ok(Err(_)) | Err(_) => state.is_unreachable = true,
+        }
+    }
+
+    fn state(&self) -> State {
+        *lock(&self.state)
+    }
+}
+
+impl State {
+    fn last_sign(&self, wait: Wait<'_>) -> Option<Instant> {
+        match wait {
+            Wait::Reply { .. } | Wait::Event => self.answered_at,
+            Wait::LongPoll { .. } => self.ready_at,
+        }
+    }
+}
