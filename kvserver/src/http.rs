@@ -29,6 +29,7 @@ pub(crate) mod exchange;
 pub(crate) mod front;
 mod guard;
 pub(crate) mod json;
+pub(crate) mod keep_alive;
 mod mounted;
 pub(crate) mod needs;
 mod origin;

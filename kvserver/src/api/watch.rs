@@ -7,6 +7,7 @@ use crate::api::spaces::SPACE;
 use crate::http::about::{About, Content, Parameter, Status};
 use crate::http::exchange::{Asked, Telling};
 use crate::http::json;
+use crate::http::keep_alive::{KeepAliveTimer, LongPoll};
 use crate::http::needs::Needs;
 use crate::http::problem::Problem;
 use crate::http::route::{Endpoint, Route};
@@ -89,8 +90,8 @@ const FROM: Parameter = Parameter::query(
 );
 const WAIT: Parameter = Parameter::query(
     "wait",
-    "Answers once with JSON: as soon as there is a change, or after so many milliseconds. Otherwise events come until \
-     the caller goes away.",
+    "Answers once with JSON: as soon as there is a change, or after so many milliseconds. Each second of the wait, a \
+     space before the JSON shows that the node is still up to date. Without `wait`, events come until the caller goes away.",
     || json::whole(0..=WAIT_MS_MAX),
 );
 
@@ -193,32 +194,58 @@ async fn watch(asked: Asked<'_>) -> Result<Telling, Problem> {
     let share = front.stream_share(&asked.caller, asked.source(), Outcome::None)?;
     let space = asked.space().unwrap_or(DEFAULT_SPACE);
     let began = Instant::now();
-    let mut watch = front.keys(&asked.caller).watch(space, wanted, began + BEGIN_TIME).await?;
+    let watch = front.keys(&asked.caller).watch(space, wanted, began + BEGIN_TIME).await?;
     let Some(wait) = wait else {
         return Ok(Telling::Events(front.while_known(&asked.caller, events(watch, values)), share));
     };
-    let first = async {
+    let (mut timer, start) = (KeepAliveTimer::new(watch.freshness_check(), began), watch.token());
+    let mut answer = Box::pin(first_changes(watch, values, began, wait, token.is_some()));
+    let early = async {
+        tokio::select! {
+            biased;
+            answer = &mut answer => Ok(Some(answer?)),
+            () = timer.tick() => Ok(None),
+        }
+    };
+    if let Some(answer) = front.as_long_as_known(&asked.caller, Outcome::None, early).await? {
+        return Ok(Telling::Whole(front.counted_body(json::TYPE, answer, Outcome::None)?));
+    }
+    let (revoked, memory) = (front.authenticator.revoked(asked.caller.clone()), front.answers.clone());
+    let answer = Box::pin(async move {
+        let answer = tokio::select! {
+            biased;
+            () = revoked => return None,
+            answer = answer => answer,
+        };
+        let answer = answer.inspect_err(|error| tracing::debug!(%error, "a long poll ends early"));
+        memory.hold(answer.ok()?.into())
+    });
+    let empty_answer = json::write(&Changes { changes: Vec::new(), compacted: false, token: start }).into();
+    Ok(Telling::LongPoll(LongPoll { timer, answer, empty_answer }, share))
+}
+
+/// The answer to a long poll: the first changes, or none after `wait`. A watch with a token begins `is_behind`.
+async fn first_changes(
+    mut watch: Box<dyn Watch>,
+    values: bool,
+    began: Instant,
+    wait: Duration,
+    mut is_behind: bool,
+) -> Result<Vec<u8>, Error> {
+    let (changes, compacted) = loop {
         // However short the wait, what has changed since the token is told.
-        let mut is_behind = token.is_some();
-        let mut until = began + if is_behind { wait.max(BEGIN_TIME) } else { wait };
-        while let Ok(told) = timeout_at(until, watch.next()).await {
-            match told? {
-                Told::Progress => (until, is_behind) = (began + wait, false),
-                changes => return Ok(changes),
-            }
-        }
-        match is_behind {
-            true => Err(Problem::from(Error::new(Code::Unavailable, BEHIND))),
-            false => Ok(Told::Progress),
+        let until = began + if is_behind { wait.max(BEGIN_TIME) } else { wait };
+        match timeout_at(until, watch.next()).await {
+            Ok(told) => match told? {
+                Told::Progress => is_behind = false,
+                Told::Changes(changes) => break (changes, false),
+                Told::Compacted => break (Vec::new(), true),
+            },
+            Err(_) if is_behind => return Err(Error::new(Code::Unavailable, BEHIND)),
+            Err(_) => break (Vec::new(), false),
         }
     };
-    let (changes, compacted) = match front.as_long_as_known(&asked.caller, Outcome::None, first).await? {
-        Told::Changes(changes) => (changes, false),
-        Told::Compacted => (Vec::new(), true),
-        Told::Progress => (Vec::new(), false),
-    };
-    let answer = Changes { changes: Changed::all(&changes, values), compacted, token: watch.token() };
-    Ok(Telling::Whole(front.counted_body(json::TYPE, json::write(&answer), Outcome::None)?))
+    Ok(json::write(&Changes { changes: Changed::all(&changes, values), compacted, token: watch.token() }))
 }
 
 fn last_event(headers: &HeaderMap) -> Option<&[u8]> {

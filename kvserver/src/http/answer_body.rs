@@ -7,6 +7,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use hyper::header::HeaderValue;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -37,6 +38,13 @@ impl AnswerBody {
     ) -> Self {
         connection.stream(share);
         Self::Stream(Streaming { body, activity: Arc::clone(connection), is_events })
+    }
+}
+
+/// Tells a reverse proxy to pass a stream on at once: by default nginx holds it back until a buffer is full.
+pub(crate) fn disable_proxy_buffering(response: &mut hyper::Response<AnswerBody>) {
+    if matches!(response.body(), AnswerBody::Stream(_)) {
+        response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     }
 }
 

@@ -5,9 +5,11 @@
 
 use crate::http::about::{Parameter, Place};
 use crate::http::activity::Activity;
-use crate::http::answer_body::AnswerBody;
+use crate::http::answer_body::{AnswerBody, disable_proxy_buffering};
 use crate::http::body::RequestBody;
 use crate::http::front::{Front, RequestSource, Response};
+use crate::http::json;
+use crate::http::keep_alive::LongPoll;
 use crate::http::needs::Needs;
 use crate::http::problem::Problem;
 use crate::http::request_id::{REQUEST_ID, RequestId};
@@ -200,23 +202,27 @@ pub(crate) enum Telling {
     Whole(Response),
     /// Server-sent events, with their share of the streams.
     Events(Body, StreamPermit),
+    /// JSON behind keep-alives, with its share of the streams.
+    LongPoll(LongPoll, StreamPermit),
 }
 
 impl Made for Telling {
     fn ready(self, connection: &Arc<Activity>) -> hyper::Response<AnswerBody> {
-        let (body, share) = match self {
+        let (body, share, is_events) = match self {
             Self::Whole(response) => return response.ready(connection),
-            Self::Events(body, share) => (body, share),
+            Self::Events(body, share) => (body, share, true),
+            Self::LongPoll(poll, share) => (poll.into_body(Arc::clone(connection)), share, false),
         };
-        let mut response = hyper::Response::new(AnswerBody::stream(body, connection, share, true));
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+        let mut response = hyper::Response::new(AnswerBody::stream(body, connection, share, is_events));
+        let content_type = if is_events { "text/event-stream" } else { json::TYPE };
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         response
     }
 
     fn status(&self) -> StatusCode {
         match self {
             Self::Whole(response) => response.status(),
-            Self::Events(..) => StatusCode::OK,
+            Self::Events(..) | Self::LongPoll(..) => StatusCode::OK,
         }
     }
 }
@@ -306,6 +312,7 @@ fn told(
 /// Adds what every answer carries.
 fn sign(response: &mut hyper::Response<AnswerBody>, method: &Method, id: RequestId) {
     response.headers_mut().insert(REQUEST_ID, id.header());
+    disable_proxy_buffering(response);
     if matches!(*method, Method::GET | Method::HEAD) {
         // A cache may keep an answer, and asks each time whether it still holds. Nobody's value is run as a script.
         response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));

@@ -311,13 +311,17 @@ impl Router {
         // A replica that is still catching up has nothing to show, for as long as a snapshot takes.
         let local_reads = terms.consistency != Consistency::Linearizable && replica.group.has_recovered();
         let leader = replica.group.leader();
-        if leader == Some(node) || (local_reads && items.iter().all(|item| item.operation.is_read())) {
+        let is_local_read = local_reads && items.iter().all(|item| item.operation.is_read());
+        // A leader whose disk stalls cannot store its successor's vote, and goes on believing that it leads.
+        let is_deposed = || terms.forward && replica.group.lag().is_some_and(|lag| lag > self.touch_max);
+        if is_local_read || (leader == Some(node) && !is_deposed()) {
             return (self.here(map, replica, items, terms).await, false);
         }
         // A replica that is no member any more hears of no leader, and of no other than it last had.
         if !terms.forward || (leader.is_none() && Routes::is_member(map, id, node)) {
             return (Routed::refused(items, |_| not_leader(id, leader)), false);
         }
+        let leader = leader.filter(|leader| *leader != node);
         let address = leader.and_then(|leader| replica.group.address_of(leader));
         let first = leader.zip(address.map(|address| address.peer));
         let routed = self.ask(map, id, first, items, terms).await;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::{Error, Revision, ShardId, Version};
 use std::sync::Arc;
+use tokio::time::Instant;
 
 /// Which keys a watch is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +54,9 @@ pub enum Told {
     Compacted,
 }
 
+/// Says whether a watch has been in touch with up-to-date replicas of all its shards since an instant.
+pub type FreshnessCheck = Box<dyn Fn(Instant) -> bool + Send + Sync>;
+
 /// A watch under way; it ends when it is dropped.
 pub trait Watch: Send {
     /// What comes next. May be dropped at any time: nothing is lost.
@@ -63,4 +67,9 @@ pub trait Watch: Send {
 
     /// Where it stands: another watch of the same keys goes on from here, at any node.
     fn token(&self) -> String;
+
+    /// What decides whether a long poll may send a keep-alive; without it none is sent.
+    fn freshness_check(&self) -> Option<FreshnessCheck> {
+        None
+    }
 }

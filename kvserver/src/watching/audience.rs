@@ -231,6 +231,11 @@ impl Audience {
         new
     }
 
+    /// The groups that are asked for these shards.
+    pub(crate) fn homes(&self, shards: &[ShardId]) -> BTreeSet<GroupId> {
+        shards.iter().filter_map(|shard| Some(self.fronts.get(shard)?.home)).collect()
+    }
+
     /// What to ask a group, in this order. Where there is nothing, nobody asks it any more.
     pub(crate) fn questions(&mut self, group: GroupId) -> Questions {
         let mut questions = Vec::new();

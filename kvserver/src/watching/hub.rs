@@ -72,11 +72,18 @@ pub(crate) struct Hub {
     audience: Mutex<Audience>,
     /// Changes whenever there is something else to ask for.
     asks: watch::Sender<()>,
+    /// When another node last answered for each group that is watched.
+    remote_answers: Mutex<BTreeMap<GroupId, Instant>>,
 }
 
 impl Hub {
     pub(crate) fn new(router: Arc<Router>) -> Self {
-        Self { router, audience: Mutex::default(), asks: watch::Sender::new(()) }
+        Self {
+            router,
+            audience: Mutex::default(),
+            asks: watch::Sender::new(()),
+            remote_answers: Mutex::default(),
+        }
     }
 
     /// How many watch at this node.
@@ -100,6 +107,19 @@ impl Hub {
     /// Why it may not be, or may not be any more.
     pub(crate) fn permit(&self, selection: &Selection) -> Result<(), Error> {
         self.router.permit_read(selection.space)
+    }
+
+    /// Whether changes of `shards` reach this node: each group has a replica here that is well in touch with its leader, or another
+    /// node has answered for it after `since`.
+    pub(super) fn is_current(&self, shards: &[ShardId], since: Instant) -> bool {
+        // Well before the replica is passed by, so that a caller's timeout starts early.
+        let lag_max = self.router.touch_max * 2 / 3;
+        let homes = self.lock().homes(shards);
+        homes.into_iter().all(|group| {
+            let lag = replica_of(&self.router, group).and_then(|replica| replica.group.lag());
+            lag.is_some_and(|lag| lag <= lag_max)
+                || self.remote_answers().get(&group).is_some_and(|at| *at > since)
+        })
     }
 
     /// Adds a watcher; see [`Audience::enter`].
@@ -137,6 +157,10 @@ impl Hub {
         self.audience.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn remote_answers(&self) -> MutexGuard<'_, BTreeMap<GroupId, Instant>> {
+        self.remote_answers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Has every group asked that somebody watches; runs until it is dropped. Then all watches end.
     pub(crate) async fn run(self: Arc<Self>) {
         let _open = Open(self.clone());
@@ -172,6 +196,7 @@ impl Hub {
                 (audience.questions(group), audience.wanted())
             };
             if questions.is_empty() {
+                self.remote_answers().remove(&group);
                 return;
             }
             match replica_of(&self.router, group) {
@@ -181,6 +206,9 @@ impl Hub {
                     applied.borrow_and_update();
                     let found = look_at(&replica.group, &cursors, Some(&wanted), usize::MAX).await;
                     answered = Instant::now();
+                    // A replica whose disk stalls applies nothing, so only a timer shows that it has fallen behind.
+                    let fresh_for =
+                        self.router.touch_max.saturating_sub(replica.group.lag().unwrap_or_default());
                     // Who holds on to a replica that ends here never hears that it has.
                     drop(replica);
                     if self.take(group, questions, found).await {
@@ -193,7 +221,7 @@ impl Hub {
                             sleep(RETRY_PACE).await;
                         },
                         _ = asks.changed() => {}
-                        () = sleep(WAIT_MAX) => {}
+                        () = sleep(WAIT_MAX.min(fresh_for + PACE)) => {}
                     }
                 }
                 None => {
@@ -206,10 +234,15 @@ impl Hub {
                     let asked = tokio::select! {
                         is_answered = self.ask_elsewhere(group, questions, &wanted, wait) => Some(is_answered),
                         () = more_to_ask(&mut asks), if !is_urgent => None,
+                        // After an election the node that is asked may be the former leader, which hangs.
+                        () = local_replica_is_current(&self.router, group) => None,
                     };
                     was_given_up = asked.is_none();
                     match asked {
-                        Some(true) => answered = Instant::now(),
+                        Some(true) => {
+                            answered = Instant::now();
+                            self.remote_answers().insert(group, answered);
+                        }
                         Some(false) if answered.elapsed() >= SILENCE_MAX => self.lock().give_up(group),
                         Some(false) | None => {}
                     }
@@ -272,14 +305,15 @@ impl Hub {
 
     /// Asks one of a group's members after the other, on other nodes, first those that are likely to answer; `None` where
     /// none does.
-    async fn ask(&self, question: NarrowQuestion) -> Option<Vec<Found>> {
+    async fn ask(&self, mut question: NarrowQuestion) -> Option<Vec<Found>> {
         let map = self.router.routes.map().ok()?;
         let (group, count) = (question.question.group, question.question.cursors.len());
         let mut asked = BTreeSet::from([self.router.host.node()]);
+        let mut time = WAIT_MAX + WAIT_GRACE;
         while let Some(node) = self.router.routes.next_to_ask(&map, group, &asked) {
             asked.insert(node);
             let Some(address) = Routes::peer_of(&map, node) else { continue };
-            let found = match self.call(node, &address, &question).await {
+            let found = match self.call(node, &address, &question, time).await {
                 Ok(found) => proto::decode::<Vec<Found>>(&found).map_err(|error| error.to_string()),
                 Err(error) => {
                     if !matches!(error, CallError::Refused(Refusal::Overloaded(_))) {
@@ -296,15 +330,22 @@ impl Hub {
                 Ok(_) => tracing::debug!(%group, %node, "changes were not told: the answer does not fit"),
                 Err(why) => tracing::debug!(%group, %node, why, "changes were not told"),
             }
+            // The watchers have waited already: the next member answers at once, or is passed over sooner.
+            (question.question.wait_ms, time) = (0, WAIT_GRACE);
         }
         None
     }
 
     /// Asks one node; for all changes, where it knows no other question.
-    async fn call(&self, node: NodeId, address: &str, asked: &NarrowQuestion) -> Result<Bytes, CallError> {
-        let send = |service, body: Vec<u8>| {
-            self.router.host.call(node, address, service, Bytes::from(body), WAIT_MAX + WAIT_GRACE)
-        };
+    async fn call(
+        &self,
+        node: NodeId,
+        address: &str,
+        asked: &NarrowQuestion,
+        time: Duration,
+    ) -> Result<Bytes, CallError> {
+        let send =
+            |service, body: Vec<u8>| self.router.host.call(node, address, service, Bytes::from(body), time);
         match send(NARROW_WATCH_SERVICE, proto::encode(asked)).await {
             Err(CallError::Refused(Refusal::Unsupported(_))) => {
                 send(WATCH_SERVICE, proto::encode(&asked.question)).await
@@ -320,6 +361,16 @@ async fn more_to_ask(asks: &mut watch::Receiver<()>) {
     // The sender is the hub's own, which outlives its readers.
     if asks.changed().await.is_ok() {
         sleep(GATHER_PACE).await;
+    }
+}
+
+/// Resolves once this node has a replica of `group` that is up to date.
+async fn local_replica_is_current(router: &Router, group: GroupId) {
+    loop {
+        sleep(RETRY_PACE).await;
+        if replica_of(router, group).is_some() {
+            return;
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 //! begins again here, where it stands; only where the changes that it lacks are forgotten by then does its caller hear of
 //! it.
 
-use crate::service::{KeyChange, Told, Watch};
+use crate::service::{FreshnessCheck, KeyChange, Told, Watch};
 use crate::stages::Idle;
 use crate::watching::audience::{Message, News, WatcherId};
 use crate::watching::hub::Hub;
@@ -174,6 +174,12 @@ impl Watch for Watcher {
 
     fn token(&self) -> String {
         Tokens { cluster: &self.cluster, selection: &self.selection }.write(&self.positions)
+    }
+
+    fn freshness_check(&self) -> Option<FreshnessCheck> {
+        let hub = self.hub.clone();
+        let shards: Vec<ShardId> = self.positions.iter().map(|(shard, _)| *shard).collect();
+        Some(Box::new(move |since| hub.is_current(&shards, since)))
     }
 }
 

@@ -3,6 +3,7 @@
 use super::{BATCH_SERVICE, Router, SPACE_BATCH_SERVICE};
 use crate::encoded::{self, Encoded};
 use crate::refusal::{lost, not_leader, unanswered};
+use crate::replica::Replica;
 use crate::request::{ITEMS_MAX, RequestOptions, Routed};
 use crate::routing::routes::Routes;
 use crate::stages::{self, Stage};
@@ -11,12 +12,16 @@ use futures_util::future::join_all;
 use proto::{BatchRequest, ClusterMap, Code, Consistency, GroupId, Item, NodeId, Outcome, SpaceId};
 use raftstore::{CallError, Refusal};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 /// How much longer than its deadline a forwarded batch is waited for: the leader's own word at the deadline
 /// says which of its writes were confirmed, silence says nothing of any.
 const HOP_GRACE: Duration = Duration::from_millis(100);
+
+/// How often a forwarded batch that has no answer checks whether its node still leads.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The most nodes that the router asks in turn for a group's leader.
 const ASKED_MAX: usize = 5;
@@ -119,13 +124,22 @@ impl Router {
             space => (SPACE_BATCH_SERVICE, for_space(space, &body)),
         };
         let (began, time) = (Instant::now(), left + HOP_GRACE);
-        let called = match stages::ask_other_node(group, leader) {
-            None => self.host.call(leader, address, service, body, time).await,
-            // Seldom, and so no part of every request's future.
-            Some(mut span) => {
-                let called = self.call_traced((leader, address), (service, body), time, &span);
-                let called = Box::pin(called).await;
-                called.inspect_err(|error| span.fail(error.to_string()))
+        let call = async {
+            match stages::ask_other_node(group, leader) {
+                None => self.host.call(leader, address, service, body, time).await,
+                // Seldom, and so no part of every request's future.
+                Some(mut span) => {
+                    let called = self.call_traced((leader, address), (service, body), time, &span);
+                    let called = Box::pin(called).await;
+                    called.inspect_err(|error| span.fail(error.to_string()))
+                }
+            }
+        };
+        let called = tokio::select! {
+            biased;
+            called = call => called,
+            successor = self.successor_of(group, leader) => {
+                Err(CallError::MaybeDelivered(format!("no answer, and {successor} leads now")))
             }
         };
         stages::note(Stage::OtherNode, began.elapsed());
@@ -152,6 +166,23 @@ impl Router {
             self.routes.doubt(group, leader);
         }
         (routed, word)
+    }
+
+    /// Resolves with the node that leads `group` in place of `former`, by this node's replica. It takes two checks in a row, so
+    /// that a former leader that does not hang has the time to say what became of each write.
+    async fn successor_of(&self, group: GroupId, former: NodeId) -> NodeId {
+        let mut was_replaced = false;
+        loop {
+            sleep(LEADER_CHECK_INTERVAL).await;
+            let is_in_touch =
+                |replica: &Arc<Replica>| replica.group.lag().is_some_and(|lag| lag <= self.touch_max / 2);
+            let leader =
+                self.replica_of(group).filter(is_in_touch).and_then(|replica| replica.group.leader());
+            match leader.filter(|leader| *leader != former) {
+                Some(successor) if was_replaced => return successor,
+                successor => was_replaced = successor.is_some(),
+            }
+        }
     }
 }
 
