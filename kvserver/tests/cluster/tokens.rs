@@ -103,41 +103,40 @@ async fn a_node_keeps_its_record() {
     let (settings, first) = (Settings::default(), fresh_token("first"));
     let network = SimulatedNetwork::default();
     let machine = || Machine { disk: SimulatedDisk::default(), network: network.clone() };
-    let (one, own_one) = machine().begin(settings.node_config(1, [1, 2], SHARDS), &first).await;
-    let (two, own_two) = machine().begin(settings.node_config(2, [1, 2], SHARDS), &first).await;
-    for node in [&one, &two] {
+    let (one, _) = machine().begin(settings.node_config(1, [1, 2, 3], SHARDS), &first).await;
+    let (two, _) = machine().begin(settings.node_config(2, [1, 2, 3], SHARDS), &first).await;
+    let (three, own) = machine().begin(settings.node_config(3, [1, 2, 3], SHARDS), &first).await;
+    for node in [&one, &two, &three] {
         node.ready(READY_TIME).await.unwrap();
     }
-    // The leader of the controller says that a number is in use, and a node that has the leader's own number never reaches it.
-    let leader = eventually("the controller has a leader", async || {
-        ask(&one, Method::GET, "/v1/cluster/map", &first, "").await.1["controller"]["leader"].as_u64()
-    });
-    let (number, own) = if leader.await == 1 { (2, own_two) } else { (1, own_one) };
-    let path = &format!("/v1/spaces/access/kv/%7Btokens%7D%2Fnode-{number}");
+    let path = "/v1/spaces/access/kv/%7Btokens%7D%2Fnode-3";
     let record = async || {
         let (status, record) = ask(&one, Method::GET, path, &first, "").await;
         (status == 200).then_some(record)
     };
     let written = eventually("the node's token is known", record).await;
 
-    let config = settings.node_config(number, [1, 2], SHARDS);
+    // A node that has a leader's own number never reaches that leader, so n3 must not lead any group meanwhile.
+    network.partition(&["n3"], &["n1", "n2"]);
+    let config = settings.node_config(3, [1, 2, 3], SHARDS);
     let (other, authenticator) =
         machine().begin(NodeConfig { peer_listen: at("n9").peer, ..config }, &first).await;
     // It has read the tokens, and so had its chance to write.
     knows(&authenticator, &first).await;
     eventually("the number is refused", async || {
         let ready = crate::http().get(format!("http://{}/readyz", other.http_address())).send().await.ok()?;
-        ready.text().await.ok()?.contains(&format!("n{number} is in use, on the disk")).then_some(())
+        ready.text().await.ok()?.contains("n3 is in use, on the disk").then_some(())
     })
     .await;
-    assert_eq!(record().await, Some(written));
+    assert_eq!(eventually("the record is read", record).await, written);
     other.shutdown(Duration::from_secs(5)).await.unwrap();
 
     assert_eq!(ask(&one, Method::DELETE, path, &first, "").await.0, 204);
+    network.heal();
     let written = eventually("the node's token is written again", record).await;
     let digest = serde_json::to_value(own.own().unwrap().digest()).unwrap();
     assert_eq!(written["secrets"][0]["sha256"], digest);
-    for node in [two, one] {
+    for node in [three, two, one] {
         node.shutdown(Duration::from_secs(5)).await.unwrap();
     }
 }

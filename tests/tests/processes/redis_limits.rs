@@ -44,6 +44,16 @@ impl RedisConnection {
         self.reply().await
     }
 
+    /// Repeats a command until it has this reply.
+    async fn call_until(&mut self, command: &str, expected: &str) {
+        let repeat = async {
+            while self.call(command).await != expected {
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        assert!(timeout(PATIENCE, repeat).await.is_ok(), "{command} never replied {expected}");
+    }
+
     async fn integer(&mut self, command: &str) -> i64 {
         self.call(command).await.trim_start_matches(':').parse().expect("an integer")
     }
@@ -90,8 +100,9 @@ async fn a_wrong_clock_and_a_pause_lose_nothing() {
         assert_eq!(right.call(&format!("RPUSH reply:{index} item")).await, ":1");
         assert_eq!(waiter.reply().await, format!("reply:{index} item"));
     }
-    // The other services have a few watches of their own.
-    assert!(watchers(node).await.expect("the node has metrics") < 30);
+    // The other services have a few watches of their own. The node takes the clock's step for a suspension, and closes HTTP
+    // connections for a second after that.
+    assert!(eventually("the node has metrics", || watchers(node)).await < 30);
 
     assert_eq!(right.call("SET lock a NX EX 600").await, "+OK");
     assert_eq!(wrong.call("SET lock b NX EX 600").await, "$-1");
@@ -207,4 +218,47 @@ async fn one_client_does_not_hold_up_the_others() {
         let reply = redis.call(&format!("{command} {}", "*a".repeat(513))).await;
         assert!(reply.starts_with("-ERR a pattern is 1026 bytes long"), "{command}: {reply}");
     }
+}
+
+/// Every node counts the subscribers of all nodes as soon as a subscription is confirmed or ended, and lists and closes their
+/// connections. A frozen node holds up no answer, and its subscribers do not count until it wakes.
+#[tokio::test(flavor = "multi_thread")]
+async fn subscribers_count_at_every_node() {
+    let (cluster, ports, _clock) = start(3, Vec::new()).await;
+    let mut asker = RedisConnection::open(&ports.address(0)).await;
+    let mut second = RedisConnection::open(&ports.address(1)).await;
+    let mut third = RedisConnection::open(&ports.address(2)).await;
+    let (second_id, third_id) = (second.integer("CLIENT ID").await, third.integer("CLIENT ID").await);
+    assert_ne!(second_id, third_id);
+    for subscriber in [&mut second, &mut third] {
+        assert_eq!(subscriber.call("SUBSCRIBE news").await, "subscribe news :1");
+    }
+    // Nodes that have just started may still have to connect to each other.
+    asker.call_until("PUBSUB NUMSUB news", "news :2").await;
+
+    for subscriber in [&mut second, &mut third] {
+        assert_eq!(subscriber.call("PSUBSCRIBE sp*").await, "psubscribe sp* :2");
+        assert_eq!(subscriber.call("SSUBSCRIBE part").await, "ssubscribe part :1");
+    }
+    assert_eq!(third.call("SUBSCRIBE sport").await, "subscribe sport :3");
+    for (command, expected) in [
+        ("PUBSUB NUMSUB news sport part", "news :2 sport :1 part :0"),
+        ("PUBSUB CHANNELS", "news sport"),
+        ("PUBSUB NUMPAT", ":1"),
+        ("PUBSUB SHARDCHANNELS", "part"),
+        ("PUBSUB SHARDNUMSUB part news", "part :2 news :0"),
+    ] {
+        assert_eq!(asker.call(command).await, expected, "{command}");
+    }
+    assert_eq!(second.call("PUNSUBSCRIBE").await, "punsubscribe sp* :1");
+    assert_eq!(asker.call("PUBLISH sport goal").await, ":2");
+
+    cluster.nodes()[2].signal("STOP");
+    assert_eq!(second.call("SUBSCRIBE weather").await, "subscribe weather :2");
+    asker.call_until("PUBSUB NUMSUB news", "news :1").await;
+    assert_eq!(asker.call("PUBLISH sport foul").await, ":0");
+    asker.call_until(&format!("CLIENT KILL ID {second_id}"), ":1").await;
+    asker.call_until("PUBSUB NUMSUB news", "news :0").await;
+    cluster.nodes()[2].signal("CONT");
+    asker.call_until("PUBSUB NUMSUB news", "news :1").await;
 }
