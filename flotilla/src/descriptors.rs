@@ -1,21 +1,17 @@
-//! How many files and sockets this process may have open, and who gets how many of them. What the disk needs is set aside
-//! first: a log that cannot open its next file has lost it for good, while a client can wait.
+//! How many files and sockets this process may have open, and how the node's own ports keep to that. All clients share the
+//! descriptors by demand, beside a reserve for the disk and for peers: see [`ConnectionKind`].
 
+use futures_util::future::BoxFuture;
 use kvserver::NodeConfig;
+use raftstore::{Listener, Network, Stream};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use service_host::Settings;
-use std::collections::BTreeMap;
-
-/// Half of all is set aside for the disk and for other nodes, but no more than this: a node with a thousand groups and a
-/// hundred neighbours takes less.
-const RESERVE_MAX: usize = 4_096;
+use service_host::{ConnectionKind, descriptor_reserve};
+use std::io;
+use std::sync::Arc;
 
 /// Of what is set aside, one part in so many is for connections that other nodes make to this one. It makes as many
 /// itself.
 const PEERS_SHARE: usize = 4;
-
-/// At least one part in so many of all is for connections at services' doors.
-const DOORS_SHARE: usize = 16;
 
 /// Raises the limit as far as this process may, and says how many it is.
 pub(crate) fn raise() -> usize {
@@ -35,7 +31,7 @@ pub(crate) fn raise() -> usize {
 
 /// Has a node that may open `limit` files and sockets serve as many connections as leave the rest of it enough.
 pub(crate) fn share(limit: usize, node: &mut NodeConfig) {
-    let reserve = (limit / 2).min(RESERVE_MAX);
+    let reserve = descriptor_reserve(limit);
     let peers = (reserve / PEERS_SHARE).max(1);
     // Besides those that are served, some wait.
     let clients = (limit - reserve).saturating_sub(kvserver::http::WAITING_MAX).max(limit / 4).max(1);
@@ -45,39 +41,50 @@ pub(crate) fn share(limit: usize, node: &mut NodeConfig) {
     if connections < wanted {
         tracing::warn!(
             node = %node.node,
-            "client connections are bounded to {connections}, not {wanted}: this process may open {limit} files for \
-             each of its nodes; raise the hard limit (ulimit -Hn, LimitNOFILE=) for more"
+            "client connections are bounded to {connections}, not {wanted}: this process may open {limit} files; \
+             raise the hard limit (ulimit -Hn, LimitNOFILE=) for more"
         );
     }
 }
 
-/// Has the doors of all `services` together let in no more than what is left of a `limit` beside a `node` that has its [share].
-pub(crate) fn share_with_doors(limit: usize, node: &NodeConfig, services: &mut BTreeMap<String, Settings>) {
-    let on = services.iter_mut().filter(|(_, settings)| settings.is_enabled);
-    let mut doors: Vec<_> =
-        on.filter_map(|(name, settings)| Some((name, settings.doors.as_mut()?))).collect();
-    let taken = limit.min(2 * RESERVE_MAX) / 2 + node.http.connections_max + kvserver::http::WAITING_MAX;
-    let mut left = limit.saturating_sub(taken).max(limit / DOORS_SHARE);
-    // Who wants less than an equal share leaves more for the others.
-    doors.sort_by_key(|(_, door)| door.connections_max);
-    for (waiting, (service, door)) in (1..=doors.len()).rev().zip(doors) {
-        let (wanted, share) = (door.connections_max, (left / waiting).max(1));
-        if wanted > share {
-            tracing::warn!(
-                node = %node.node,
-                "connections for {service} are bounded to {share}, not {wanted}: this process may open {limit} files for \
-                 each of its nodes; raise the hard limit (ulimit -Hn, LimitNOFILE=) for more"
-            );
-            door.connections_max = share;
-        }
-        left = left.saturating_sub(door.connections_max);
+/// The network of a node's HTTP API. It refuses a client that would take a reserved descriptor, which the bound of [`share`]
+/// cannot rule out: services and the process's other nodes draw on the same ones.
+#[derive(Debug)]
+pub(crate) struct ApiNetwork(pub(crate) Arc<dyn Network>);
+
+impl Network for ApiNetwork {
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<String>>> {
+        self.0.resolve(address)
+    }
+
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+        self.0.connect(address)
+    }
+
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        Box::pin(async move { Ok(Box::new(ApiListener(self.0.listen(address).await?)) as Box<dyn Listener>) })
+    }
+}
+
+struct ApiListener(Box<dyn Listener>);
+
+impl Listener for ApiListener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, String)>> {
+        Box::pin(async move {
+            let accepted = self.0.accept().await?;
+            ConnectionKind::ApiClient.admit().map(|()| accepted)
+        })
+    }
+
+    fn local_address(&self) -> &str {
+        self.0.local_address()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Services};
+    use crate::config::Config;
 
     /// Whatever the limit, connections leave the disk its share; a usual limit bounds nothing.
     #[test]
@@ -91,13 +98,6 @@ mod tests {
             assert_eq!(given == wanted, limit >= 8_320, "{limit}: {given:?}");
             let taken = given.0 + kvserver::http::WAITING_MAX.min(given.0) + 2 * given.1;
             assert!(limit < 4 || taken <= limit - limit.min(8_192) / 4, "{limit}: {given:?}");
-            let mut services = Services::for_dev(7100, 1).0;
-            share_with_doors(limit, &node, &mut services);
-            let doors = services.values().filter_map(|settings| settings.doors.as_ref());
-            let taken: usize = doors.map(|doors| doors.connections_max).sum();
-            let reserve = limit.min(8_192) / 2;
-            let left = limit.saturating_sub(reserve + given.0 + kvserver::http::WAITING_MAX);
-            assert!(limit < 1_024 || taken <= left.max(limit / DOORS_SHARE), "{limit}: {taken}");
         }
     }
 }

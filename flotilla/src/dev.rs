@@ -188,12 +188,10 @@ fn crew(
         config.validate()?;
         let traces = config.traces.destination().map_err(Error::Usage)?;
         let mut node_config: NodeConfig = (&config).into();
-        let files = files / usize::from(args.nodes);
         descriptors::share(files, &mut node_config);
-        let mut settings = config.services.0;
-        descriptors::share_with_doors(files, &node_config, &mut settings);
         let surroundings = Surroundings {
-            settings,
+            proxy_allow: config.services.proxy_allow().map_err(Error::Usage)?,
+            settings: config.services.0,
             log: log.clone(),
             playground: Some(playground.clone()),
             access: Access::default(),

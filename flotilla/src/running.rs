@@ -1,6 +1,7 @@
 //! One node from its start to its end, as `server` and `dev` run it. Owns what is said when a node cannot start
 //! and the order of stopping; which signals stop it, the callers decide.
 
+use crate::descriptors::ApiNetwork;
 use crate::error::Error;
 use crate::exporting::Exporting;
 use crate::secured;
@@ -16,6 +17,7 @@ use std::convert::Infallible;
 use std::net::TcpListener;
 use std::ops::Deref;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -109,7 +111,8 @@ pub(crate) async fn start(
         let help = "By how much the node's clock is at least ahead of most nodes', in seconds; negative if it is behind.";
         into.single("flotilla_clock_skew_seconds", MetricKind::Gauge, help, clock_skew.ms() as f64 / 1e3);
     });
-    let parts = Parts { mount: Some(mount), authenticator, metrics: Some(metrics), tracer, ..parts };
+    let clients = Arc::new(ApiNetwork(parts.clients));
+    let parts = Parts { mount: Some(mount), authenticator, metrics: Some(metrics), tracer, clients, ..parts };
     let started = Node::start_from(config, parts).await;
     let node = started.map_err(|error| match error {
         StartError::Config(what) => Error::Usage(what),

@@ -165,15 +165,15 @@ async fn serve_once(
     ownership::check(id, &config.data)?;
     let mut node_config: NodeConfig = (&config).into();
     descriptors::share(files, &mut node_config);
-    let mut settings = config.services.0.clone();
-    descriptors::share_with_doors(files, &node_config, &mut settings);
+    let settings = config.services.0.clone();
     let access = access_of(&config, id);
     let first_token = first_token(&config)?;
     let secured = |audience| Arc::new(Secured { tcp: TcpNetwork::default(), tls: tls.clone(), audience });
     let (network, clients) = (secured(Audience::Nodes), secured(Audience::Clients));
     let parts = Parts { first_token, network, clients, ..Parts::default() };
     let traces = config.traces.destination().map_err(|what| Error::Usage(format!("traces.{what}")))?;
-    let surroundings = Surroundings { settings, log, playground: None, access, tls, traces };
+    let proxy_allow = config.services.proxy_allow().map_err(Error::Usage)?;
+    let surroundings = Surroundings { settings, proxy_allow, log, playground: None, access, tls, traces };
     let node = tokio::select! {
         node = running::start(node_config, parts, surroundings, TAKEN_ADDRESS_ADVICE) => match node {
             Ok(node) => node,

@@ -21,10 +21,13 @@ use tls::{Accepted, Audience};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How long to wait after the system has refused a connection, for example because file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// How often a door logs that it refuses connections for lack of file descriptors.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long connections may take to end once their service is to stop.
 const STOP_TIME: Duration = Duration::from_millis(500);
@@ -237,11 +240,20 @@ impl Visit {
         serve: &Arc<Serve<Connection>>,
         visitors: &mut JoinSet<()>,
     ) {
+        let mut warned_at = None::<Instant>;
         loop {
             match listener.accept().await {
                 Ok((stream, peer)) => {
                     if let Some(place) = self.place() {
                         visitors.spawn(self.clone().attend(serve.clone(), stream, peer, place));
+                    }
+                }
+                Err(error) if error.kind() == io::ErrorKind::QuotaExceeded => {
+                    self.part.refused();
+                    if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+                        warned_at = Some(Instant::now());
+                        let (node, service) = (self.host.node(), self.host.name());
+                        tracing::warn!(%node, service, "refusing connections: {error}");
                     }
                 }
                 Err(error) => {

@@ -3,6 +3,7 @@
 use crate::entrance::Entrance;
 use crate::host::Host;
 use crate::problem::Problem;
+use crate::relative_url::relative_url;
 use crate::route_table::RouteTable;
 use crate::supervisor::caught;
 use access::{Caller, Witness};
@@ -202,9 +203,9 @@ fn is_looked_at(request: &Request) -> bool {
 
 /// Sends a browser where a token is asked for, and back from there.
 fn sign_in(request: &Request) -> Response {
-    let to = request.uri().path_and_query().map_or("/", |to| to.as_str());
-    let to = percent_encode(to.as_bytes(), NON_ALPHANUMERIC);
-    Redirect::to(&format!("{SIGN_IN}?to={to}")).into_response()
+    let page = request.uri().path_and_query().map_or("/", |page| page.as_str());
+    let to = percent_encode(page.as_bytes(), NON_ALPHANUMERIC);
+    Redirect::to(&relative_url(page, &format!("{SIGN_IN}?to={to}"))).into_response()
 }
 
 /// `response`, and where one of axum's extractors refused the request in plain words, the same words as a problem.

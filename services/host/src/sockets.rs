@@ -1,5 +1,6 @@
 //! Where doors get their sockets: from the operating system, or from a simulated network.
 
+use crate::descriptors::ConnectionKind;
 use futures_util::future::BoxFuture;
 use std::fmt;
 use std::io;
@@ -70,6 +71,7 @@ impl StreamListener for TcpListener {
         Box::pin(async move {
             loop {
                 let (stream, peer) = TcpListener::accept(self).await?;
+                ConnectionKind::ServiceClient.admit()?;
                 // What is written is meant to be sent: waiting for more would cost 40 ms here and there.
                 match stream.set_nodelay(true) {
                     Ok(()) => return Ok((Box::new(stream) as Box<dyn StreamSocket>, peer)),

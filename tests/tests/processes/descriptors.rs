@@ -1,7 +1,9 @@
 //! A node that may not open many files: connections must never take those that the disk needs.
 
-use tests::{Node, Ports, Program, http};
+use tests::{Cluster, Node, PATIENCE, Ports, Program, Shape, eventually, http};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 const FILES_MAX: u32 = 256;
 
@@ -58,4 +60,37 @@ async fn idle_connections_leave_the_disk_its_files() {
     }
     assert!(node.stop().await.success(), "{}", node.log_end());
     drop(idle);
+}
+
+/// A Redis connection that the node has accepted and answered.
+async fn ping(address: &str) -> Option<TcpStream> {
+    let (mut stream, mut reply) = (TcpStream::connect(address).await.ok()?, [0; 7]);
+    stream.write_all(b"PING\r\n").await.ok()?;
+    timeout(PATIENCE, stream.read_exact(&mut reply)).await.expect("a reply or a close in time").ok()?;
+    Some(stream)
+}
+
+/// One service's clients may take all descriptors but the reserve. The HTTP API and the disk go on working then, and the service
+/// accepts clients again when others have left.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_takes_descriptors_by_demand() {
+    const LIMIT: usize = 600;
+    let ports = Ports::take(1);
+    let address = ports.address(0);
+    let settings = vec!["services.redis.enabled=true".to_owned(), format!("services.redis.listen={address}")];
+    let mut cluster = Cluster::prepare(&Shape { nodes: 1, settings, ..Shape::default() });
+    cluster.node(1).exchange(Program { files_max: Some(LIMIT as u32), ..Program::default() });
+    cluster.start_all().await;
+    let mut clients = vec![eventually("the Redis port is open", || ping(&address)).await];
+    while let Some(client) = ping(&address).await {
+        clients.push(client);
+    }
+    assert!((LIMIT / 3..LIMIT / 2).contains(&clients.len()), "{}", clients.len());
+    let node = cluster.node(1);
+    let written = http().put(format!("http://{}/v1/kv/key", node.http())).body("value").send().await;
+    assert_eq!(written.expect("the node answers").status(), 201);
+    eventually("the log has the cause", async || node.log().contains("refusing connections").then_some(()))
+        .await;
+    clients.clear();
+    eventually("the Redis port accepts clients again", || ping(&address)).await;
 }

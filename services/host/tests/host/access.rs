@@ -267,5 +267,5 @@ async fn routes_need_their_rights() {
         assert_eq!(ask(name, method, path, "*/*").await.0, status, "{name:?} {method} {path}");
     }
     let (status, to) = ask(None, "GET", "/v1/madeup?a=b", "text/html,*/*").await;
-    assert_eq!((status, to.as_str()), (StatusCode::SEE_OTHER, "/sign-in?to=%2Fv1%2Fmadeup%3Fa%3Db"));
+    assert_eq!((status, to.as_str()), (StatusCode::SEE_OTHER, "../sign-in?to=%2Fv1%2Fmadeup%3Fa%3Db"));
 }

@@ -1,0 +1,77 @@
+//! Relative URLs, so that a node's pages work below any path prefix that a reverse proxy strips. The node never learns the prefix.
+
+/// The attributes of a node's pages that hold URLs.
+const URL_ATTRIBUTES: [&str; 5] = [" href", " src", " action", " formaction", " data-live"];
+
+/// `target` as the page at `page` refers to it. Both are paths from the node's root, with or without a query. A `target` on
+/// another host stays as it is.
+pub fn relative_url(page: &str, target: &str) -> String {
+    match below_root(target) {
+        Some(rest) => format!("{}{rest}", root_of(page)),
+        None => target.to_owned(),
+    }
+}
+
+/// The markup of the page at `page`, with each path from the node's root made relative.
+///
+/// It relies on maud, which writes attributes as ` name="value"` and escapes the quotation marks in text and values.
+pub fn with_relative_urls(page: &str, markup: &str) -> String {
+    let root = root_of(page);
+    let mut rewritten = String::with_capacity(markup.len());
+    for piece in markup.split_inclusive("=\"") {
+        let is_url = rewritten
+            .strip_suffix("=\"")
+            .is_some_and(|before| URL_ATTRIBUTES.iter().any(|name| before.ends_with(name)));
+        match below_root(piece).filter(|_| is_url) {
+            Some(rest) => rewritten.extend([root.as_str(), rest]),
+            None => rewritten.push_str(piece),
+        }
+    }
+    rewritten
+}
+
+/// What follows the slash of a path from the root; `None` for any other URL.
+fn below_root(url: &str) -> Option<&str> {
+    url.strip_prefix('/').filter(|rest| !rest.starts_with('/'))
+}
+
+fn root_of(page: &str) -> String {
+    let path = page.split_once('?').map_or(page, |(path, _)| path);
+    match path.matches('/').count() {
+        0 | 1 => "./".to_owned(),
+        slashes => "../".repeat(slashes - 1),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use maud::html;
+    use reqwest::Url;
+
+    /// From any page, a relative URL leads to its target below the prefix.
+    #[test]
+    fn targets_stay_below_the_prefix() {
+        for page in ["/", "/keys", "/keys/key?key=a/b/c", "/work/a/b/"] {
+            for target in ["/", "/keys?prefix=a/b", "/console/console.js", "/a:b"] {
+                let page_url = Url::parse(&format!("http://proxy/ops/db{page}")).unwrap();
+                let resolved = page_url.join(&relative_url(page, target)).unwrap();
+                assert_eq!(resolved.as_str(), format!("http://proxy/ops/db{target}"));
+            }
+        }
+        assert_eq!(relative_url("/keys/key", "//n2:7101/"), "//n2:7101/");
+    }
+
+    /// Only URL attributes change: text, other attributes and links to other hosts do not.
+    #[test]
+    fn text_is_not_rewritten() {
+        let page = |root: &str| {
+            html! {
+                a href=(format!("{root}keys")) title="/x" { " href=\"/keys\"" }
+                a href="//n2:7101/" {} a href="#main" {}
+                form action=(root) { input value="/a href=" name="/b"; }
+            }
+        };
+        assert_eq!(with_relative_urls("/keys/key", &page("/").0), page("../").0);
+    }
+}
