@@ -8,6 +8,7 @@ import { after, before, test } from "node:test";
 import { chromium } from "playwright-core";
 import { dev, servers } from "./cluster.js";
 import { HANGS_MS, openIn } from "./page.js";
+import { PREFIX, proxy } from "./proxy.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
@@ -61,9 +62,36 @@ test("an election is seen after a node is stopped by its button, and writes go o
   await page.getByRole("heading", { name: "All groups serve.", exact: true }).waitFor();
 
   await t.test("a key is written, read and deleted, and markup in it stays text", () => keys(page));
+  await t.test("all of it works below a proxy's path prefix", (t) => belowPrefix(t, cluster.url((old % 3) + 1)));
   await t.test("the whole menu is in sight on screens of any width", () => menu(page));
   assert.deepEqual(faults, []);
 });
+
+/**
+ * @param {import("node:test").TestContext} t
+ * @param {string} node
+ */
+async function belowPrefix(t, node) {
+  const front = await proxy(node);
+  t.after(front.end);
+  const { page, faults } = await open(`${front.url}/sign-in?to=/shards`);
+  await page.getByLabel("Token").fill("any");
+  await page.getByRole("button", { name: "Sign in" }).click();
+  await page.getByRole("heading", { name: /shards in/ }).waitFor();
+  await keys(page);
+  const pages = await page.locator("nav a").evaluateAll((links) => links.map((link) => /** @type {HTMLAnchorElement} */ (link).href));
+  for (const url of pages) {
+    await page.goto(url);
+    if (url.endsWith("/chat")) continue;
+    await page.waitForFunction(() => document.querySelector("#through.live"));
+    const targets = await page.evaluate(() =>
+      [...document.querySelectorAll("[href], [action]")].map((element) => new URL(element.getAttribute("href") ?? element.getAttribute("action") ?? "", location.href).href),
+    );
+    assert.deepEqual(targets.filter((target) => target.startsWith(new URL(url).origin) && !target.includes(`${PREFIX}/`)), [], url);
+  }
+  assert.deepEqual([front.strays, faults], [[], []]);
+  await page.close();
+}
 
 /** @param {Page} page */
 async function menu(page) {
@@ -91,7 +119,7 @@ async function keys(page) {
   await page.getByText("That made version 1.").waitFor();
   assert.equal(await page.getByLabel("Value").inputValue(), value);
 
-  const stored = new URL(`/v1/kv/${encodeURIComponent(key)}`, page.url());
+  const stored = new URL(`../v1/kv/${encodeURIComponent(key)}`, page.url());
   const answer = await page.request.get(stored.href);
   assert.equal(await answer.text(), value);
 

@@ -53,7 +53,7 @@ function remember() {
 
 function connect() {
   isWelcomed = false;
-  socket = new WebSocket(`${location.protocol === "https:" ? "wss" : "ws"}://${location.host}/v1/chat/socket`);
+  socket = new WebSocket(new URL("socket", import.meta.url).href.replace(/^http/, "ws"));
   socket.onopen = () => send({ do: "hello", nick, secret: store.get("secret") });
   socket.onmessage = ({ data }) => hear(JSON.parse(data));
   socket.onclose = () => {

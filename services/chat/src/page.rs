@@ -41,9 +41,9 @@ pub(crate) async fn show(State(host): State<Host>) -> Response {
                 meta name="viewport" content="width=device-width, initial-scale=1, interactive-widget=resizes-content";
                 meta name="color-scheme" content="light dark";
                 title { "Chat" }
-                link rel="icon" href="/v1/chat/chat.svg" type="image/svg+xml";
-                link rel="stylesheet" href="/v1/chat/chat.css";
-                script type="module" src="/v1/chat/chat.js" {}
+                link rel="icon" href="v1/chat/chat.svg" type="image/svg+xml";
+                link rel="stylesheet" href="v1/chat/chat.css";
+                script type="module" src="v1/chat/chat.js" {}
             }
             body data-nodes=(nodes.join(" ")) {
                 noscript { p { "This page needs a script. " code { "nc" } " does without." } }

@@ -13,6 +13,9 @@ const REST_MS = 500;
 // A node that takes longer to answer is not worth going to.
 const ANSWER_MS = 1500;
 
+// Where the node's paths begin: "/", or a proxy's prefix.
+const ROOT = new URL("..", import.meta.url).pathname;
+
 const page = document.body.dataset;
 const live = document.getElementById("live");
 const notice = document.getElementById("notice");
@@ -116,7 +119,7 @@ function at(node) {
   const url = new URL(location.href);
   url.searchParams.set("instead-of", page.node);
   url.searchParams.set("down", Math.round(scrollY));
-  return `${location.protocol}//${node.http}${url.pathname}${url.search}${url.hash}`;
+  return `${location.protocol}//${node.http}/${url.pathname.slice(ROOT.length)}${url.search}${url.hash}`;
 }
 
 function say(text = "", next = null) {

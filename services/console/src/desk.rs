@@ -109,6 +109,7 @@ impl Desk {
         let part = path.get(1..).and_then(|path| path.split('/').next()).unwrap_or_default();
         Frame {
             title: title.to_owned(),
+            path: path.to_owned(),
             place: format!("/{part}"),
             live: link("/console/live", &[("at", address.as_bytes())]),
             node: self.host.node(),

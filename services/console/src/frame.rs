@@ -11,6 +11,7 @@ use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use proto::{NodeId, split_address};
 use serde_json::json;
+use service_host::with_relative_urls;
 
 /// The console's own pages, in their order.
 const PAGES: [(&str, &str); 5] =
@@ -20,6 +21,8 @@ const PAGES: [(&str, &str); 5] =
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Frame {
     pub(crate) title: String,
+    /// The page's path, which its links are relative to.
+    pub(crate) path: String,
     /// Which entry of the navigation it belongs to.
     pub(crate) place: String,
     /// Where its live views come from.
@@ -44,7 +47,7 @@ impl Frame {
             (REFERRER_POLICY, HeaderValue::from_static("same-origin")),
             (CACHE_CONTROL, HeaderValue::from_static("no-store")),
         ];
-        (status, headers, Html(self.page(still, live).into_string())).into_response()
+        (status, headers, Html(with_relative_urls(&self.path, &self.page(still, live).0))).into_response()
     }
 
     fn page(&self, still: &Markup, live: &Markup) -> Markup {

@@ -9,6 +9,7 @@ use axum::response::Sse;
 use axum::response::sse::Event;
 use futures_util::Stream;
 use futures_util::stream::unfold;
+use service_host::with_relative_urls;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,6 +18,8 @@ use tokio::sync::watch::Receiver;
 /// One page that is open.
 struct Watcher {
     desk: Desk,
+    /// The page's path and query.
+    address: String,
     view: View,
     scenes: Receiver<Option<Arc<Scene>>>,
     /// For the page that shows it.
@@ -27,8 +30,12 @@ struct Watcher {
     events: VecDeque<Event>,
 }
 
-/// The events for a page that shows `view`.
-pub(crate) async fn events(desk: Desk, view: View) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
+/// The events for the page at `address`.
+pub(crate) async fn events(
+    desk: Desk,
+    address: String,
+) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
+    let view = View::at(&address);
     let mut scenes = desk.lookout.watch().await;
     scenes.mark_changed();
     let entries = match &view {
@@ -36,7 +43,7 @@ pub(crate) async fn events(desk: Desk, view: View) -> Sse<impl Stream<Item = Res
         _ => None,
     };
     let (shown, nodes, events) = Default::default();
-    let watcher = Watcher { desk, view, scenes, entries, shown, nodes, events };
+    let watcher = Watcher { desk, address, view, scenes, entries, shown, nodes, events };
     Sse::new(unfold(watcher, |mut watcher| async {
         let event = watcher.next().await?;
         Some((Ok(event), watcher))
@@ -61,7 +68,7 @@ impl Watcher {
             self.nodes = nodes;
         }
         let entries = self.entries.as_ref().and_then(|entries| entries.borrow().clone()).unwrap_or_default();
-        let shown = self.desk.render(&self.view, scene, &entries).into_string();
+        let shown = with_relative_urls(&self.address, &self.desk.render(&self.view, scene, &entries).0);
         if shown != self.shown {
             // As JSON, since events end with their line.
             let told = serde_json::to_string(&shown).expect("a string is always JSON");

@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use bytes::Bytes;
 use maud::{DOCTYPE, html};
-use service_host::{Caller, Host, SIGN_IN};
+use service_host::{Caller, Host, SIGN_IN, relative_url, with_relative_urls};
 
 /// How long a browser keeps it, in seconds.
 const KEPT_S: u32 = 30 * 24 * 3_600;
@@ -52,7 +52,7 @@ pub(crate) fn form(to: &str, why: Option<&str>) -> Response {
         (CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY)),
         (CACHE_CONTROL, HeaderValue::from_static("no-store")),
     ];
-    (status, headers, Html(page.into_string())).into_response()
+    (status, headers, Html(with_relative_urls(SIGN_IN, &page.0))).into_response()
 }
 
 /// Takes what was sent with the form.
@@ -61,19 +61,25 @@ pub(crate) fn sign_in(host: &Host, headers: &HeaderMap, sent: Bytes) -> Response
     let (token, to) = (sent.text("token").trim(), own_page(sent.text("to")));
     match host.identify(token) {
         Ok(Caller::Holder(_)) => {}
-        Ok(_) => return Redirect::to(to).into_response(),
+        Ok(_) => return redirect(to).into_response(),
         Err(error) => return form(to, Some(&error.message)),
     }
     let secure = if came_securely(headers).unwrap_or(host.is_secure()) { "; Secure" } else { "" };
-    let cookie = format!("{COOKIE}={token}; Path=/; Max-Age={KEPT_S}; HttpOnly; SameSite=Lax{secure}");
+    // Without `Path` a browser limits the cookie to this page's folder: the node's root, or its prefix behind a proxy.
+    let cookie = format!("{COOKIE}={token}; Max-Age={KEPT_S}; HttpOnly; SameSite=Lax{secure}");
     let cookie = HeaderValue::try_from(cookie).expect("a token that is known is plain text");
-    ([(SET_COOKIE, cookie)], Redirect::to(to)).into_response()
+    ([(SET_COOKIE, cookie)], redirect(to)).into_response()
 }
 
 /// Forgets the token.
 pub(crate) fn sign_out() -> Response {
-    let cookie = HeaderValue::try_from(format!("{COOKIE}=; Path=/; Max-Age=0; HttpOnly; SameSite=Lax"));
-    ([(SET_COOKIE, cookie.expect("plain text"))], Redirect::to(SIGN_IN)).into_response()
+    let cookie = HeaderValue::try_from(format!("{COOKIE}=; Max-Age=0; HttpOnly; SameSite=Lax"));
+    ([(SET_COOKIE, cookie.expect("plain text"))], redirect(SIGN_IN)).into_response()
+}
+
+/// Leads from a page at the node's root to the page `to`.
+fn redirect(to: &str) -> Redirect {
+    Redirect::to(&relative_url(SIGN_IN, to))
 }
 
 /// Whether the browser speaks TLS, as it says itself with each form: a proxy may stand between, and speak otherwise on either side.

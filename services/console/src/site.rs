@@ -16,7 +16,10 @@ use axum::{Extension, Json};
 use bytes::Bytes;
 use maud::html;
 use proto::{DEFAULT_SPACE, NodeId, Right};
-use service_host::{Action, Caller, Host, PageRequest, Problem, Routes, SIGN_IN};
+use service_host::{Action, Caller, Host, PageRequest, Problem, Routes, SIGN_IN, relative_url};
+
+/// Where a page posts what is to be done to a node of `flotilla dev`.
+const PLAY: &str = "/console/play";
 
 /// What the page of a node says can be done to it.
 const ACTIONS: [(&str, Action); 6] = [
@@ -52,8 +55,7 @@ pub(crate) fn pages(desk: &Desk) -> Routes {
     };
     let asked = desk.clone();
     let stream = move |RawQuery(query): RawQuery| {
-        let view = View::at(Fields::parse(query.unwrap_or_default()).text("at"));
-        live::events(asked.clone(), view)
+        live::events(asked.clone(), Fields::parse(query.unwrap_or_default()).text("at").to_owned())
     };
     let asked = desk.clone();
     let play = move |headers: HeaderMap, sent: Bytes| play(asked.clone(), headers, sent);
@@ -69,7 +71,7 @@ pub(crate) fn pages(desk: &Desk) -> Routes {
         .get("/{page}", Right::Read, serve.clone())
         .get("/{page}/{*rest}", Right::Read, serve)
         .get("/console/live", Right::Read, stream)
-        .post("/console/play", Right::Admin, play)
+        .post(PLAY, Right::Admin, play)
         .get("/console/{asset}", Right::Read, asset)
         .open()
         .get(SIGN_IN, Right::Read, ask_token)
@@ -132,7 +134,7 @@ async fn list_keys(desk: Desk, uri: Uri) -> Response {
 async fn show_key(desk: Desk, uri: Uri) -> Response {
     let (scene, fields) = (desk.scene().await, fields(&uri));
     let answer = key::show(&desk.keys(&fields), &scene.fleet, &fields).await;
-    answer_key(answer, |status, page| {
+    answer_key(answer, &uri, |status, page| {
         desk.frame(&scene, "Key", &uri.to_string(), &fields).answer(status, page, &html! {})
     })
 }
@@ -146,15 +148,19 @@ async fn change_key(desk: Desk, uri: Uri, caller: Caller, sent: Bytes) -> Respon
     let change = key::change(&client, &scene.fleet, &fields, &sent);
     let answer = desk.host.write_for(&caller, target, change, Answer::status).await;
     let answer = answer.unwrap_or_else(|refusal| key::forbidden(&refusal.message));
-    answer_key(answer, |status, page| {
+    answer_key(answer, &uri, |status, page| {
         desk.frame(&scene, "Key", &uri.to_string(), &fields).answer(status, page, &html! {})
     })
 }
 
-fn answer_key(answer: Answer, frame: impl FnOnce(StatusCode, &maud::Markup) -> Response) -> Response {
+fn answer_key(
+    answer: Answer,
+    uri: &Uri,
+    frame: impl FnOnce(StatusCode, &maud::Markup) -> Response,
+) -> Response {
     match answer {
         Answer::Page(status, page) => frame(status, &page),
-        Answer::Elsewhere(address) => Redirect::to(&address).into_response(),
+        Answer::Elsewhere(address) => Redirect::to(&relative_url(uri.path(), &address)).into_response(),
     }
 }
 
@@ -243,7 +249,7 @@ async fn play(desk: Desk, headers: HeaderMap, sent: Bytes) -> Result<Response, P
     if next.is_none() {
         desk.news().await;
     }
-    Ok(Redirect::to(next.as_deref().unwrap_or("/")).into_response())
+    Ok(Redirect::to(&relative_url(PLAY, next.as_deref().unwrap_or("/"))).into_response())
 }
 
 fn fields(uri: &Uri) -> Fields {
