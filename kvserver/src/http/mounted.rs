@@ -5,7 +5,7 @@
 //! word of another protocol.
 
 use crate::http::activity::Activity;
-use crate::http::answer_body::{AnswerBody, Measured};
+use crate::http::answer_body::{AnswerBody, Measured, disable_proxy_buffering};
 use crate::http::front::{Front, RequestSource};
 use crate::http::problem::Problem;
 use crate::http::request_id::{REQUEST_ID, RequestId};
@@ -94,6 +94,7 @@ pub(crate) async fn answer(
     if let Some(mut span) = traced {
         span.answered(pattern.map(|pattern| pattern.as_str().to_owned()), status.as_u16());
     }
+    disable_proxy_buffering(&mut response);
     let headers = response.headers_mut();
     headers.insert(REQUEST_ID, id.header());
     headers.entry(X_CONTENT_TYPE_OPTIONS).or_insert(HeaderValue::from_static("nosniff"));

@@ -24,7 +24,7 @@ pub use ear::Ear;
 pub use escape::escape_controls;
 pub use interest::{Interest, is_closed, is_own};
 pub use message::Message;
-pub use parting::part;
+pub use parting::{close_for_shutdown, part};
 pub use pattern::matches;
 pub use queue::{Bounds, ByteBudget, Heard, Policy};
 

@@ -23,3 +23,17 @@ pub async fn part(mut socket: WebSocket, heard: Option<Result<Message, axum::Err
     // The answer to a close goes out with the next look at what comes.
     drop(timeout(PATIENCE, socket.recv()).await);
 }
+
+/// Closes a connection with code 1001 because the node shuts down: the client may reconnect to another node at once.
+pub async fn close_for_shutdown(mut socket: WebSocket) {
+    let frame = CloseFrame { code: close_code::AWAY, reason: "the node is shutting down".into() };
+    let handshake = async {
+        socket.send(Message::Close(Some(frame))).await?;
+        // Unread input would turn the close into a reset, which can overtake the frame.
+        while socket.recv().await.transpose()?.is_some() {}
+        Ok::<(), axum::Error>(())
+    };
+    if !matches!(timeout(PATIENCE, handshake).await, Ok(Ok(()))) {
+        tracing::debug!("a WebSocket client did not complete the closing handshake");
+    }
+}

@@ -8,7 +8,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use service_bus::part;
+use service_bus::{close_for_shutdown, part};
 use service_host::{Host, Problem};
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,46 +48,41 @@ pub(crate) async fn open(rooms: Arc<Rooms>, State(host): State<Host>, upgrade: W
 }
 
 async fn talk(rooms: Arc<Rooms>, host: Host, mut socket: WebSocket) {
-    let mut person = match timeout(PATIENCE, greet(&rooms, &mut socket)).await {
-        Ok(Ok(person)) => person,
-        Ok(Err(heard)) => return part(socket, heard).await,
-        Err(_) => return part(socket, None).await,
+    tokio::select! {
+        last = serve(&rooms, &mut socket) => part(socket, last).await,
+        () = host.stopping() => close_for_shutdown(socket).await,
+    }
+}
+
+/// Answers commands and sends events until the connection ends. Returns what the client sent last, if that ended it.
+async fn serve(rooms: &Arc<Rooms>, socket: &mut WebSocket) -> Heard {
+    let mut person = match timeout(PATIENCE, greet(rooms, socket)).await.ok()? {
+        Ok(person) => person,
+        Err(heard) => return heard,
     };
-    let mut stopping = host.stopping();
     loop {
         let sent = tokio::select! {
             heard = socket.recv() => match heard {
                 Some(Ok(Message::Text(text))) => answer(&mut person, text.as_str()).await,
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => continue,
                 Some(Ok(Message::Binary(_))) => json!({"error": "commands are text"}),
-                heard => return part(socket, heard).await,
+                heard => return heard,
             },
             told = person.next() => match told {
-                Told::Evicted(_) => return close_with(socket, shown(&told)).await,
+                Told::Evicted(_) => {
+                    socket.send(Message::Text(shown(&told).to_string().into())).await.ok()?;
+                    socket.send(Message::Close(None)).await.ok()?;
+                    return None;
+                }
                 told => shown(&told),
             },
             () = sleep(HEARTBEAT) => {
-                if socket.send(Message::Ping(Bytes::new())).await.is_err() {
-                    return;
-                }
+                socket.send(Message::Ping(Bytes::new())).await.ok()?;
                 continue;
             }
-            () = &mut stopping => return,
         };
-        if socket.send(Message::Text(sent.to_string().into())).await.is_err() {
-            return;
-        }
+        socket.send(Message::Text(sent.to_string().into())).await.ok()?;
     }
-}
-
-/// Sends a last message and closes the connection.
-async fn close_with(mut socket: WebSocket, last: Value) {
-    for message in [Message::Text(last.to_string().into()), Message::Close(None)] {
-        if socket.send(message).await.is_err() {
-            return;
-        }
-    }
-    part(socket, None).await;
 }
 
 /// What came instead of a command.

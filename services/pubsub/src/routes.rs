@@ -1,15 +1,17 @@
 //! `/v1/pubsub`: topics by HTTP.
 
 use crate::ack::acknowledge;
+use crate::log::extent;
 use crate::request::Wanted;
 use crate::setting::Setting;
 use crate::socket;
+use crate::subscription::begin;
 use crate::talk::Talk;
 use crate::topics::{Published, Said, Topics};
 use access::What;
 use axum::extract::ws::WebSocketUpgrade;
 use axum::extract::{Path, Query, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
@@ -81,7 +83,9 @@ pub(crate) fn routes(topics: &Arc<Topics>) -> Routes {
         .delete("/settings/{topic}", Right::Write, move |Path(topic): Path<String>| async move {
             unset.set(&topic, None).await.map(|()| StatusCode::NO_CONTENT)
         })
-        .get("/events", Right::Read, move |host, caller, who| hear(events.clone(), host, caller, who))
+        .get("/events", Right::Read, move |host, caller, who, headers| {
+            hear(events.clone(), host, caller, who, headers)
+        })
         .post("/acks", Right::Write, move |Query(who): Query<Who>| async move {
             let number =
                 who.number.ok_or_else(|| Problem::bad_request("number must say which message is done"))?;
@@ -123,13 +127,17 @@ async fn hear(
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
     Query(who): Query<Who>,
+    headers: HeaderMap,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
     if who.group.is_some() {
         // A member takes messages from the group's other members.
         caller.may(Right::Write, What::Service(host.name()))?;
     }
+    let mut wanted = who.wanted();
+    let position = start_position(&topics, &wanted, last_event_id(&headers)?).await?;
+    wanted.from = position.map(|position| position.saturating_add(1)).or(wanted.from);
     let mut talk = Talk::new(topics);
-    talk.subscribe(who.wanted()).await?;
+    talk.subscribe(wanted).await?;
     let messages = stream::unfold(talk, async |mut talk| {
         let shown = socket::shown(talk.next().await);
         let event = Event::default().data(without_controls(&shown));
@@ -139,9 +147,38 @@ async fn hear(
         };
         Some((Ok(event), talk))
     });
-    // The first event says that from now on nothing is missed.
-    let begun = stream::iter([Ok(Event::default().event("ready").data("{}"))]);
+    // The first event says that from now on nothing is missed. Its id lets a client resume that has received no message yet.
+    let ready = Event::default().event("ready").data("{}");
+    let begun = stream::iter([Ok(match position {
+        Some(position) => ready.id(position.to_string()),
+        None => ready,
+    })]);
     Ok(Sse::new(begun.chain(messages).take_until(host.stopping())).keep_alive(KeepAlive::default()))
+}
+
+/// The id of the last event that a reconnecting `EventSource` has received.
+fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
+    let Some(id) = headers.get("last-event-id").filter(|id| !id.is_empty()) else { return Ok(None) };
+    let number = id.to_str().ok().and_then(|id| id.parse().ok());
+    number.map(Some).ok_or_else(|| Problem::bad_request("Last-Event-ID must be the number of a message"))
+}
+
+/// The number after which a stream of events starts. `None` where message numbers cannot resume it: on a live topic, for a
+/// pattern, and in a group, which has a position of its own.
+async fn start_position(
+    topics: &Topics,
+    wanted: &Wanted,
+    last_event_id: Option<u64>,
+) -> Result<Option<u64>, Problem> {
+    wanted.validate()?;
+    if wanted.group.is_some() || !topics.has_log(&wanted.name).await? {
+        return Ok(None);
+    }
+    Ok(Some(match last_event_id {
+        // An id beyond the log's end is from before a restore, and must not hide new messages.
+        Some(id) => id.min(extent(&topics.data, &wanted.name).await?.last),
+        None => begin(topics, wanted).await?,
+    }))
 }
 
 /// JSON in which DEL and C1 are escaped like C0: `curl` prints events on terminals.

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use service_bus::part;
+use service_bus::{close_for_shutdown, part};
 use service_host::{Host, Problem};
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,28 +48,29 @@ struct Asked {
 }
 
 pub(crate) async fn talk(topics: Arc<Topics>, host: Host, mut socket: WebSocket) {
-    let mut talk = Talk::new(topics);
-    let mut stopping = host.stopping();
+    tokio::select! {
+        last = serve(Talk::new(topics), &mut socket) => part(socket, last).await,
+        () = host.stopping() => close_for_shutdown(socket).await,
+    }
+}
+
+/// Answers commands and sends messages until the connection ends. Returns what the client sent last, if that ended it.
+async fn serve(mut talk: Talk, socket: &mut WebSocket) -> Option<Result<Message, axum::Error>> {
     loop {
         let sent = tokio::select! {
             heard = socket.recv() => match heard {
                 Some(Ok(Message::Text(text))) => answer(&mut talk, text.as_str()).await,
                 Some(Ok(Message::Binary(bytes))) => answer(&mut talk, &String::from_utf8_lossy(&bytes)).await,
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => continue,
-                heard => return part(socket, heard).await,
+                heard => return heard,
             },
             told = talk.next() => shown(told),
             () = tokio::time::sleep(HEARTBEAT) => {
-                if socket.send(Message::Ping(Bytes::new())).await.is_err() {
-                    return;
-                }
+                socket.send(Message::Ping(Bytes::new())).await.ok()?;
                 continue;
             }
-            () = &mut stopping => return,
         };
-        if socket.send(Message::Text(sent.to_string().into())).await.is_err() {
-            return;
-        }
+        socket.send(Message::Text(sent.to_string().into())).await.ok()?;
     }
 }
 

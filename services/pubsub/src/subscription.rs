@@ -55,7 +55,7 @@ type Ready = Option<tokio::sync::oneshot::Sender<()>>;
 type Since = Option<(u64, BTreeSet<u64>)>;
 
 /// The number after which somebody begins who has heard nothing yet.
-async fn begin(topics: &Topics, wanted: &Wanted) -> Result<u64, Problem> {
+pub(crate) async fn begin(topics: &Topics, wanted: &Wanted) -> Result<u64, Problem> {
     let place = match &wanted.subscriber {
         Some(subscriber) => position(topics, &wanted.name, subscriber).await?,
         None => None,

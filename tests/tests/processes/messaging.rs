@@ -115,23 +115,41 @@ impl Peer {
         self.0.write_all(&frame).await.expect("the frame is sent");
     }
 
+    /// The next frame's opcode and payload.
+    async fn frame(&mut self) -> (u8, Vec<u8>) {
+        let read = async {
+            let [first, second] = self.0.read_u16().await?.to_be_bytes();
+            let length = match second & 0x7f {
+                126 => self.0.read_u16().await?,
+                length => length.into(),
+            };
+            let mut payload = vec![0; length.into()];
+            self.0.read_exact(&mut payload).await?;
+            std::io::Result::Ok((first & 0x0f, payload))
+        };
+        timeout(PATIENCE, read).await.expect("a frame in time").expect("the connection is open")
+    }
+
     /// Skips frames up to an object that has `field`, and returns that one.
     pub async fn json_with(&mut self, field: &str) -> Value {
         let found = async {
             loop {
-                let length = match self.0.read_u16().await? & 0x7f {
-                    126 => self.0.read_u16().await?,
-                    length => length,
-                };
-                let mut payload = vec![0; length.into()];
-                self.0.read_exact(&mut payload).await?;
-                if let Some(object) =
-                    serde_json::from_slice::<Value>(&payload).ok().filter(|it| it.get(field).is_some())
-                {
-                    return std::io::Result::Ok(object);
+                let object = serde_json::from_slice::<Value>(&self.frame().await.1).ok();
+                if let Some(object) = object.filter(|object| object.get(field).is_some()) {
+                    return object;
                 }
             }
         };
-        timeout(PATIENCE, found).await.expect("a frame in time").expect("the connection is open")
+        timeout(PATIENCE, found).await.expect("the object in time")
+    }
+
+    /// Skips frames up to the one that closes the connection, and returns its status code.
+    pub async fn close_code(&mut self) -> u16 {
+        const CLOSE: u8 = 8;
+        loop {
+            if let (CLOSE, payload) = self.frame().await {
+                return u16::from_be_bytes(*payload.first_chunk().expect("a status code"));
+            }
+        }
     }
 }
