@@ -5,16 +5,17 @@ use crate::arguments::{nodes_help, parse_time};
 use crate::credentials;
 use crate::escape;
 use crate::kv::{self, Failure};
-use crate::program::{END_TIME_MIN, Program, Unfinished, code_of};
-use crate::signals::Signals;
+use crate::program::{
+    DaemonPolicy, END_TIME_MIN, ForwardedSignals, Program, SIGNALS_HELP, Unfinished, code_of,
+    is_shutdown_request,
+};
 use clap::Args;
 use client::Client;
-use rustix::process::Signal;
 use service_recipes::{Election, Held, Lock};
 use std::ffi::OsString;
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How long one question to the cluster may take: a node may be starting.
 const CALL_TIME: Duration = Duration::from_secs(30);
@@ -29,9 +30,6 @@ const HELP: &str = "Environment of the program:
   FLOTILLA_FENCING_TOKEN  rises from holder to holder: whoever is told of a lower one than before refuses
   FLOTILLA_LEASE          as If-Lease with a write to the cluster, it has the write take effect only while this is held
   FLOTILLA_TOKEN          the first again, unless it holds a token to ask nodes with
-
-SIGTERM, SIGINT and SIGHUP are handed on to the program and to what it has started; at a terminal to the program alone,
-which hears Ctrl-C by itself. SIGKILL ends this command and not the program.
 
 Exit codes, beside those of the program:
   75   another holds it, and --now was given
@@ -56,13 +54,16 @@ struct Common {
 
 /// Run a program while holding a lock.
 #[derive(Debug, Args)]
-#[command(after_help = HELP)]
+#[command(after_help = format!("{HELP}\n\n{SIGNALS_HELP}"))]
 pub(crate) struct LockArgs {
     /// The name of the lock
     name: String,
     /// Do not wait: fail where another holds it
     #[arg(long)]
     now: bool,
+    /// Let daemons that the program starts run on without the lock, as a deployment script needs
+    #[arg(long)]
+    keep_daemons: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -71,7 +72,7 @@ pub(crate) struct LockArgs {
 ///
 /// Where it is lost, the program is ended, and started again once this process leads again.
 #[derive(Debug, Args)]
-#[command(after_help = HELP)]
+#[command(after_help = format!("{HELP}\n\n{SIGNALS_HELP}"))]
 pub(crate) struct ElectArgs {
     /// The name of the election
     name: String,
@@ -104,8 +105,9 @@ impl ElectArgs {
 }
 
 pub(crate) async fn lock(args: LockArgs) -> Result<ExitCode, Unfinished> {
-    let LockArgs { name, now, common } = args;
-    let mut signals = Signals::catch()?;
+    let LockArgs { name, now, keep_daemons, common } = args;
+    let daemons = if keep_daemons { DaemonPolicy::Keep } else { DaemonPolicy::Terminate };
+    let mut signals = ForwardedSignals::catch()?;
     let acquired = async {
         let lock = Lock::new(&common.client().await?, &name).ttl(common.ttl);
         if !now {
@@ -125,9 +127,9 @@ pub(crate) async fn lock(args: LockArgs) -> Result<ExitCode, Unfinished> {
     };
     let held = tokio::select! {
         held = acquired => held?,
-        signal = signals.recv() => return Ok(signal.exit_code()),
+        code = signals.termination() => return Ok(code),
     };
-    match common.run(held, &mut signals, &mut false).await? {
+    match common.run(held, daemons, &mut signals, &mut false).await? {
         Ended::By(status) => Ok(code_of(status)),
         Ended::Lost => Err(Unfinished::lost(format!("{name} was lost, and the program was ended"))),
     }
@@ -135,20 +137,20 @@ pub(crate) async fn lock(args: LockArgs) -> Result<ExitCode, Unfinished> {
 
 pub(crate) async fn elect(args: ElectArgs) -> Result<ExitCode, Unfinished> {
     let ElectArgs { name, candidate, common } = args;
-    let mut signals = Signals::catch()?;
+    let mut signals = ForwardedSignals::catch()?;
     let candidate = candidate.unwrap_or_else(service_recipes::whoami);
     let client = tokio::select! {
         client = common.client() => client?,
-        signal = signals.recv() => return Ok(signal.exit_code()),
+        code = signals.termination() => return Ok(code),
     };
     let election = Election::new(&client, &name, &candidate).ttl(common.ttl);
     let mut is_to_end = false;
     loop {
         let held = tokio::select! {
             held = elected(&election) => held?,
-            signal = signals.recv() => return Ok(signal.exit_code()),
+            code = signals.termination() => return Ok(code),
         };
-        match common.run(held, &mut signals, &mut is_to_end).await? {
+        match common.run(held, DaemonPolicy::Terminate, &mut signals, &mut is_to_end).await? {
             Ended::By(status) => return Ok(code_of(status)),
             Ended::Lost if is_to_end => {
                 return Err(Unfinished::lost("the lead was lost while the program was ending".into()));
@@ -180,11 +182,12 @@ impl Common {
     async fn run(
         &self,
         mut held: Held,
-        signals: &mut Signals,
+        daemons: DaemonPolicy,
+        signals: &mut ForwardedSignals,
         is_to_end: &mut bool,
     ) -> Result<Ended, Unfinished> {
         let told = told(&held.token().to_string(), &held.lease().to_string(), credentials::are_inherited());
-        let mut program = match Program::start(&self.command, &told) {
+        let mut program = match Program::start(&self.command, &told, daemons) {
             Ok(program) => program,
             Err(unfinished) => {
                 release(held).await;
@@ -194,23 +197,16 @@ impl Common {
         loop {
             tokio::select! {
                 status = program.ended() => {
-                    let status = status?;
-                    program.tell(Signal::TERM);
-                    program.end_by(Instant::now() + END_TIME_MIN).await;
+                    program.terminate(Instant::now() + END_TIME_MIN).await;
                     release(held).await;
-                    return Ok(Ended::By(status));
+                    return status.map(Ended::By);
                 }
                 signal = signals.recv() => {
-                    *is_to_end = true;
-                    program.hand_on(signal);
+                    *is_to_end |= is_shutdown_request(signal);
+                    program.forward(signal);
                 }
                 () = held.lost() => {
-                    program.tell(Signal::TERM);
-                    let until = held.until().max(Instant::now() + END_TIME_MIN);
-                    // It may end before that, or not have to be killed any more.
-                    drop(timeout_at(until, program.ended()).await);
-                    program.end_by(until).await;
-                    program.ended().await?;
+                    program.terminate(held.until().max(Instant::now() + END_TIME_MIN)).await;
                     return Ok(Ended::Lost);
                 }
             }

@@ -1,23 +1,47 @@
-//! Any program that a command runs for its caller: how it is started, told and ended, with what it has started.
+//! The child process of `flotilla lock`, `elect` and `run`: how it is started, signalled and ended. Nothing that it has started
+//! outlives the command, however either of them ends.
+
+mod descendants;
+mod signals;
+mod watchdog;
+
+pub(crate) use descendants::{AwaitedChild, pid_of};
+pub(crate) use signals::{ForwardedSignals, is_shutdown_request};
 
 use crate::kv::Failure;
-use crate::signals;
+use descendants::{Descendants, Process};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
 use std::ffi::OsString;
 use std::fmt;
-use std::io::{ErrorKind, IsTerminal};
+use std::io::ErrorKind;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 use tokio::process::{Child, Command};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
+use watchdog::Watchdog;
 
 /// How long a program has at least to end by itself: what it held may be gone at once, and what it writes has no effect then
 /// where it demands the lease.
 pub(crate) const END_TIME_MIN: Duration = Duration::from_secs(1);
 
+/// How long killed processes may take to disappear.
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The pause between looks at what the program has left behind.
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
+
+/// How often adopted processes that have exited are reaped while the program runs.
+const REAP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How many of the processes that a program left behind a warning names.
+const NAMED_PROCESSES_MAX: usize = 5;
+
+/// What the help of each command says about its child.
+pub(crate) const SIGNALS_HELP: &str =
+    "SIGTERM, SIGINT and SIGHUP are forwarded to the program's process group, other signals to the program alone. At a
+terminal the program gets Ctrl-C and Ctrl-Z by itself. If this command is killed, a watchdog ends the program.
+The program must run in the foreground: once it exits, what it has started is ended with a warning, daemons too.";
 
 /// Why there was no program to end with its own code.
 #[derive(Debug)]
@@ -61,75 +85,170 @@ impl From<crate::error::Error> for Unfinished {
     }
 }
 
+/// What happens to processes that leave the program's process group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DaemonPolicy {
+    /// They end with the program.
+    Terminate,
+    /// They go on.
+    Keep,
+}
+
 /// A program that runs for this one.
 pub(crate) struct Program {
     child: Child,
+    _awaited: AwaitedChild,
     /// What it starts belongs to its own group, and ends with it. At a terminal there is none: it is in the group that the
     /// terminal knows, so that it can read there.
     group: Option<Pid>,
+    /// `None` where daemons are kept.
+    descendants: Option<Descendants>,
+    _watchdog: Option<Watchdog>,
+    next_reap: Instant,
+    /// Its processes may have been asked to exit, so those that outlast it are no sign of a daemon.
+    was_interrupted: bool,
 }
 
 impl Program {
     /// Starts it with variables of its environment.
-    pub(crate) fn start(command: &[OsString], told: &[(&str, String)]) -> Result<Self, Unfinished> {
+    pub(crate) fn start(
+        command: &[OsString],
+        told: &[(&str, String)],
+        daemons: DaemonPolicy,
+    ) -> Result<Self, Unfinished> {
         let (program, arguments) = command.split_first().expect("the command line has one");
-        let has_group = !std::io::stdin().is_terminal();
+        let has_group = !signals::is_at_terminal();
         let mut command = Command::new(program);
         command.args(arguments).kill_on_drop(true).envs(told.iter().map(|(name, value)| (name, value)));
         if has_group {
             command.process_group(0);
         }
-        match command.spawn() {
-            Ok(child) => {
-                let group = has_group.then(|| id_of(&child)).flatten();
-                Ok(Self { child, group })
-            }
-            Err(error) => {
-                let code = if error.kind() == ErrorKind::NotFound { 127 } else { 126 };
-                let why = format!("cannot start {}: {error}", program.to_string_lossy());
-                Err(Unfinished { code, why })
-            }
+        let mut descendants = (daemons == DaemonPolicy::Terminate).then(Descendants::track);
+        let child = command.spawn().map_err(|error| {
+            let code = if error.kind() == ErrorKind::NotFound { 127 } else { 126 };
+            Unfinished { code, why: format!("cannot start {}: {error}", program.to_string_lossy()) }
+        })?;
+        let pid = pid_of(&child).expect("a child has its id until it is waited for");
+        let watchdog = Watchdog::start(pid, has_group).inspect_err(|error| {
+            tracing::warn!(%error, "cannot start /bin/sh as a watchdog: the program will run on if this command is killed");
+        });
+        let watchdog = watchdog.ok();
+        if let (Some(descendants), Some(pid)) = (&mut descendants, watchdog.as_ref().and_then(Watchdog::pid))
+        {
+            descendants.exclude(pid);
         }
+        Ok(Self {
+            _awaited: AwaitedChild::new(&child),
+            child,
+            group: has_group.then_some(pid),
+            descendants,
+            _watchdog: watchdog,
+            next_reap: Instant::now() + REAP_INTERVAL,
+            was_interrupted: false,
+        })
     }
 
     /// Waits until it has ended; what it has started may go on.
     pub(crate) async fn ended(&mut self) -> Result<ExitStatus, Unfinished> {
-        let waited = self.child.wait().await;
-        waited.map_err(|error| Unfinished::lost(format!("cannot wait for the program: {error}")))
-    }
-
-    /// Hands on what this process was told. What a terminal says the program has heard by itself.
-    pub(crate) fn hand_on(&self, signal: signals::Signal) {
-        if self.group.is_some() || signal == signals::Signal::Terminate {
-            self.tell(signal.number());
+        loop {
+            tokio::select! {
+                waited = self.child.wait() => {
+                    return waited.map_err(|error| Unfinished::lost(format!("cannot wait for the program: {error}")));
+                }
+                () = sleep_until(self.next_reap) => {
+                    self.reap();
+                    self.next_reap = Instant::now() + REAP_INTERVAL;
+                }
+            }
         }
     }
 
-    /// Waits for the program and what it has started, and kills who is still there at `until`.
-    pub(crate) async fn end_by(&self, until: Instant) {
-        while self.group.is_some_and(|group| test_kill_process_group(group).is_ok()) && Instant::now() < until
-        {
+    /// Forwards a signal that this process has received.
+    pub(crate) fn forward(&mut self, signal: Signal) {
+        self.was_interrupted |= is_shutdown_request(signal);
+        match signal {
+            // The terminal has sent it to the program as well, and many take a second one as an order to exit at once.
+            Signal::INT if self.group.is_none() => {}
+            Signal::INT | Signal::TERM | Signal::HUP => {
+                self.signal_group(signal);
+                // A process that job control has stopped would never handle it.
+                self.signal_group(Signal::CONT);
+            }
+            // A server's workers take these from their master, often with another meaning.
+            _ => pid_of(&self.child).into_iter().for_each(|pid| log_unsent(kill_process(pid, signal))),
+        }
+    }
+
+    /// Ends the program and all that it has started: by SIGTERM now, and by SIGKILL at `deadline`.
+    pub(crate) async fn terminate(mut self, deadline: Instant) {
+        let left = self.reap();
+        if pid_of(&self.child).is_none() && !self.was_interrupted && !left.is_empty() {
+            tracing::warn!(
+                processes = names(&left),
+                "the program has exited and left processes running, which are ended now; if it daemonizes, run it in the foreground"
+            );
+        }
+        self.signal_all(Signal::TERM);
+        self.signal_all(Signal::CONT);
+        while self.is_anything_running() {
+            if Instant::now() >= deadline + KILL_TIMEOUT {
+                return tracing::warn!(
+                    processes = names(&self.reap()),
+                    "cannot kill the program's processes"
+                );
+            }
+            if Instant::now() >= deadline {
+                // In each round: one of them may have forked since the last.
+                self.signal_all(Signal::KILL);
+            }
             sleep(LOOK_PAUSE).await;
         }
-        self.tell(Signal::KILL);
     }
 
-    /// Signals the program, and what it has started. Who has just ended hears nothing.
-    pub(crate) fn tell(&self, signal: Signal) {
-        let told = match (self.group, id_of(&self.child)) {
-            (Some(group), _) => kill_process_group(group, signal),
-            (None, Some(id)) => kill_process(id, signal),
-            (None, None) => Ok(()),
-        };
-        if let Err(error) = told {
-            tracing::debug!(%error, "a signal was not handed on");
+    fn is_anything_running(&mut self) -> bool {
+        matches!(self.child.try_wait(), Ok(None))
+            || !self.reap().is_empty()
+            || self.group.is_some_and(|group| test_kill_process_group(group).is_ok())
+    }
+
+    /// The descendants that remain once those that have exited are reaped.
+    fn reap(&self) -> Vec<Process> {
+        self.descendants.as_ref().map(Descendants::reap).unwrap_or_default()
+    }
+
+    /// Signals the program's process group, or at a terminal the program.
+    fn signal_group(&self, signal: Signal) {
+        match (self.group, pid_of(&self.child)) {
+            (Some(group), _) => log_unsent(kill_process_group(group, signal)),
+            (None, Some(pid)) => log_unsent(kill_process(pid, signal)),
+            (None, None) => {}
+        }
+    }
+
+    /// Signals each of the program's processes once.
+    fn signal_all(&self, signal: Signal) {
+        self.signal_group(signal);
+        for process in self.reap() {
+            let is_in_group = self.group.is_some() && process.group == self.group;
+            if !is_in_group && Some(process.pid) != pid_of(&self.child) {
+                log_unsent(kill_process(process.pid, signal));
+            }
         }
     }
 }
 
-/// The process's id, as long as it has not been waited for.
-fn id_of(child: &Child) -> Option<Pid> {
-    child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw)
+/// A process that has just exited cannot be signalled.
+fn log_unsent(sent: rustix::io::Result<()>) {
+    if let Err(error) = sent {
+        tracing::debug!(%error, "a signal was not sent");
+    }
+}
+
+fn names(processes: &[Process]) -> String {
+    let named = processes.iter().take(NAMED_PROCESSES_MAX);
+    let names: Vec<_> =
+        named.map(|process| format!("{} ({})", process.name, process.pid.as_raw_pid())).collect();
+    names.join(", ")
 }
 
 /// As shells tell it.

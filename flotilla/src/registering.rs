@@ -2,12 +2,19 @@
 
 use crate::arguments::{nodes_help, parse_time};
 use crate::kv;
-use crate::program::{END_TIME_MIN, Program, Unfinished, code_of};
+use crate::program::{
+    DaemonPolicy, END_TIME_MIN, ForwardedSignals, Program, SIGNALS_HELP, Unfinished, code_of,
+    is_shutdown_request,
+};
 use crate::script_check::Script;
-use crate::signals::{Signal, Signals};
 use clap::Args;
 use client::{Client, Error};
-use service_registry::{Check, Finding, Registration, Registry, Status, Subject};
+use raftstore::random;
+use rand::Rng;
+use rustix::process::Signal;
+use service_registry::{
+    Check, Finding, Registration, Registry, Status, Subject, is_owner_conflict, without_brackets,
+};
 use std::ffi::OsString;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -34,9 +41,6 @@ const PAUSE: Duration = Duration::from_millis(200);
 const HELP: &str = "Environment of the program:
   FLOTILLA_SERVICE, FLOTILLA_INSTANCE  the names under which others find it
 
-SIGTERM, SIGINT and SIGHUP are handed on to the program and to what it has started, the first two once others do not find it
-any more; at a terminal to the program alone, which hears Ctrl-C by itself. SIGKILL ends this command and not the program.
-
 Exit codes, beside those of the program:
   125  the cluster cannot be asked, or refuses
   126  the program cannot be started
@@ -44,9 +48,10 @@ Exit codes, beside those of the program:
 
 /// Run a program that serves something, and have it in the registry as long as it does.
 ///
-/// It is registered once it takes connections at its port, and taken out when it ends, or before it is told to.
+/// It is registered once it takes connections at its port, and taken out when it ends, or before it is told to. If another
+/// process has registered the same instance, this command leaves that registration alone and waits for it to end.
 #[derive(Debug, Args)]
-#[command(after_help = HELP)]
+#[command(after_help = format!("{HELP}\n\n{SIGNALS_HELP}\nSIGTERM and SIGINT deregister the program first."))]
 pub(crate) struct RunArgs {
     /// What the program serves: the name by which others find it
     #[arg(long, value_name = "NAME")]
@@ -98,7 +103,7 @@ impl RunArgs {
     async fn place(&self) -> Result<Place, Unfinished> {
         let client = kv::connect(self.nodes.as_deref(), CALL_TIME).await?;
         let address = match &self.address {
-            Some(address) => address.clone(),
+            Some(address) => without_brackets(address).to_owned(),
             None => own_address(&client).await?,
         };
         let registration = Registration {
@@ -108,8 +113,13 @@ impl RunArgs {
             meta: Default::default(),
             ttl_ms: u64::try_from(self.ttl.as_millis()).unwrap_or(u64::MAX),
         };
+        let mut registry = Registry::new(client.space(service_registry::SPACE));
+        // A registration without a TTL outlives a crash, so the next start must be able to replace it.
+        if registration.ttl_ms > 0 {
+            registry = registry.with_owner(format!("run-{:016x}", random().next_u64()))?;
+        }
         Ok(Place {
-            registry: Registry::new(client.space(service_registry::SPACE)),
+            registry,
             service: self.service.clone(),
             instance: self.instance.clone().unwrap_or_else(|| registration.endpoint()),
             registration,
@@ -120,48 +130,64 @@ impl RunArgs {
 }
 
 pub(crate) async fn run(args: RunArgs) -> Result<ExitCode, Unfinished> {
-    let mut signals = Signals::catch()?;
+    let mut signals = ForwardedSignals::catch()?;
     let place = tokio::select! {
         place = args.place() => place?,
-        signal = signals.recv() => return Ok(signal.exit_code()),
+        code = signals.termination() => return Ok(code),
     };
     let told = [("FLOTILLA_SERVICE", place.service.clone()), ("FLOTILLA_INSTANCE", place.instance.clone())];
-    let mut program = Program::start(&args.command, &told)?;
+    let mut program = Program::start(&args.command, &told, DaemonPolicy::Terminate)?;
     let ended = serve(&place, &mut program, &mut signals).await;
-    program.tell(rustix::process::Signal::TERM);
-    program.end_by(Instant::now() + END_TIME_MIN).await;
+    program.terminate(Instant::now() + END_TIME_MIN).await;
     ended
 }
 
 /// Has the program found by others until it ends, or is told to.
-async fn serve(place: &Place, program: &mut Program, signals: &mut Signals) -> Result<ExitCode, Unfinished> {
-    loop {
-        let signal = tokio::select! {
-            status = program.ended() => {
+async fn serve(
+    place: &Place,
+    program: &mut Program,
+    signals: &mut ForwardedSignals,
+) -> Result<ExitCode, Unfinished> {
+    let signal = tokio::select! {
+        event = next_event(program, signals) => match event {
+            Event::Exited(code) => {
                 place.leave().await;
-                return status.map(code_of);
+                return code;
             }
-            refused = place.keep() => return Err(refused.into()),
-            signal = signals.recv() => signal,
-        };
-        if signal == Signal::Hangup {
-            // Many programs read their settings anew.
-            program.hand_on(signal);
-            continue;
+            Event::Shutdown(signal) => signal,
+        },
+        refused = place.keep() => return Err(refused.into()),
+    };
+    place.leave().await;
+    // A second request ends the wait early.
+    if let Ok(Event::Exited(code)) = timeout(place.drain, next_event(program, signals)).await {
+        return code;
+    }
+    program.forward(signal);
+    loop {
+        match next_event(program, signals).await {
+            Event::Exited(code) => return code,
+            Event::Shutdown(signal) => program.forward(signal),
         }
-        place.leave().await;
+    }
+}
+
+/// What changes a program's registration.
+enum Event {
+    Exited(Result<ExitCode, Unfinished>),
+    /// A signal that asks the program to exit, and was not forwarded yet.
+    Shutdown(Signal),
+}
+
+/// Waits for the next event, and forwards all other signals meanwhile.
+async fn next_event(program: &mut Program, signals: &mut ForwardedSignals) -> Event {
+    loop {
         tokio::select! {
-            status = program.ended() => return status.map(code_of),
-            () = sleep(place.drain) => {}
-            // Who asks again does not want to wait.
-            _ = signals.recv() => {}
-        }
-        program.hand_on(signal);
-        loop {
-            tokio::select! {
-                status = program.ended() => return status.map(code_of),
-                signal = signals.recv() => program.hand_on(signal),
-            }
+            status = program.ended() => return Event::Exited(status.map(code_of)),
+            signal = signals.recv() => match is_shutdown_request(signal) {
+                true => return Event::Shutdown(signal),
+                false => program.forward(signal),
+            },
         }
     }
 }
@@ -176,9 +202,22 @@ impl Place {
         while self.look().await.is_some_and(|found| found.status == Status::Critical) {
             sleep(PAUSE).await;
         }
+        let mut was_conflict = false;
         loop {
-            match self.tell().await {
+            let result = self.tell().await;
+            let is_conflict = result.as_ref().is_err_and(is_owner_conflict);
+            if is_conflict && !was_conflict {
+                let Self { service, instance, .. } = self;
+                tracing::warn!(
+                    service,
+                    instance,
+                    "another process has registered this instance; waiting for it to end"
+                );
+            }
+            was_conflict = is_conflict;
+            match result {
                 Ok(()) => sleep(self.pace()).await,
+                Err(_) if is_conflict => sleep(PAUSE).await,
                 Err(error) if error.retryable() => {
                     tracing::warn!(%error, "the cluster does not answer: others may not find the program");
                     sleep(PAUSE).await;
@@ -212,7 +251,7 @@ impl Place {
     /// Has others find the program no more.
     async fn leave(&self) {
         let left = timeout(LEAVE_TIME, self.registry.deregister(&self.service, &self.instance)).await;
-        if !matches!(left, Ok(Ok(_))) {
+        if !left.as_ref().is_ok_and(|left| left.as_ref().err().is_none_or(is_owner_conflict)) {
             tracing::warn!(?left, "others find the program until its time to live is over");
         }
     }

@@ -1,7 +1,10 @@
 //! A script that says how well a program is, run beside it on its own machine.
 
+use crate::program::{AwaitedChild, pid_of};
+use rustix::process::{Pid, Signal, kill_process_group};
 use service_registry::{Finding, Status};
-use std::process::Stdio;
+use std::io;
+use std::process::{Output, Stdio};
 use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -18,9 +21,7 @@ impl Script {
     /// Runs it to its end: 0 says that all is well, 1 that somebody should look after the program, and anything else that it is
     /// not to be used. What it prints is the reason.
     pub(crate) async fn ask(&self, within: Duration) -> Finding {
-        let mut command = Command::new("sh");
-        command.args(["-c", &self.0]).stdin(Stdio::null()).kill_on_drop(true);
-        match timeout(within, command.output()).await {
+        match timeout(within, self.run()).await {
             Ok(Ok(ended)) => {
                 let status = match ended.status.code() {
                     Some(0) => Status::Passing,
@@ -32,6 +33,27 @@ impl Script {
             }
             Ok(Err(error)) => Finding::new(Status::Critical, format!("the check cannot be started: {error}")),
             Err(_) => Finding::new(Status::Critical, format!("the check did not end in {within:?}")),
+        }
+    }
+
+    async fn run(&self) -> io::Result<Output> {
+        let mut command = Command::new("sh");
+        command.args(["-c", &self.0]).process_group(0).kill_on_drop(true);
+        let shell = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        let (_awaited, mut group) = (AwaitedChild::new(&shell), GroupGuard(pid_of(&shell)));
+        let output = shell.wait_with_output().await?;
+        group.0 = None;
+        Ok(output)
+    }
+}
+
+/// Kills the process group of a script that did not finish: a command that hangs would otherwise pile up, one for each check.
+struct GroupGuard(Option<Pid>);
+
+impl Drop for GroupGuard {
+    fn drop(&mut self) {
+        if let Some(Err(error)) = self.0.map(|group| kill_process_group(group, Signal::KILL)) {
+            tracing::debug!(%error, "the check's processes had exited already");
         }
     }
 }

@@ -16,15 +16,6 @@ pub(crate) enum Signal {
 }
 
 impl Signal {
-    /// The same, to hand on to another process.
-    pub(crate) fn number(self) -> rustix::process::Signal {
-        match self {
-            Self::Hangup => rustix::process::Signal::HUP,
-            Self::Interrupt => rustix::process::Signal::INT,
-            Self::Terminate => rustix::process::Signal::TERM,
-        }
-    }
-
     /// The code that shells give to what this signal ended.
     pub(crate) fn exit_code(self) -> ExitCode {
         ExitCode::from(match self {
@@ -103,7 +94,7 @@ pub(crate) fn catch(kind: SignalKind) -> Result<unix::Signal, Error> {
 }
 
 /// Whether this process was started with SIGHUP ignored, as Linux tells; other systems do not.
-fn is_hangup_ignored() -> bool {
+pub(crate) fn is_hangup_ignored() -> bool {
     std::fs::read_to_string("/proc/self/status").is_ok_and(|status| ignores_hangup(&status))
 }
 

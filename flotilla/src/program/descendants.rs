@@ -1,0 +1,140 @@
+//! The processes that a child has started, also those that daemonized.
+//!
+//! On Linux this process becomes a subreaper: a process whose parent exits becomes its child instead of init's, so neither `setsid`
+//! nor a double fork takes it out of the tree in `/proc`. On other systems the tree is empty, and only the process group is known.
+
+use rustix::process::{Pid, WaitOptions, getpid, waitpid};
+use std::collections::{HashMap, HashSet};
+use std::fs;
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use tokio::process::Child;
+
+/// The children whose exit status tokio waits for. Like the list of children itself, it is the whole process's.
+static AWAITED: LazyLock<Mutex<HashSet<Pid>>> = LazyLock::new(Mutex::default);
+
+fn awaited() -> MutexGuard<'static, HashSet<Pid>> {
+    AWAITED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Keeps [`Descendants::reap`] from taking a child's exit status, until dropped. Create it before the next `await` after the spawn.
+pub(crate) struct AwaitedChild(Option<Pid>);
+
+impl AwaitedChild {
+    pub(crate) fn new(child: &Child) -> Self {
+        let pid = pid_of(child);
+        awaited().extend(pid);
+        Self(pid)
+    }
+}
+
+impl Drop for AwaitedChild {
+    fn drop(&mut self) {
+        awaited().retain(|pid| Some(*pid) != self.0);
+    }
+}
+
+/// The child's process id, until its exit status has been taken.
+pub(crate) fn pid_of(child: &Child) -> Option<Pid> {
+    child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw)
+}
+
+/// A process as `/proc/PID/stat` describes it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Process {
+    pub(super) pid: Pid,
+    pub(super) name: String,
+    parent: Pid,
+    pub(super) group: Option<Pid>,
+}
+
+/// See the module.
+pub(super) struct Descendants {
+    /// Children that are not the program's: a shell that ends in `exec flotilla` passes on its own.
+    unrelated: HashSet<Pid>,
+}
+
+impl Descendants {
+    /// Tracks the processes that are started from now on.
+    pub(super) fn track() -> Self {
+        #[cfg(target_os = "linux")]
+        if let Err(error) = rustix::process::set_child_subreaper(Some(getpid())) {
+            tracing::warn!(%error, "cannot become a subreaper: a program that daemonizes will not be noticed");
+        }
+        let children = processes().filter(|process| process.parent == getpid());
+        Self { unrelated: children.map(|child| child.pid).collect() }
+    }
+
+    /// Leaves `child`, and what it starts, out of the tree.
+    pub(super) fn exclude(&mut self, child: Pid) {
+        self.unrelated.insert(child);
+    }
+
+    /// Reaps the adopted children that have exited, and returns all remaining descendants.
+    pub(super) fn reap(&self) -> Vec<Process> {
+        loop {
+            let mut remaining = self.list();
+            let listed = remaining.len();
+            remaining.retain(|process| process.parent != getpid() || !try_reap(process.pid));
+            // One that was reaped may have forked after the list was read.
+            if listed == 0 || !remaining.is_empty() {
+                return remaining;
+            }
+        }
+    }
+
+    fn list(&self) -> Vec<Process> {
+        let mut by_parent: HashMap<Pid, Vec<Process>> = HashMap::new();
+        for process in processes() {
+            by_parent.entry(process.parent).or_default().push(process);
+        }
+        let mut pending = by_parent.remove(&getpid()).unwrap_or_default();
+        pending.retain(|child| !self.unrelated.contains(&child.pid));
+        let mut listed = Vec::new();
+        while let Some(process) = pending.pop() {
+            pending.extend(by_parent.remove(&process.pid).unwrap_or_default());
+            listed.push(process);
+        }
+        listed
+    }
+}
+
+/// Whether `child` has exited and is gone now.
+fn try_reap(child: Pid) -> bool {
+    !awaited().contains(&child) && !matches!(waitpid(Some(child), WaitOptions::NOHANG), Ok(None))
+}
+
+/// All processes that can be read. One that exits meanwhile is left out.
+fn processes() -> impl Iterator<Item = Process> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let numbered =
+        entries.filter(|entry| entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit));
+    numbered
+        .filter_map(|entry| parse_stat(&String::from_utf8_lossy(&fs::read(entry.path().join("stat")).ok()?)))
+}
+
+/// Reads `pid (name) state parent group …`, see proc_pid_stat(5). The name may contain anything.
+fn parse_stat(stat: &str) -> Option<Process> {
+    let to_pid = |text: &str| Pid::from_raw(text.parse::<i32>().ok().filter(|pid| *pid > 0)?);
+    let (pid, rest) = stat.split_once(" (")?;
+    let (name, rest) = rest.rsplit_once(") ")?;
+    let mut fields = rest.split(' ').skip(1);
+    let (parent, group) = (to_pid(fields.next()?)?, to_pid(fields.next()?));
+    Some(Process { pid: to_pid(pid)?, name: name.to_owned(), parent, group })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A process cannot pass for another's child by its name.
+    #[test]
+    fn names_do_not_shift_fields() {
+        let pid = |raw| Pid::from_raw(raw).unwrap();
+        let expected =
+            Process { pid: pid(42), name: "a) S 1 1 (".into(), parent: pid(7), group: Some(pid(9)) };
+        assert_eq!(parse_stat("42 (a) S 1 1 () S 7 9 9 0 -1"), Some(expected));
+        for malformed in ["", "42", "42 (a)", "42 (a) S", "1 (init) S 0 1", "42 (a) X -1 -1"] {
+            assert_eq!(parse_stat(malformed), None, "{malformed}");
+        }
+    }
+}
