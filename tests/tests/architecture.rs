@@ -44,7 +44,7 @@ const ALLOWED: [(&str, &[&str]); 38] = [
     ),
     ("service-recipes", &["flotilla-client"]),
     ("service-redis", &["flotilla-client", "service-bus", "service-host", "service-recipes"]),
-    ("service-registry", &["flotilla-client", "service-host", "service-recipes"]),
+    ("service-registry", &["flotilla-client", "service-host", "service-recipes", "tls"]),
     ("service-sample", &["flotilla-client", "service-host"]),
     (
         "service-scheduler",

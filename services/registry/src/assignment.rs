@@ -1,8 +1,8 @@
 //! Which checks this node runs. A change of the registry costs work for the checks that it touches, not for all.
 
 use crate::catalogue::Catalogue;
-use crate::check::Check;
 use crate::check_id::CheckId;
+use crate::check_options::Definition;
 use client::NodeId;
 use service_recipes::{MirrorCursor, draw};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ pub(crate) struct Assignment<H> {
     node: NodeId,
     cursor: MirrorCursor,
     checkers: BTreeSet<NodeId>,
-    running: BTreeMap<CheckId, (Check, H)>,
+    running: BTreeMap<CheckId, (Definition, H)>,
 }
 
 impl<H> Assignment<H> {
@@ -21,7 +21,11 @@ impl<H> Assignment<H> {
     }
 
     /// Starts and stops runners to match the catalogue.
-    pub(crate) fn update(&mut self, catalogue: &Catalogue, mut start: impl FnMut(&CheckId, &Check) -> H) {
+    pub(crate) fn update(
+        &mut self,
+        catalogue: &Catalogue,
+        mut start: impl FnMut(&CheckId, &Definition) -> H,
+    ) {
         for id in self.outdated(catalogue) {
             let is_own = owner(&id, &self.checkers) == Some(self.node);
             let wanted = is_own.then(|| catalogue.definition(&id)).flatten().filter(needs_runner);
@@ -48,7 +52,7 @@ impl<H> Assignment<H> {
 }
 
 /// A TTL check expires by its lease. It needs a runner only to remove its instance.
-fn needs_runner(check: &Check) -> bool {
+fn needs_runner(Definition { check, .. }: &Definition) -> bool {
     check.ttl_ms.is_none() || check.gone_after_ms.is_some()
 }
 

@@ -1,13 +1,14 @@
 //! The registry in a node's memory, for those who ask it all the time: behind by as long as news takes.
 
-use crate::check::{Check, Finding};
-use crate::check_id::CheckId;
-use crate::instance::{PREFIX, names, prefix};
-use crate::name_index::{NameIndex, NameKind, Target};
-use crate::program::{
-    CHECKERS, CHECKS, Gathering, Item, MACHINES, Machine, OF_MACHINE, Program, REPORTS, Snapshot, checks,
-    reports,
+use crate::check::Finding;
+use crate::check_id::{CheckId, Subject};
+use crate::check_options::Definition;
+use crate::keys::{
+    CHECKERS, CHECKS, MACHINES, OF_MACHINE, PREFIX, REPORTS, escape, instance_names, names, section_prefix,
+    service_prefixes,
 };
+use crate::name_index::{NameIndex, NameKind, Target};
+use crate::program::{Gathering, Item, Machine, Program, Snapshot};
 use client::{Client, Error, NodeId, Revision};
 use service_recipes::{Mirror, MirrorCursor, Mirrored};
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,17 +50,20 @@ impl Catalogue {
     /// [`Error::Rejected`] where nothing can have that name.
     pub fn programs(&self, service: &str) -> Result<Vec<Program>, Error> {
         let mut gathering = Gathering::default();
-        for prefix in [prefix(service)?, checks(service), reports(service)] {
-            self.mirror.each(&prefix, |key, item| gathering.add(key, &item.value, item.revision));
-        }
-        Ok(gathering.finish().programs)
+        service_prefixes(service)?.iter().for_each(|prefix| self.add(prefix, &mut gathering));
+        Ok(self.with_machine_checks(gathering).programs)
+    }
+
+    /// The registered service names that equal `name` but for letter case.
+    pub fn service_spellings(&self, name: &str) -> BTreeSet<String> {
+        self.index.lock().unwrap_or_else(PoisonError::into_inner).spellings(&self.mirror, name)
     }
 
     /// The machines that somebody has told of.
     pub fn machines(&self) -> BTreeMap<String, Machine> {
         let mut gathering = Gathering::default();
-        for prefix in [MACHINES, &checks(OF_MACHINE), &reports(OF_MACHINE)] {
-            self.mirror.each(prefix, |key, item| gathering.add(key, &item.value, item.revision));
+        for section in [MACHINES, CHECKS, REPORTS] {
+            self.add(&section_prefix(section, None), &mut gathering);
         }
         gathering.finish().machines
     }
@@ -68,18 +72,14 @@ impl Catalogue {
     /// list that is far less work than to take all.
     pub fn some(&self, is_meant: impl Fn(&str, Option<&str>) -> bool) -> Snapshot {
         let mut places = BTreeSet::new();
-        for (section, has_check) in [(PREFIX, false), (CHECKS, true)] {
-            self.mirror.each(section, |key, _| {
-                let Some((service, rest)) = names(section, key) else { return };
-                let (of, check) = match rest.split_once('/').filter(|_| has_check) {
-                    Some((of, check)) => (of, Some(check)),
-                    None => (rest, None),
-                };
-                if is_meant(of, check) {
-                    places.insert((service.to_owned(), of.to_owned()));
-                }
-            });
-        }
+        self.mirror.each(PREFIX, |key, _| {
+            let found = instance_names(key).filter(|(_, instance)| is_meant(instance, None));
+            places.extend(found.map(|(service, instance)| (Some(service), instance)));
+        });
+        self.mirror.each(CHECKS, |key, _| {
+            let found = CheckId::parse(key).filter(|id| is_meant(&id.target, Some(&id.name)));
+            places.extend(found.map(|id| (id.service, id.target)));
+        });
         self.gather(places)
     }
 
@@ -102,17 +102,30 @@ impl Catalogue {
     fn gather(&self, targets: impl IntoIterator<Item = Target>) -> Snapshot {
         let mut gathering = Gathering::default();
         for (service, of) in targets {
-            let program = format!("{PREFIX}{{{service}}}/{of}");
-            if let Some(item) = self.mirror.get_with_revision(&program) {
-                gathering.add(program.as_bytes(), &item.value, item.revision);
+            let subject =
+                service.as_ref().map_or(Subject::Machine(&of), |service| Subject::Program(service, &of));
+            let key = subject.key();
+            if let Some(item) = self.mirror.get_with_revision(&key) {
+                gathering.add(key.as_bytes(), &item.value, item.revision);
             }
-            for prefix in [checks(&service), reports(&service)] {
-                self.mirror.each(&format!("{prefix}{of}/"), |key, item| {
-                    gathering.add(key, &item.value, item.revision)
-                });
-            }
+            subject.check_prefixes().iter().for_each(|prefix| self.add(prefix, &mut gathering));
+        }
+        self.with_machine_checks(gathering)
+    }
+
+    /// Finishes `gathering` with the checks of the machines that its instances run on.
+    fn with_machine_checks(&self, mut gathering: Gathering) -> Snapshot {
+        for machine in gathering.machines_in_use() {
+            Subject::Machine(&machine)
+                .check_prefixes()
+                .iter()
+                .for_each(|prefix| self.add(prefix, &mut gathering));
         }
         gathering.finish()
+    }
+
+    fn add(&self, prefix: &str, gathering: &mut Gathering) {
+        self.mirror.each(prefix, |key, item| gathering.add(key, &item.value, item.revision));
     }
 
     /// All that is known.
@@ -127,9 +140,10 @@ impl Catalogue {
     pub fn changed_checks(&self, cursor: &mut MirrorCursor) -> Option<BTreeSet<CheckId>> {
         let mut changed = BTreeSet::new();
         for key in self.mirror.changed_keys(cursor)? {
-            match names(PREFIX, &key) {
+            match instance_names(&key) {
                 Some((service, instance)) => {
-                    changed.extend(self.check_ids_under(&format!("{}{instance}/", checks(service))));
+                    let [checks, _] = Subject::Program(&service, &instance).check_prefixes();
+                    changed.extend(self.check_ids_under(&checks));
                 }
                 None => changed.extend(CheckId::parse(&key)),
             }
@@ -139,6 +153,7 @@ impl Catalogue {
 
     /// Whether `service` or a machine may have changed after `cursor`, which moves past the changes.
     pub fn has_changed(&self, service: &str, cursor: &mut MirrorCursor) -> bool {
+        let service = escape(service);
         let is_relevant = |key: &Vec<u8>| {
             let owner =
                 [PREFIX, CHECKS, REPORTS, MACHINES].into_iter().find_map(|section| names(section, key));
@@ -165,9 +180,9 @@ impl Catalogue {
     }
 
     /// `None` if the check or its instance does not exist.
-    pub(crate) fn definition(&self, id: &CheckId) -> Option<Check> {
+    pub(crate) fn definition(&self, id: &CheckId) -> Option<Definition> {
         let Item::Check(stored) = self.mirror.get(&id.key())? else { return None };
-        id.instance_key().is_none_or(|key| self.mirror.get(&key).is_some()).then_some(stored.check)
+        id.instance_key().is_none_or(|key| self.mirror.get(&key).is_some()).then(|| Definition::of(&stored))
     }
 
     /// The result of a check, and the revision of its key.
@@ -245,6 +260,22 @@ pub(crate) mod tests {
         fixture.register("mail", "1");
         (0..5_000).for_each(|_| fixture.put("checkers/1", ""));
         agree(&fixture, 2);
+    }
+
+    /// A service is found in any letter case while it has an instance, and a name with a slash by its plain name.
+    #[test]
+    fn services_are_found_in_any_case() {
+        let mut fixture = Fixture::default();
+        for (service, instance) in [("Web", "1"), ("Web", "2"), ("web", "1"), ("web2", "1")] {
+            fixture.register(service, instance);
+        }
+        assert_eq!(fixture.catalogue.service_spellings("WEB"), ["Web".to_owned(), "web".to_owned()].into());
+        fixture.delete("services/{web}/1");
+        assert_eq!(fixture.catalogue.service_spellings("web"), ["Web".to_owned()].into());
+        fixture.register(&escape("/"), &escape("a/b"));
+        let found = fixture.catalogue.with_check_named("service:a/b");
+        assert_eq!((found.programs, found.machines.len()), (fixture.catalogue.programs("/").unwrap(), 0));
+        assert_eq!(fixture.catalogue.instances_named("a/b").programs.len(), 1);
     }
 
     /// A watcher of one service has no work when another service changes.

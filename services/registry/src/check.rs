@@ -1,8 +1,8 @@
 //! Whether a program is well: what is asked to find out, and what came of it.
 
-use crate::instance::refused;
+use crate::keys::refused;
 use client::Error;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,6 +12,9 @@ const INTERVAL_MS_MIN: u64 = 1_000;
 
 /// What is said of a check is no longer, in bytes.
 const OUTPUT_BYTES_MAX: usize = 4 << 10;
+
+/// The field of a check's `more` that holds its [`CheckOptions`](crate::CheckOptions).
+pub(crate) const OPTIONS_FIELD: &str = "options";
 
 /// Why a check is critical whose last report holds no longer.
 pub(crate) const SILENT: &str = "TTL expired";
@@ -112,9 +115,13 @@ pub struct Checked {
     /// What came of it last.
     #[serde(flatten)]
     pub finding: Finding,
-    /// What a door remembers beside it.
-    #[serde(skip)]
+    /// What a door remembers beside it. Only the [options](crate::CheckOptions) among these are serialized.
+    #[serde(flatten, serialize_with = "serialize_options")]
     pub more: Map<String, Value>,
+}
+
+fn serialize_options<S: Serializer>(more: &Map<String, Value>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(more.get(OPTIONS_FIELD).and_then(Value::as_object).into_iter().flatten())
 }
 
 /// What a check's key holds.

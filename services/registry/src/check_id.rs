@@ -1,7 +1,8 @@
 //! The identity of a check, and its keys.
 
-use crate::instance::{PREFIX, check as check_name, key, names};
-use crate::program::{CHECKS, OF_MACHINE, REPORTS, checks, reports};
+use crate::keys::{
+    CHECKS, MACHINES, OF_MACHINE, PREFIX, REPORTS, check_name, escape, names, section_prefix, unescape,
+};
 use client::Error;
 
 /// What is checked.
@@ -14,20 +15,38 @@ pub enum Subject<'a> {
 }
 
 impl Subject<'_> {
+    /// Refuses names that no key can hold.
+    pub(crate) fn validate(self) -> Result<(), Error> {
+        match self {
+            Self::Program(service, instance) => {
+                check_name("service", service).and_then(|()| check_name("instance", instance))
+            }
+            Self::Machine(machine) => check_name("machine", machine),
+        }
+    }
+
     /// The keys of a check, and of its last report.
     pub(crate) fn keys(self, check: &str) -> Result<(String, String), Error> {
-        let (service, of) = match self {
-            Self::Program(service, instance) => {
-                key(service, instance)?;
-                (service, instance)
-            }
-            Self::Machine(machine) => {
-                check_name("machine", machine)?;
-                (OF_MACHINE, machine)
-            }
-        };
+        self.validate()?;
         check_name("check", check)?;
-        Ok((format!("{}{of}/{check}", checks(service)), format!("{}{of}/{check}", reports(service))))
+        Ok(self.check_prefixes().map(|prefix| prefix + &escape(check)).into())
+    }
+
+    /// The key of the instance or machine itself.
+    pub(crate) fn key(self) -> String {
+        self.key_in(if matches!(self, Self::Program(..)) { PREFIX } else { MACHINES })
+    }
+
+    /// The prefixes of its checks and of their reports.
+    pub(crate) fn check_prefixes(self) -> [String; 2] {
+        [CHECKS, REPORTS].map(|section| self.key_in(section) + "/")
+    }
+
+    fn key_in(self, section: &str) -> String {
+        match self {
+            Self::Program(service, instance) => section_prefix(section, Some(service)) + &escape(instance),
+            Self::Machine(machine) => section_prefix(section, None) + &escape(machine),
+        }
     }
 }
 
@@ -65,26 +84,21 @@ impl CheckId {
     pub(crate) fn parse(key: &[u8]) -> Option<Self> {
         let (service, rest) = names(CHECKS, key).or_else(|| names(REPORTS, key))?;
         let (target, name) = rest.split_once('/')?;
-        let service = (service != OF_MACHINE).then(|| service.to_owned());
-        Some(Self { service, target: target.to_owned(), name: name.to_owned() })
+        let service = (service != OF_MACHINE).then(|| unescape(service));
+        Some(Self { service, target: unescape(target), name: unescape(name) })
     }
 
     pub(crate) fn key(&self) -> String {
-        format!("{}{}/{}", checks(self.key_service()), self.target, self.name)
+        format!("{}/{}", self.subject().key_in(CHECKS), escape(&self.name))
     }
 
     /// The key that exists while the last report of a TTL check is valid.
     pub(crate) fn report_key(&self) -> String {
-        format!("{}{}/{}", reports(self.key_service()), self.target, self.name)
+        format!("{}/{}", self.subject().key_in(REPORTS), escape(&self.name))
     }
 
     /// The key of the checked instance; `None` for a machine.
     pub(crate) fn instance_key(&self) -> Option<String> {
-        Some(format!("{PREFIX}{{{}}}/{}", self.service.as_ref()?, self.target))
-    }
-
-    /// The service name in this check's keys.
-    pub(crate) fn key_service(&self) -> &str {
-        self.service.as_deref().unwrap_or(OF_MACHINE)
+        self.service.as_ref().map(|_| self.subject().key())
     }
 }

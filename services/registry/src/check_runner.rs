@@ -4,8 +4,9 @@
 //! this node held before the probe, so that neither a stale catalogue nor a pause leads to a wrong write.
 
 use crate::catalogue::Catalogue;
-use crate::check::{Check, Finding, Status};
+use crate::check::{Finding, Status};
 use crate::check_id::CheckId;
+use crate::check_options::{Definition, Streak};
 use crate::check_state::CheckState;
 use crate::probe::Prober;
 use crate::registry::Registry;
@@ -32,7 +33,8 @@ pub(crate) struct RunnerContext {
 pub(crate) struct CheckRunner {
     context: RunnerContext,
     id: CheckId,
-    check: Check,
+    definition: Definition,
+    streak: Streak,
     /// The newest result that this runner has seen in the catalogue or the cluster, and the revision of its key.
     known: (Finding, Revision),
     /// The start of the critical period as the previous round saw it. A removal needs two rounds that agree, so that reports
@@ -41,8 +43,9 @@ pub(crate) struct CheckRunner {
 }
 
 impl CheckRunner {
-    pub(crate) fn new(context: RunnerContext, id: CheckId, check: Check) -> Self {
-        Self { context, id, check, known: (Finding::default(), Revision(0)), critical_since_ms: None }
+    pub(crate) fn new(context: RunnerContext, id: CheckId, definition: Definition) -> Self {
+        let known = (Finding::default(), Revision(0));
+        Self { context, id, definition, streak: Streak::default(), known, critical_since_ms: None }
     }
 
     /// Runs until this node stops being a checker.
@@ -52,8 +55,8 @@ impl CheckRunner {
                 tracing::warn!(check = ?self.id, %error, "cannot store the result of a check; retrying");
                 false
             });
-            sleep(if is_complete { Duration::from_millis(self.check.interval_ms) } else { RETRY_DELAY })
-                .await;
+            let interval = Duration::from_millis(self.definition.check.interval_ms);
+            sleep(if is_complete { interval } else { RETRY_DELAY }).await;
         }
     }
 
@@ -65,9 +68,12 @@ impl CheckRunner {
         if cached.1 > self.known.1 {
             self.known = cached;
         }
-        let probed = self.context.prober.ask(&self.check).await;
+        let Definition { check, options } = &self.definition;
+        let probed = self.context.prober.probe(check, options).await;
+        let probed = probed.and_then(|probed| self.streak.count(probed, self.known.0.status, options));
+        let probed = probed.map(|finding| options.truncate(finding));
         let status = probed.as_ref().map_or(cached_status, |finding| finding.status);
-        let gone_after_ms = self.check.gone_after_ms.filter(|_| status == Status::Critical);
+        let gone_after_ms = check.gone_after_ms.filter(|_| status == Status::Critical);
         let gone_after_ms = gone_after_ms.filter(|_| self.id.service.is_some());
         if let Some(finding) = probed.filter(|finding| *finding != self.known.0)
             && !self.store(finding, fence).await?
@@ -132,7 +138,7 @@ impl CheckRunner {
         let (Some((stored, revision)), Some(finding)) = (&state.stored, state.finding()) else {
             return Ok(None);
         };
-        if stored.check != self.check {
+        if Definition::of(stored) != self.definition {
             return Ok(None);
         }
         self.known = (finding, *revision);

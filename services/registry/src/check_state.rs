@@ -3,7 +3,7 @@
 //! A [`Catalogue`](crate::Catalogue) may be arbitrarily far behind, and a node may pause between a read and a write. Whatever
 //! removes something because of a check therefore reads a [`CheckState`] and [guards](CheckState::guard) its write with it.
 
-use crate::check::{CriticalSince, Finding, Status, Stored};
+use crate::check::{Check, CriticalSince, Finding, Status, Stored};
 use crate::check_id::CheckId;
 use crate::instance::Entry;
 use crate::registry::Registry;
@@ -28,6 +28,11 @@ impl CheckState {
     pub fn finding(&self) -> Option<Finding> {
         let (stored, _) = self.stored.as_ref().filter(|_| self.has_subject())?;
         Some(stored.current_finding(self.is_reported))
+    }
+
+    /// What is probed; `None` if the check does not exist.
+    pub fn check(&self) -> Option<&Check> {
+        self.stored.as_ref().map(|(stored, _)| &stored.check)
     }
 
     /// What an endpoint stores beside the checked instance, as [`Program::more`](crate::Program::more).
@@ -112,10 +117,10 @@ impl Registry {
         let CheckId { service: Some(service), target, .. } = &state.id else { return Ok(false) };
         let is_critical = state.finding().is_some_and(|finding| finding.status == Status::Critical);
         assert!(is_critical, "only a critical check removes its instance");
-        let removal = self.client.transaction().delete(crate::instance::key(service, target)?);
+        let removal = self.client.transaction().delete(crate::keys::key(service, target)?);
         let is_removed = commit(state, removal.delete(state.id.key()), fence).await?;
         if is_removed {
-            self.remove_checks(service, target).await?;
+            self.remove_checks(state.id.subject()).await?;
         }
         Ok(is_removed)
     }

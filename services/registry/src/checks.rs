@@ -1,13 +1,15 @@
 //! The checks of programs and machines in the registry: how they come, what is found, and how they go.
 
+use crate::SPACE;
 use crate::check::{Check, Finding, Status, Stored};
 use crate::check_id::{CheckId, Subject};
-use crate::check_state::CheckState;
-use crate::instance::{Entry, check as check_name, key, refused};
-use crate::program::{MACHINES, OF_MACHINE, checks, reports};
-use crate::registry::{RETRY_PAUSE, Registry};
+use crate::check_options::CheckOptions;
+use crate::instance::Entry;
+use crate::keys::refused;
+use crate::registry::{RETRY_PAUSE, Registry, is_committed};
 use client::{Client, Code, Error, Expect, LeaseId, Transaction, Value};
 use serde_json::Map;
+use service_host::found_space;
 use tokio::time::sleep;
 
 /// No program has more checks.
@@ -16,9 +18,57 @@ const CHECKS_MAX: usize = 64;
 /// One transaction removes at most this many keys.
 const REMOVAL_KEYS_MAX: usize = 512;
 
+/// A check to register together with its instance.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct CheckSpec {
+    /// Its name among the instance's checks.
+    pub name: String,
+    /// What is probed.
+    pub check: Check,
+    /// Its result until the first probe or report.
+    pub finding: Finding,
+    /// Its [options](CheckOptions::to_fields), and what an endpoint stores beside it.
+    pub more: Map<String, serde_json::Value>,
+}
+
+impl CheckSpec {
+    /// A check with these fields.
+    pub fn new(name: String, check: Check, finding: Finding, more: Map<String, serde_json::Value>) -> Self {
+        Self { name, check, finding, more }
+    }
+
+    /// Refuses a check that `subject` cannot have, without a write.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`], with the field and its value.
+    pub fn validate(&self, subject: Subject<'_>) -> Result<(), Error> {
+        subject.keys(&self.name)?;
+        self.check.validate()?;
+        CheckOptions::from_fields(&self.more).validate(&self.check)
+    }
+}
+
+pub(crate) fn validate_checks(subject: Subject<'_>, checks: &[CheckSpec]) -> Result<(), Error> {
+    if checks.len() > CHECKS_MAX {
+        return Err(too_many_checks());
+    }
+    for (at, spec) in checks.iter().enumerate() {
+        spec.validate(subject)?;
+        if checks[..at].iter().any(|earlier| earlier.name == spec.name) {
+            return Err(refused(format!("two checks have the same ID: {:?}", spec.name)));
+        }
+    }
+    Ok(())
+}
+
+fn too_many_checks() -> Error {
+    refused(format!("a program has at most {CHECKS_MAX} checks"))
+}
+
 impl Registry {
-    /// Has something be checked from now on, and by that name no other way. Until the first check, it is as `finding` says.
-    /// False where the program is not registered.
+    /// Has something be checked from now on, and by that name no other way. Until the first check, it is as `finding` says; an
+    /// equal check that exists keeps its result. False where the program is not registered.
     ///
     /// # Errors
     /// [`Error::Rejected`] for a check that cannot be made; as [`Client::put`] else.
@@ -30,10 +80,12 @@ impl Registry {
         finding: Finding,
         more: Map<String, serde_json::Value>,
     ) -> Result<bool, Error> {
-        self.put_check(subject, name, check, more, |_| finding.clone()).await
+        let spec = CheckSpec::new(name.to_owned(), check.clone(), finding, more);
+        self.put_check(subject, &spec, |stored| stored.check == *check).await
     }
 
-    /// Like [`check`](Self::check), but an equal check that exists keeps its current result.
+    /// Like [`check`](Self::check), but an existing check of that name keeps its result even if its definition changes, as in
+    /// Consul.
     ///
     /// # Errors
     /// As [`check`](Self::check).
@@ -45,50 +97,90 @@ impl Registry {
         finding: Finding,
         more: Map<String, serde_json::Value>,
     ) -> Result<bool, Error> {
-        self.put_check(subject, name, check, more, |state| {
-            let is_equal = state.stored.as_ref().is_some_and(|(stored, _)| stored.check == *check);
-            state.finding().filter(|_| is_equal).unwrap_or_else(|| finding.clone())
-        })
-        .await
+        self.put_check(subject, &CheckSpec::new(name.to_owned(), check.clone(), finding, more), |_| true)
+            .await
     }
 
     async fn put_check(
         &self,
         subject: Subject<'_>,
-        name: &str,
-        check: &Check,
-        more: Map<String, serde_json::Value>,
-        first_finding: impl Fn(&CheckState) -> Finding,
+        spec: &CheckSpec,
+        keeps_result: impl Fn(&Stored) -> bool,
     ) -> Result<bool, Error> {
-        check.validate()?;
-        let (key, report) = subject.keys(name)?;
+        spec.validate(subject)?;
+        let (key, report) = subject.keys(&spec.name)?;
+        if let Subject::Machine(_) = subject {
+            self.ensure_space(&key).await?;
+        }
         loop {
-            let state = self.check_state(&CheckId::new(subject, name)).await?;
+            let write = self.owner_guard(subject).await?;
+            let state = self.check_state(&CheckId::new(subject, &spec.name)).await?;
             if !state.has_subject() {
                 return Ok(false);
             }
-            if let (Subject::Program(service, instance), None) = (subject, &state.stored)
-                && self.records(&format!("{}{instance}/", checks(service))).await?.len() >= CHECKS_MAX
-            {
-                return Err(refused(format!("a program has at most {CHECKS_MAX} checks")));
+            let (before, [checks, _]) =
+                (state.stored.as_ref().map(|found| &found.0), subject.check_prefixes());
+            let is_added = before.is_none() && state.instance.is_some();
+            if is_added && self.records(&checks).await?.len() >= CHECKS_MAX {
+                return Err(too_many_checks());
             }
-            let finding = first_finding(&state);
-            let lease = self.report_lease(&key, check, &finding, 0).await?;
-            let stored = Stored {
-                check: check.clone(),
-                finding,
-                tie: state.instance.as_ref().map_or(0, |(entry, _)| entry.lease),
-                report: lease.map_or(0, |lease| lease.0),
-                more: more.clone(),
-                critical_since: None,
-            };
-            match stored.put(state.guard(self.client.transaction()), &key, &report).commit().await {
-                Ok(written) if written.held => return Ok(true),
-                // The program has changed meanwhile, or gone: look again.
-                Ok(_) | Err(Error::Rejected { code: Code::LeaseEnded, .. }) => {}
-                Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
-                Err(error) => return Err(error),
+            let kept = state.finding().filter(|_| before.is_some_and(&keeps_result));
+            let tie = state.instance.as_ref().map_or(0, |(entry, _)| entry.lease);
+            let report_before = before.filter(|before| before.check.ttl_ms == spec.check.ttl_ms);
+            let stored =
+                self.new_stored(&key, spec, kept, tie, report_before.map_or(0, |it| it.report)).await?;
+            if before == Some(&stored) || is_committed(stored.put(state.guard(write), &key, &report)).await? {
+                return Ok(true);
             }
+        }
+    }
+
+    /// Adds the checks of a new instance, whose lease is `tie`, to the write that creates it.
+    pub(crate) async fn put_first_checks(
+        &self,
+        mut write: Transaction,
+        subject: Subject<'_>,
+        checks: &[CheckSpec],
+        tie: u64,
+    ) -> Result<Transaction, Error> {
+        for spec in checks {
+            let (key, report) = subject.keys(&spec.name)?;
+            write = self.new_stored(&key, spec, None, tie, 0).await?.put(write, &key, &report);
+        }
+        Ok(write)
+    }
+
+    /// The value of a check's key, with the `kept` result or else the initial one. This starts or renews a TTL.
+    async fn new_stored(
+        &self,
+        key: &str,
+        CheckSpec { check, finding, more, .. }: &CheckSpec,
+        kept: Option<Finding>,
+        tie: u64,
+        report_before: u64,
+    ) -> Result<Stored, Error> {
+        let finding = CheckOptions::from_fields(more).truncate(kept.unwrap_or_else(|| finding.clone()));
+        let report = self.report_lease(key, check, &finding, report_before).await?.map_or(0, |lease| lease.0);
+        Ok(Stored { check: check.clone(), finding, tie, report, more: more.clone(), critical_since: None })
+    }
+
+    /// A transaction that commits only while `subject` belongs to this handle's owner. A handle without an owner may write the
+    /// checks of any instance, as operators and monitors do.
+    async fn owner_guard(&self, subject: Subject<'_>) -> Result<Transaction, Error> {
+        let write = self.client.transaction();
+        if self.owner.is_none() || matches!(subject, Subject::Machine(_)) {
+            return Ok(write);
+        }
+        let found = self.get(&subject.key()).await?;
+        self.require_owner(found.as_ref())?;
+        Ok(write.when(subject.key(), Value::unchanged(found.as_ref())))
+    }
+
+    /// Creates the registry's space if a machine is the first thing to be written.
+    async fn ensure_space(&self, key: &str) -> Result<(), Error> {
+        match self.client.get(key).await {
+            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => found_space(&self.client, SPACE).await,
+            found => found.map(drop),
         }
     }
 
@@ -99,21 +191,20 @@ impl Registry {
     pub async fn report(&self, subject: Subject<'_>, name: &str, finding: &Finding) -> Result<bool, Error> {
         let (key, report) = subject.keys(name)?;
         loop {
+            let write = self.owner_guard(subject).await?;
             let Some(found) = self.client.get(&key).await? else { return Ok(false) };
             let Some(mut stored) = read(&found) else { return Ok(false) };
-            let lease = self.report_lease(&key, &stored.check, finding, stored.report).await?;
+            let finding = CheckOptions::from_fields(&stored.more).truncate(finding.clone());
+            let lease = self.report_lease(&key, &stored.check, &finding, stored.report).await?;
             let lease = lease.map_or(0, |lease| lease.0);
-            if stored.finding == *finding && stored.report == lease {
+            if stored.finding == finding && stored.report == lease {
                 return Ok(true);
             }
-            stored.set_finding(finding.clone());
+            stored.set_finding(finding);
             stored.report = lease;
-            let write = self.client.transaction().when(&key, Value::unchanged(Some(&found)));
-            match stored.put(write, &key, &report).commit().await {
-                Ok(written) if written.held => return Ok(true),
-                Ok(_) | Err(Error::Rejected { code: Code::LeaseEnded, .. }) => {}
-                Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
-                Err(error) => return Err(error),
+            let write = write.when(&key, Value::unchanged(Some(&found)));
+            if is_committed(stored.put(write, &key, &report)).await? {
+                return Ok(true);
             }
         }
     }
@@ -145,7 +236,8 @@ impl Registry {
     /// As [`Client::delete`].
     pub async fn remove_check(&self, subject: Subject<'_>, name: &str) -> Result<bool, Error> {
         let (key, report) = subject.keys(name)?;
-        let removal = self.client.transaction().when(&key, Expect::Present).delete(&key).delete(&report);
+        let removal =
+            self.owner_guard(subject).await?.when(&key, Expect::Present).delete(&key).delete(&report);
         match removal.commit().await {
             Ok(removed) => Ok(removed.held),
             Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(false),
@@ -154,11 +246,10 @@ impl Registry {
     }
 
     /// Removes the checks of an instance or machine that was removed, unless it has been registered again.
-    pub(crate) async fn remove_checks(&self, service: &str, instance: &str) -> Result<(), Error> {
-        let subject = if service == OF_MACHINE { machine(instance)? } else { key(service, instance)? };
-        for prefix in [checks(service), reports(service)] {
-            for records in self.records(&format!("{prefix}{instance}/")).await?.chunks(REMOVAL_KEYS_MAX) {
-                let removal = self.client.transaction().when(&subject, Expect::Absent);
+    pub(crate) async fn remove_checks(&self, subject: Subject<'_>) -> Result<(), Error> {
+        for prefix in subject.check_prefixes() {
+            for records in self.records(&prefix).await?.chunks(REMOVAL_KEYS_MAX) {
+                let removal = self.client.transaction().when(subject.key(), Expect::Absent);
                 let removal = records.iter().fold(removal, |removal, record| removal.delete(&record.key));
                 while let Err(error) = removal.clone().commit().await {
                     let Error::Indeterminate { .. } = error else { return Err(error) };
@@ -170,8 +261,9 @@ impl Registry {
     }
 
     /// Has the checks of a program go with the lease that it has come to have.
-    pub(crate) async fn tie_checks(&self, service: &str, instance: &str) -> Result<(), Error> {
-        let records = self.records(&format!("{}{instance}/", checks(service))).await?;
+    pub(crate) async fn tie_checks(&self, subject: Subject<'_>) -> Result<(), Error> {
+        let [checks, _] = subject.check_prefixes();
+        let records = self.records(&checks).await?;
         for id in records.iter().filter_map(|record| CheckId::parse(&record.key)) {
             loop {
                 let state = self.check_state(&id).await?;
@@ -197,7 +289,9 @@ impl Registry {
     /// As [`Client::put`].
     pub async fn set_machine(&self, name: &str, more: &Map<String, serde_json::Value>) -> Result<(), Error> {
         let value = serde_json::to_vec(more).expect("JSON can be written");
-        self.client.put(machine(name)?, value).await.map(drop)
+        let key = machine(name)?;
+        self.ensure_space(&key).await?;
+        self.client.put(key, value).await.map(drop)
     }
 
     /// What [`set_machine`](Self::set_machine) has stored for a machine.
@@ -205,11 +299,8 @@ impl Registry {
     /// # Errors
     /// As [`Client::get`].
     pub async fn machine_fields(&self, name: &str) -> Result<Option<Map<String, serde_json::Value>>, Error> {
-        match self.client.get(machine_key(name)).await {
-            Ok(found) => Ok(found.and_then(|found| serde_json::from_slice(&found.bytes).ok())),
-            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
+        let found = self.get(&Subject::Machine(name).key()).await?;
+        Ok(found.and_then(|found| serde_json::from_slice(&found.bytes).ok()))
     }
 
     /// Forgets a machine and its own checks.
@@ -218,23 +309,19 @@ impl Registry {
     /// As [`Client::delete`].
     pub async fn remove_machine(&self, name: &str) -> Result<(), Error> {
         gone(&self.client, machine(name)?.as_bytes()).await?;
-        self.remove_checks(OF_MACHINE, name).await
+        self.remove_checks(Subject::Machine(name)).await
     }
 }
 
 fn machine(name: &str) -> Result<String, Error> {
-    check_name("machine", name)?;
-    Ok(machine_key(name))
-}
-
-fn machine_key(name: &str) -> String {
-    format!("{MACHINES}{{{OF_MACHINE}}}/{name}")
+    Subject::Machine(name).validate()?;
+    Ok(Subject::Machine(name).key())
 }
 
 /// Removes a key, where it is there.
 async fn gone(client: &Client, key: &[u8]) -> Result<(), Error> {
     match client.delete(key).await {
-        Ok(_) | Err(Error::NotFound) => Ok(()),
+        Ok(_) | Err(Error::NotFound | Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(()),
         Err(error) => Err(error),
     }
 }

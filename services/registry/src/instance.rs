@@ -1,18 +1,14 @@
 //! One program that serves something: what it says of itself, and how that stands in a key.
 
-use client::{Code, Error, Record};
+use crate::keys::{instance_names, refused};
+use crate::machine::without_brackets;
+use client::{Error, Record};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// No name of a service or an instance is longer, in bytes.
-const NAME_BYTES_MAX: usize = 255;
-
 /// For how long a program that is not heard from counts as there, unless it says otherwise, in ms.
 const TTL_MS_DEFAULT: u64 = 30_000;
-
-/// Every registration's key begins so.
-pub(crate) const PREFIX: &str = "services/";
 
 /// What a program says of itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +51,16 @@ pub(crate) struct Entry {
     /// What a door remembers beside it, for callers who speak another protocol.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub(crate) more: Map<String, Value>,
+    /// See [`Registry::with_owner`](crate::Registry::with_owner).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) owner: Option<String>,
+}
+
+impl Entry {
+    /// `None` for a key that holds something else.
+    pub(crate) fn parse(found: &client::Value) -> Option<Self> {
+        serde_json::from_slice(&found.bytes).ok()
+    }
 }
 
 impl Registration {
@@ -66,26 +72,29 @@ impl Registration {
         if self.port == 0 {
             return Err(refused("port must be 1 to 65535: 0".to_owned()));
         }
-        self.check_words()
-    }
-
-    /// The same, but that it may serve at no port.
-    pub(crate) fn check_words(&self) -> Result<(), Error> {
-        let is_odd = |letter: char| letter.is_control() || letter.is_whitespace();
-        let is_word = |text: &str| !text.is_empty() && !text.contains(is_odd);
-        if !is_word(&self.address) {
-            return Err(refused(format!("address must be an IP address or a name: {:?}", self.address)));
-        }
+        self.check_address()?;
         match self.tags.iter().find(|tag| !is_word(tag)) {
             Some(tag) => Err(refused(format!("a tag must be a word: {tag:?}"))),
             None => Ok(()),
         }
     }
 
+    pub(crate) fn check_address(&self) -> Result<(), Error> {
+        match is_word(&self.address) {
+            true => Ok(()),
+            false => Err(refused(format!("address must be an IP address or a name: {:?}", self.address))),
+        }
+    }
+
+    /// The same with an IPv6 address out of its brackets.
+    pub(crate) fn normalized(self) -> Self {
+        Self { address: without_brackets(&self.address).to_owned(), ..self }
+    }
+
     /// Where it is reached, as `10.0.0.7:80` or `[::1]:80`.
     pub fn endpoint(&self) -> String {
         match self.address.contains(':') {
-            true => format!("[{}]:{}", self.address, self.port),
+            true => format!("[{}]:{}", without_brackets(&self.address), self.port),
             false => format!("{}:{}", self.address, self.port),
         }
     }
@@ -95,37 +104,16 @@ fn ttl_ms_default() -> u64 {
     TTL_MS_DEFAULT
 }
 
-/// Under what all instances of a service are: its name is in braces, so that one shard has them all, and a list of them is of one
-/// moment.
-///
-/// # Errors
-/// [`Code::BadRequest`] where the name cannot be one.
-pub(crate) fn prefix(service: &str) -> Result<String, Error> {
-    check("service", service)?;
-    Ok(format!("{PREFIX}{{{service}}}/"))
+fn is_word(text: &str) -> bool {
+    !text.is_empty() && !text.contains(|letter: char| letter.is_control() || letter.is_whitespace())
 }
 
-/// An instance's key.
-///
-/// # Errors
-/// As [`prefix`].
-pub(crate) fn key(service: &str, instance: &str) -> Result<String, Error> {
-    check("instance", instance)?;
-    Ok(prefix(service)? + instance)
-}
-
-pub(crate) fn check(what: &str, name: &str) -> Result<(), Error> {
-    let is_odd = |letter: char| letter.is_control() || matches!(letter, '/' | '{' | '}');
-    if (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(is_odd) {
-        return Ok(());
+/// Refuses control characters in a name that comes by the registry's own API.
+pub(crate) fn check_printable(what: &str, name: &str) -> Result<(), Error> {
+    match name.contains(char::is_control) {
+        true => Err(refused(format!("the name of the {what} must have no control characters: {name:?}"))),
+        false => Ok(()),
     }
-    Err(refused(format!(
-        "the name of the {what} must be 1 to {NAME_BYTES_MAX} bytes without / {{ }}: {name:?}"
-    )))
-}
-
-pub(crate) fn refused(message: String) -> Error {
-    Error::Rejected { code: Code::BadRequest, message }
 }
 
 impl Instance {
@@ -136,30 +124,24 @@ impl Instance {
 
     /// The instance whose key this is, and what doors remember beside it.
     pub(crate) fn named(key: &[u8], entry: Entry) -> Option<(Self, Map<String, Value>)> {
-        let (service, instance) = names(PREFIX, key)?;
-        let Entry { registration, lease, more } = entry;
-        let (service, instance) = (service.to_owned(), instance.to_owned());
-        Some((Self { service, instance, registration, lease }, more))
+        let (service, instance) = instance_names(key)?;
+        let Entry { registration, lease, more, .. } = entry;
+        Some((Self { service, instance, registration: registration.normalized(), lease }, more))
     }
-}
-
-/// What stands in a key behind its prefix: a service's name, and the rest.
-pub(crate) fn names<'a>(prefix: &str, key: &'a [u8]) -> Option<(&'a str, &'a str)> {
-    let name = std::str::from_utf8(key).ok()?;
-    name.strip_prefix(prefix)?.strip_prefix('{')?.split_once("}/")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Names that would lead to other keys are refused, and said.
+    /// An IPv6 address is read without brackets and has one pair in an endpoint, however it was stored.
     #[test]
-    fn names_are_checked() {
-        assert_eq!(key("web", "10.0.0.7:80").unwrap(), "services/{web}/10.0.0.7:80");
-        for bad in ["", "a/b", "{a}", "a\n", &"x".repeat(256)] {
-            assert!(key(bad, "1").unwrap_err().to_string().contains("service"), "{bad:?}");
-            assert!(key("web", bad).unwrap_err().to_string().contains("instance"), "{bad:?}");
+    fn brackets_are_optional() {
+        for address in ["::1", "[::1]"] {
+            let entry = serde_json::json!({"registration": {"address": address, "port": 80}, "lease": 0});
+            let entry: Entry = serde_json::from_value(entry).unwrap();
+            assert_eq!(entry.registration.endpoint(), "[::1]:80");
+            assert_eq!(Instance::named(b"services/{web}/1", entry).unwrap().0.registration.address, "::1");
         }
     }
 

@@ -7,25 +7,33 @@ mod assignment;
 mod catalogue;
 mod check;
 mod check_id;
+mod check_options;
 mod check_runner;
 mod check_state;
 mod checking;
 mod checks;
 mod instance;
+mod keys;
+mod machine;
 mod name_index;
 mod probe;
+mod probe_tls;
 mod program;
+mod registration;
 mod registry;
 mod routes;
 
 pub use catalogue::Catalogue;
 pub use check::{Check, Checked, Finding, Status};
 pub use check_id::{CheckId, Subject};
+pub use check_options::CheckOptions;
 pub use check_state::CheckState;
+pub use checks::CheckSpec;
 pub use instance::{Instance, Registration};
+pub use machine::{MACHINE_FIELD, machine_at, machine_host, without_brackets};
 pub use probe::Prober;
 pub use program::{Machine, Program, Snapshot};
-pub use registry::Registry;
+pub use registry::{Registry, is_owner_conflict};
 pub use service_recipes::MirrorCursor;
 
 use client::Client;
@@ -91,7 +99,7 @@ async fn tell(client: Client, words: Vec<String>) -> Result<String, Failure> {
     Ok(text)
 }
 
-/// Registration refuses control characters, but a key that was written directly may hold them.
+/// Names that come by Consul's API may hold control characters.
 fn escape_controls(text: &str) -> String {
     let escape = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
     text.chars().map(escape).collect()

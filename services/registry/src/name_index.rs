@@ -1,19 +1,21 @@
 //! Finds instances and checks in a catalogue by their own names, without their service's.
 
 use crate::check_id::CheckId;
-use crate::instance::{PREFIX, names};
-use crate::program::{CHECKS, Item};
+use crate::keys::{CHECKS, instance_names};
+use crate::program::Item;
 use service_recipes::{Mirror, MirrorCursor};
 use std::collections::BTreeSet;
 
-/// The service, as it stands in keys, and the name of an instance or a machine.
-pub(crate) type Target = (String, String);
+/// The service and the name of an instance, or no service and the name of a machine.
+pub(crate) type Target = (Option<String>, String);
 
 /// What a name is the name of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum NameKind {
     Instance,
     Check,
+    /// A service, by its name in lower case.
+    Service,
 }
 
 /// See the module. It catches up with the mirror at each lookup.
@@ -31,26 +33,42 @@ impl NameIndex {
         from.take_while(|entry| entry.0 == kind && entry.1 == name).map(|entry| entry.2.clone()).collect()
     }
 
+    /// The services whose name is `name` in any letter case. The cost does not depend on their number of instances.
+    pub(crate) fn spellings(&mut self, mirror: &Mirror<Item>, name: &str) -> BTreeSet<String> {
+        self.catch_up(mirror);
+        let mut spellings = BTreeSet::new();
+        let mut from = (NameKind::Service, name.to_lowercase(), Target::default());
+        while let Some((kind, name, (Some(service), _))) = self.entries.range(&from..).next()
+            && (*kind, name) == (from.0, &from.1)
+        {
+            spellings.insert(service.clone());
+            // The least name after this one.
+            from.2.0 = Some(format!("{service}\0"));
+        }
+        spellings
+    }
+
     fn catch_up(&mut self, mirror: &Mirror<Item>) {
         let Some(keys) = mirror.changed_keys(&mut self.cursor) else {
             self.entries.clear();
-            return mirror.each("", |key, _| self.entries.extend(entry(key)));
+            return mirror.each("", |key, _| self.entries.extend(entries(key)));
         };
-        for (entry, key) in keys.iter().filter_map(|key| Some((entry(key)?, std::str::from_utf8(key).ok()?)))
-        {
-            match mirror.get(key) {
-                Some(_) => self.entries.insert(entry),
-                None => self.entries.remove(&entry),
-            };
+        for key in keys.iter().filter_map(|key| std::str::from_utf8(key).ok()) {
+            for entry in entries(key.as_bytes()) {
+                match mirror.get(key) {
+                    Some(_) => self.entries.insert(entry),
+                    None => self.entries.remove(&entry),
+                };
+            }
         }
     }
 }
 
-fn entry(key: &[u8]) -> Option<(NameKind, String, Target)> {
-    if let Some((service, instance)) = names(PREFIX, key) {
-        return Some((NameKind::Instance, instance.to_owned(), (service.to_owned(), instance.to_owned())));
+fn entries(key: &[u8]) -> Vec<(NameKind, String, Target)> {
+    if let Some((service, instance)) = instance_names(key) {
+        let (lower_case, target) = (service.to_lowercase(), (Some(service), instance.clone()));
+        return vec![(NameKind::Instance, instance, target.clone()), (NameKind::Service, lower_case, target)];
     }
-    let id = CheckId::parse(key).filter(|_| key.starts_with(CHECKS.as_bytes()))?;
-    let service = id.key_service().to_owned();
-    Some((NameKind::Check, id.name, (service, id.target)))
+    let check = CheckId::parse(key).filter(|_| key.starts_with(CHECKS.as_bytes()));
+    Vec::from_iter(check.map(|id| (NameKind::Check, id.name, (id.service, id.target))))
 }

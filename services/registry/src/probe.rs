@@ -1,13 +1,24 @@
 //! One look at whether something is well: by HTTP, or by whether it takes a connection.
+//!
+//! Every probe opens a new connection. A server may close an idle one just as the next request arrives, which says nothing about
+//! its health; and an old connection may still work while the server accepts no new ones.
 
 use crate::check::{Check, Finding, Status};
-use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
-use reqwest::{Method, StatusCode};
+use crate::check_options::CheckOptions;
+use crate::machine::without_brackets;
+use crate::probe_tls::client_config;
+use reqwest::header::{CONNECTION, HOST, HeaderMap, HeaderName, HeaderValue};
+use reqwest::redirect::Policy;
+use reqwest::{ClientBuilder, Method, StatusCode, Url};
+use rustls::pki_types::ServerName;
 use service_host::{Failure, deepest};
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout};
+use tokio_rustls::TlsConnector;
 
 /// A probe's timeout is counted in steps of at most this length.
 const TIMEOUT_STEP: Duration = Duration::from_millis(250);
@@ -28,45 +39,110 @@ impl Prober {
     /// # Errors
     /// Where the system lets no client be made.
     pub fn new() -> Result<Self, Failure> {
-        Ok(Self(service_host::web().build()?))
+        Ok(Self(client_builder().build()?))
     }
 
     /// What is found now; `None` where others report. Time in which this process does not run does not count towards the
     /// check's timeout.
     pub async fn ask(&self, check: &Check) -> Option<Finding> {
-        ask(&self.0, check).await
+        self.probe(check, &CheckOptions::default()).await
+    }
+
+    /// Like [`ask`](Self::ask), with a check's options.
+    pub(crate) async fn probe(&self, check: &Check, options: &CheckOptions) -> Option<Finding> {
+        let limit = Duration::from_millis(check.timeout_ms);
+        let (what, outcome) = match (&check.tcp, &check.http) {
+            (Some(address), _) => {
+                let connected =
+                    async { connect(address, options).await.map(|()| (Status::Passing, "Success".into())) };
+                let kind = if options.tcp_use_tls { "TCP+TLS" } else { "TCP" };
+                (format!("{kind} connect {address}"), running_timeout(limit, connected).await)
+            }
+            (None, Some(url)) => {
+                let method = check.method.as_deref().unwrap_or("GET");
+                let answered = async { self.request(method, url, check, options).await.map(judge) };
+                (format!("HTTP {method} {url}"), running_timeout(limit, answered).await)
+            }
+            (None, None) => return None,
+        };
+        let (status, detail) = match outcome {
+            Some(Ok(result)) => result,
+            Some(Err(error)) => (Status::Critical, deepest(&*error)),
+            None => (Status::Critical, format!("no answer in {limit:?}")),
+        };
+        Some(Finding::new(status, format!("{what}: {detail}")))
+    }
+
+    async fn request(
+        &self,
+        method: &str,
+        url: &str,
+        check: &Check,
+        options: &CheckOptions,
+    ) -> Result<StatusCode, Failure> {
+        let (mut url, mut headers) = (Url::parse(url)?, headers(check)?);
+        let client =
+            match options.tls_skip_verify || options.disable_redirects || options.tls_server_name.is_some() {
+                true => custom_client(options, &mut url, &mut headers).await?,
+                false => self.0.clone(),
+            };
+        let mut request = client.request(Method::from_bytes(method.as_bytes())?, url).headers(headers);
+        if let Some(body) = &options.body {
+            request = request.body(body.clone());
+        }
+        Ok(request.send().await?.status())
     }
 }
 
-async fn ask(http: &reqwest::Client, check: &Check) -> Option<Finding> {
-    let limit = Duration::from_millis(check.timeout_ms);
-    let critical = |why: String| Finding::new(Status::Critical, why);
-    if let Some(address) = &check.tcp {
-        return Some(match running_timeout(limit, TcpStream::connect(address.as_str())).await {
-            Some(Ok(_)) => Finding::new(Status::Passing, format!("TCP connect {address}: Success")),
-            Some(Err(error)) => critical(format!("TCP connect {address}: {error}")),
-            None => critical(format!("TCP connect {address}: no answer in {limit:?}")),
-        });
+fn client_builder() -> ClientBuilder {
+    // With `close` the server ends the connection, so a node with many checks collects no sockets in TIME_WAIT.
+    let headers = HeaderMap::from_iter([(CONNECTION, HeaderValue::from_static("close"))]);
+    service_host::web().pool_max_idle_per_host(0).default_headers(headers)
+}
+
+/// A client with a check's TLS and redirect options. It takes the TLS server name from the URL, so `url` gets that name, which
+/// resolves to the original host; `headers` keep the original `Host`.
+async fn custom_client(
+    options: &CheckOptions,
+    url: &mut Url,
+    headers: &mut HeaderMap,
+) -> Result<reqwest::Client, Failure> {
+    let mut builder = client_builder().tls_backend_preconfigured(client_config(options.tls_skip_verify));
+    if options.disable_redirects {
+        builder = builder.redirect(Policy::none());
     }
-    let url = check.http.as_ref()?;
-    let method = check.method.as_deref().unwrap_or("GET");
-    let answered = async {
-        let method = Method::from_bytes(method.as_bytes())?;
-        let request = http.request(method, url).headers(headers(check)?);
-        Ok::<StatusCode, Failure>(request.send().await?.status())
+    if let Some(name) = &options.tls_server_name
+        && url.scheme() == "https"
+        && name.parse::<IpAddr>().is_err()
+    {
+        let host = url.host_str().ok_or("the URL has no host")?;
+        let addresses: Vec<SocketAddr> = lookup_host((without_brackets(host), 0)).await?.collect();
+        let authority = url.port().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"));
+        headers.entry(HOST).or_insert(HeaderValue::from_str(&authority)?);
+        builder = builder.resolve_to_addrs(name, &addresses);
+        url.set_host(Some(name))?;
+    }
+    Ok(builder.build()?)
+}
+
+fn judge(code: StatusCode) -> (Status, String) {
+    let status = match code {
+        StatusCode::TOO_MANY_REQUESTS => Status::Warning,
+        code if code.is_success() => Status::Passing,
+        _ => Status::Critical,
     };
-    Some(match running_timeout(limit, answered).await {
-        Some(Ok(status)) => {
-            let word = match status {
-                StatusCode::TOO_MANY_REQUESTS => Status::Warning,
-                status if status.is_success() => Status::Passing,
-                _ => Status::Critical,
-            };
-            Finding::new(word, format!("HTTP {method} {url}: {status}"))
-        }
-        Some(Err(error)) => critical(format!("HTTP {method} {url}: {}", deepest(&*error))),
-        None => critical(format!("HTTP {method} {url}: no answer in {limit:?}")),
-    })
+    (status, code.to_string())
+}
+
+async fn connect(address: &str, options: &CheckOptions) -> Result<(), Failure> {
+    let (host, port) = address.rsplit_once(':').ok_or("the address has no port")?;
+    let host = without_brackets(host);
+    let stream = TcpStream::connect((host, port.parse::<u16>()?)).await?;
+    if options.tcp_use_tls {
+        let name = ServerName::try_from(options.tls_server_name.as_deref().unwrap_or(host).to_owned())?;
+        TlsConnector::from(Arc::new(client_config(options.tls_skip_verify))).connect(name, stream).await?;
+    }
+    Ok(())
 }
 
 /// The output of `probe`; `None` once this process has run for `limit` without one.
@@ -95,6 +171,9 @@ fn headers(check: &Check) -> Result<HeaderMap, Failure> {
     }
     Ok(headers)
 }
+
+#[cfg(test)]
+mod network_tests;
 
 #[cfg(test)]
 mod tests {

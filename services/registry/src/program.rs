@@ -1,34 +1,14 @@
 //! The registry's keys put together: each program with its checks, and how well it is.
 
 use crate::check::{Checked, Status, Stored};
-use crate::instance::{Entry, Instance, PREFIX, names};
+use crate::check_id::CheckId;
+use crate::instance::{Entry, Instance};
+use crate::keys::{CHECKERS, CHECKS, MACHINES, PREFIX, REPORTS, names, unescape};
+use crate::machine::{NODE_FIELD, machine_of};
 use client::{NodeId, Record, Revision};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-
-/// Checks' keys begin so, and those that say that a report still holds.
-pub(crate) const CHECKS: &str = "checks/";
-pub(crate) const REPORTS: &str = "reports/";
-
-/// The nodes that make checks are below this, each on a lease.
-pub(crate) const CHECKERS: &str = "checkers/";
-
-/// Machines that somebody has told of are below this.
-pub(crate) const MACHINES: &str = "machines/";
-
-/// What stands for the service where a machine itself is checked: no service can have this name.
-pub(crate) const OF_MACHINE: &str = "/";
-
-/// Under what all checks of a service's programs are, in its shard.
-pub(crate) fn checks(service: &str) -> String {
-    format!("{CHECKS}{{{service}}}/")
-}
-
-/// Under what is said which reports hold.
-pub(crate) fn reports(service: &str) -> String {
-    format!("{REPORTS}{{{service}}}/")
-}
 
 /// A program that serves something, and how well it is.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -36,7 +16,7 @@ pub struct Program {
     /// Who, and where.
     #[serde(flatten)]
     pub instance: Instance,
-    /// The worst of what its checks found; well, where there are none.
+    /// The worst of what its checks and those of its [machine](Self::machine) found; well, where there are none.
     pub health: Status,
     /// Its checks, by their names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -47,6 +27,14 @@ pub struct Program {
     /// The shard's revision at its last change.
     #[serde(skip)]
     pub revision: Revision,
+}
+
+impl Program {
+    /// The name of the machine that it runs on: the one that its endpoint named, or else the [one at its
+    /// address](crate::machine_at).
+    pub fn machine(&self) -> String {
+        machine_of(&self.instance.registration.address, &self.more)
+    }
 }
 
 /// A machine that somebody has told of.
@@ -105,8 +93,8 @@ impl Item {
 #[derive(Default)]
 pub(crate) struct Gathering {
     programs: BTreeMap<(String, String), Program>,
-    checks: Vec<(String, String, String, Stored)>,
-    reported: HashSet<Vec<u8>>,
+    checks: Vec<(CheckId, Stored)>,
+    reported: HashSet<CheckId>,
     machines: BTreeMap<String, Machine>,
     checkers: BTreeSet<NodeId>,
 }
@@ -120,17 +108,11 @@ impl Gathering {
                 let (health, checks) = (Status::Passing, BTreeMap::new());
                 self.programs.insert(name, Program { instance, health, checks, more, revision });
             }
-            Item::Check(stored) => {
-                let Some((service, rest)) = names(CHECKS, key) else { return };
-                let Some((of, check)) = rest.split_once('/') else { return };
-                self.checks.push((service.to_owned(), of.to_owned(), check.to_owned(), stored.clone()));
-            }
-            Item::Reported => {
-                self.reported.insert(key[REPORTS.len()..].to_vec());
-            }
+            Item::Check(stored) => self.checks.extend(CheckId::parse(key).map(|id| (id, stored.clone()))),
+            Item::Reported => self.reported.extend(CheckId::parse(key)),
             Item::Machine(more) => {
                 let Some((_, name)) = names(MACHINES, key) else { return };
-                self.machines.entry(name.to_owned()).or_default().more = more.clone();
+                self.machines.entry(unescape(name)).or_default().more = more.clone();
             }
             Item::Checker(node) => {
                 self.checkers.insert(*node);
@@ -138,18 +120,33 @@ impl Gathering {
         }
     }
 
+    /// The machines that the gathered instances run on.
+    pub(crate) fn machines_in_use(&self) -> BTreeSet<String> {
+        self.programs.values().map(Program::machine).collect()
+    }
+
+    /// The nodes that the gathered instances name in Consul's catalog.
+    pub(crate) fn catalog_nodes(&self) -> BTreeSet<String> {
+        let nodes = self.programs.values().filter_map(|program| program.more.get(NODE_FIELD)?.as_str());
+        nodes.map(str::to_owned).collect()
+    }
+
     pub(crate) fn finish(mut self) -> Snapshot {
-        for (service, of, name, stored) in std::mem::take(&mut self.checks) {
-            let key = format!("{{{service}}}/{of}/{name}");
-            let finding = stored.current_finding(self.reported.contains(key.as_bytes()));
-            let Stored { check, more, .. } = stored;
-            let checked = Checked { check, finding, more };
-            if service == OF_MACHINE {
-                self.machines.entry(of).or_default().checks.insert(name, checked);
-            } else if let Some(program) = self.programs.get_mut(&(service, of)) {
-                program.health = program.health.max(checked.finding.status);
-                program.checks.insert(name, checked);
+        for (id, stored) in std::mem::take(&mut self.checks) {
+            let finding = stored.current_finding(self.reported.contains(&id));
+            let checked = Checked { check: stored.check, finding, more: stored.more };
+            let checks = match id.service {
+                None => Some(&mut self.machines.entry(id.target).or_default().checks),
+                Some(service) => self.programs.get_mut(&(service, id.target)).map(|found| &mut found.checks),
+            };
+            if let Some(checks) = checks {
+                checks.insert(id.name, checked);
             }
+        }
+        for program in self.programs.values_mut() {
+            let machine = if self.machines.is_empty() { None } else { self.machines.get(&program.machine()) };
+            let checks = program.checks.values().chain(machine.into_iter().flat_map(|on| on.checks.values()));
+            program.health = checks.map(|checked| checked.finding.status).max().unwrap_or_default();
         }
         let programs = self.programs.into_values().collect();
         Snapshot { programs, machines: self.machines, checkers: self.checkers }
@@ -206,5 +203,24 @@ mod tests {
             known.programs[0].checks["b"].check,
             Check { tcp: Some("a:1".into()), ..Check::default() }
         );
+    }
+
+    /// A machine's check counts for the instances at its address or assigned to it, and for no others.
+    #[test]
+    fn a_machine_check_affects_only_its_instances() {
+        let at = |address: &str, more: Value| json!({"registration": {"address": address, "port": 1}, "lease": 0, "more": more});
+        let failed = json!({"check": {"tcp": "a:1"}, "finding": {"status": "critical"}, "tie": 0});
+        let known = gathered(&[
+            ("services/{web}/1", at("10.0.0.1", json!({}))),
+            ("services/{web}/2", at("10.0.0.2", json!({}))),
+            ("services/{web}/3", at("web.internal", json!({"Machine": "flotilla@10.0.0.1"}))),
+            ("services/{web}/4", at("10.0.0.1", json!({"Node": "n1"}))),
+            ("services/{web}/5", at("10.0.0.2", json!({"Node": "n2"}))),
+            ("checks/{/}/flotilla/disk", failed.clone()),
+            ("checks/{/}/flotilla@10.0.0.1/disk", failed.clone()),
+            ("checks/{/}/n2/disk", failed),
+        ]);
+        let critical = known.programs.iter().filter(|program| program.health == Status::Critical);
+        assert_eq!(critical.map(|program| &*program.instance.instance).collect::<Vec<_>>(), ["1", "3", "5"]);
     }
 }

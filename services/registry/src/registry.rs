@@ -1,12 +1,11 @@
-//! Who is registered: keys that go with their leases, and how programs come, stay and leave.
+//! The handle of the registry, and its reads. `registration` and `checks` have the writes.
 
-use crate::SPACE;
-use crate::instance::{Entry, Instance, PREFIX, Registration, key, prefix};
-use crate::program::{Gathering, Item, Program, Snapshot, checks, reports};
-use client::{Client, Code, Error, LeaseId, Range, Record, Value, Watch, Watched};
+use crate::check_id::Subject;
+use crate::instance::{Entry, Instance};
+use crate::keys::{CHECKS, MACHINES, PREFIX, REPORTS, key, refused, section_prefix, service_prefixes};
+use crate::program::{Gathering, Item, Program, Snapshot};
+use client::{Client, Code, Error, LeaseId, Range, Record, Transaction, Value, Watch, Watched};
 use futures_util::future::select_all;
-use serde_json::Map;
-use service_host::found_space;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -17,108 +16,64 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const GRANT_REQUESTS_MAX: u32 = 4;
 const GRANT_HEDGE_DELAY: Duration = Duration::from_millis(300);
 
+/// A listing reads the keys of up to this many machines one by one, and beyond that those of all machines in one scan.
+const MACHINE_SCANS_MAX: usize = 2;
+
+/// The longest owner, in bytes.
+const OWNER_BYTES_MAX: usize = 255;
+
+/// Whether a write failed because the instance is registered under another owner, or under none while the writer has one.
+pub fn is_owner_conflict(error: &Error) -> bool {
+    matches!(error, Error::Rejected { code: Code::VersionMismatch { .. }, .. })
+}
+
 /// The way to registrations. Clones are cheap.
 #[derive(Clone, Debug)]
 pub struct Registry {
     pub(crate) client: Client,
+    pub(crate) owner: Option<String>,
 }
 
 impl Registry {
     /// By a client of the space in which they are: `registry`.
     pub fn new(client: Client) -> Self {
-        Self { client }
+        Self { client, owner: None }
     }
 
-    /// Has a program count as there for its time to live, with what it says of itself. Where it has said the same before, that
-    /// is a heartbeat, and nobody who watches hears of it.
+    /// A handle that writes as `owner`, a text that is unique to this process. An instance that it registers is changed, renewed
+    /// and deregistered only under the same owner, and it changes no instance that it has not registered. A copy of the program
+    /// that was started by mistake therefore cannot harm the first: its writes fail, see [`is_owner_conflict`].
     ///
     /// # Errors
-    /// [`Error::Rejected`] for a name or a time that cannot be; as [`Client::put`] else.
-    pub async fn register(
-        &self,
-        service: &str,
-        instance: &str,
-        registration: &Registration,
-    ) -> Result<Instance, Error> {
-        registration.check()?;
-        self.register_beside(service, instance, registration, Map::new()).await
-    }
-
-    /// The same for a door that speaks another protocol, and remembers `more` beside it. The program may serve at no port.
-    ///
-    /// # Errors
-    /// As [`register`](Self::register).
-    pub async fn register_beside(
-        &self,
-        service: &str,
-        instance: &str,
-        registration: &Registration,
-        more: Map<String, serde_json::Value>,
-    ) -> Result<Instance, Error> {
-        let key = key(service, instance)?;
-        registration.check_words()?;
-        loop {
-            let found = match self.client.get(&key).await {
-                Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
-                    found_space(&self.client, SPACE).await?;
-                    continue;
-                }
-                found => found?,
-            };
-            let before = found.as_ref().and_then(|value| serde_json::from_slice::<Entry>(&value.bytes).ok());
-            let lease = self.lease(&key, before.as_ref(), registration).await?;
-            let registered = || Instance {
-                service: service.to_owned(),
-                instance: instance.to_owned(),
-                registration: registration.clone(),
-                lease: lease.map_or(0, |lease| lease.0),
-            };
-            let entry =
-                Entry { registration: registration.clone(), lease: registered().lease, more: more.clone() };
-            if before.as_ref() == Some(&entry) {
-                return Ok(registered());
-            }
-            let value = serde_json::to_vec(&entry).expect("strings and numbers are always JSON");
-            let write = self.client.transaction().when(&key, Value::unchanged(found.as_ref()));
-            let write = match lease {
-                Some(lease) => write.put_leased(&key, value, lease),
-                None => write.put(&key, value),
-            };
-            match write.commit().await {
-                Ok(written) if written.held => {
-                    if before.is_some_and(|before| before.lease != entry.lease) {
-                        self.tie_checks(service, instance).await?;
-                    }
-                    return Ok(registered());
-                }
-                // Somebody else has said something of the same instance: look again.
-                Ok(_) | Err(Error::Rejected { code: Code::LeaseEnded, .. }) => {}
-                Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
-                Err(error) => return Err(error),
-            }
+    /// [`Error::Rejected`] unless `owner` has 1 to 255 bytes.
+    pub fn with_owner(self, owner: impl Into<String>) -> Result<Self, Error> {
+        let owner = owner.into();
+        match owner.len() {
+            1..=OWNER_BYTES_MAX => Ok(Self { owner: Some(owner), ..self }),
+            bytes => Err(refused(format!("owner must be 1 to {OWNER_BYTES_MAX} bytes: {bytes}"))),
         }
     }
 
-    /// A lease that lasts from now on as long as is wanted; `None` where no end is.
-    async fn lease(
-        &self,
-        key: &str,
-        before: Option<&Entry>,
-        registration: &Registration,
-    ) -> Result<Option<LeaseId>, Error> {
-        if registration.ttl_ms == 0 {
-            return Ok(None);
+    /// Fails if an instance's key holds an entry whose owner is not this handle's.
+    pub(crate) fn require_owner(&self, found: Option<&Value>) -> Result<(), Error> {
+        match found.filter(|found| Entry::parse(found).is_some_and(|entry| entry.owner != self.owner)) {
+            Some(found) => Err(Error::Rejected {
+                code: Code::VersionMismatch { current: found.version },
+                message:
+                    "another writer has registered this instance; choose another name, or wait until its \
+                          registration ends"
+                        .to_owned(),
+            }),
+            None => Ok(()),
         }
-        if let Some(Entry { registration: known, lease, .. }) = before
-            && known.ttl_ms == registration.ttl_ms
-        {
-            match self.client.resume_lease(LeaseId(*lease)).await {
-                Ok(lease) => return Ok(Some(lease.id())),
-                Err(Error::NotFound) => {}
-                Err(error) => return Err(error),
-            }
+    }
+
+    /// A key's value; `None` also before the first registration has created the space.
+    pub(crate) async fn get(&self, key: &str) -> Result<Option<Value>, Error> {
+        match self.client.get(key).await {
+            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(None),
+            found => found,
         }
-        self.grant_lease(key, registration.ttl_ms).await.map(Some)
     }
 
     /// A new lease near `key`. The request goes to any node, possibly a paused one, and an instance's time runs out meanwhile:
@@ -133,38 +88,6 @@ impl Registry {
             })
         });
         Ok(select_all(requests).await.0?.id())
-    }
-
-    /// Has a program count as there for its whole time again, which is returned; `None` where it is not registered. One that
-    /// stays until it is taken out has no time: that is zero.
-    ///
-    /// # Errors
-    /// As [`register`](Self::register).
-    pub async fn heartbeat(&self, service: &str, instance: &str) -> Result<Option<Duration>, Error> {
-        let Some(found) = self.instance(service, instance).await? else { return Ok(None) };
-        if found.lease == 0 {
-            return Ok(Some(Duration::ZERO));
-        }
-        match self.client.resume_lease(LeaseId(found.lease)).await {
-            Ok(lease) => Ok(Some(lease.ttl())),
-            Err(Error::NotFound) => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Takes a program out at once, with its checks; false where it was not there.
-    ///
-    /// # Errors
-    /// As [`Client::delete`].
-    pub async fn deregister(&self, service: &str, instance: &str) -> Result<bool, Error> {
-        let was_there = match self.client.delete(key(service, instance)?).await {
-            Ok(_) => true,
-            Err(Error::NotFound) => false,
-            Err(error) => return Err(error),
-        };
-        // Without their program they are not seen any more.
-        self.remove_checks(service, instance).await?;
-        Ok(was_there)
     }
 
     /// One program.
@@ -184,7 +107,8 @@ impl Registry {
     /// # Errors
     /// As [`Client::scan`].
     pub async fn instances(&self, service: &str) -> Result<Vec<Instance>, Error> {
-        self.under(prefix(service)?).await
+        let [instances, ..] = service_prefixes(service)?;
+        self.under(instances).await
     }
 
     /// All programs, by their services and names.
@@ -200,12 +124,48 @@ impl Registry {
     /// # Errors
     /// As [`Client::scan`].
     pub async fn programs(&self, service: &str) -> Result<Vec<Program>, Error> {
-        let mut gathering = Gathering::default();
-        // Which reports hold is read last: who reports meanwhile is not taken for silent.
-        for prefix in [prefix(service)?, checks(service), reports(service)] {
+        Ok(self.gather_service(service).await?.finish().programs)
+    }
+
+    /// The instances of `service` with the machines that they run on. Other machines may be included.
+    ///
+    /// # Errors
+    /// As [`Client::scan`].
+    pub async fn service_snapshot(&self, service: &str) -> Result<Snapshot, Error> {
+        let mut gathering = self.gather_service(service).await?;
+        let nodes = gathering.catalog_nodes();
+        let prefixes = match nodes.len() <= MACHINE_SCANS_MAX {
+            true => nodes.iter().map(|node| Subject::Machine(node).key()).collect(),
+            false => vec![MACHINES.to_owned()],
+        };
+        for prefix in prefixes {
             self.gather(&prefix, &mut gathering).await?;
         }
-        Ok(gathering.finish().programs)
+        Ok(gathering.finish())
+    }
+
+    async fn gather_service(&self, service: &str) -> Result<Gathering, Error> {
+        let mut gathering = Gathering::default();
+        for prefix in service_prefixes(service)? {
+            self.gather(&prefix, &mut gathering).await?;
+        }
+        self.gather_machine_checks(&mut gathering).await?;
+        Ok(gathering)
+    }
+
+    /// Adds the checks of the machines that the gathered instances run on.
+    async fn gather_machine_checks(&self, gathering: &mut Gathering) -> Result<(), Error> {
+        let machines = gathering.machines_in_use();
+        let prefixes = match machines.len() <= MACHINE_SCANS_MAX {
+            true => machines.iter().map(|machine| Subject::Machine(machine).check_prefixes()).collect(),
+            false => vec![[CHECKS, REPORTS].map(|section| section_prefix(section, None))],
+        };
+        for [checks, reports] in prefixes {
+            if self.gather(&checks, gathering).await? > 0 {
+                self.gather(&reports, gathering).await?;
+            }
+        }
+        Ok(())
     }
 
     /// One program, and how well it is. The cost does not depend on how many others serve the same.
@@ -214,16 +174,13 @@ impl Registry {
     /// As [`Client::scan`].
     pub async fn program(&self, service: &str, instance: &str) -> Result<Option<Program>, Error> {
         let (key, mut gathering) = (key(service, instance)?, Gathering::default());
-        let Value { bytes, revision, .. } = match self.client.get(&key).await {
-            Ok(Some(found)) => found,
-            Ok(None) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => return Ok(None),
-            Err(error) => return Err(error),
-        };
-        let Ok(entry) = serde_json::from_slice(&bytes) else { return Ok(None) };
-        gathering.add(key.as_bytes(), &Item::Program(entry), revision);
-        for prefix in [checks(service), reports(service)] {
-            self.gather(&format!("{prefix}{instance}/"), &mut gathering).await?;
+        let Some(found) = self.get(&key).await? else { return Ok(None) };
+        let Some(entry) = Entry::parse(&found) else { return Ok(None) };
+        gathering.add(key.as_bytes(), &Item::Program(entry), found.revision);
+        for prefix in Subject::Program(service, instance).check_prefixes() {
+            self.gather(&prefix, &mut gathering).await?;
         }
+        self.gather_machine_checks(&mut gathering).await?;
         Ok(gathering.finish().programs.pop())
     }
 
@@ -237,13 +194,15 @@ impl Registry {
         Ok(gathering.finish())
     }
 
-    async fn gather(&self, prefix: &str, into: &mut Gathering) -> Result<(), Error> {
-        for record in self.records(prefix).await? {
-            if let Some(item) = Item::of(&record) {
+    /// Adds the keys below `prefix`, and returns their number.
+    async fn gather(&self, prefix: &str, into: &mut Gathering) -> Result<usize, Error> {
+        let records = self.records(prefix).await?;
+        for record in &records {
+            if let Some(item) = Item::of(record) {
                 into.add(&record.key, &item, record.revision);
             }
         }
-        Ok(())
+        Ok(records.len())
     }
 
     /// Hears of everything that changes in `service` from now on.
@@ -251,7 +210,8 @@ impl Registry {
     /// # Errors
     /// As [`Client::watch`].
     pub async fn watch(&self, service: &str) -> Result<Watch, Error> {
-        self.client.watch(Watched::prefix(prefix(service)?)).await
+        let [instances, ..] = service_prefixes(service)?;
+        self.client.watch(Watched::prefix(instances)).await
     }
 
     async fn under(&self, prefix: String) -> Result<Vec<Instance>, Error> {
@@ -274,4 +234,17 @@ fn known(record: &Record) -> Option<Instance> {
         tracing::warn!(key = ?String::from_utf8_lossy(&record.key), "this key holds no registration");
     }
     instance
+}
+
+/// False if the caller must read again: a condition failed, a lease ended, or the outcome is unknown.
+pub(crate) async fn is_committed(write: Transaction) -> Result<bool, Error> {
+    match write.commit().await {
+        Ok(written) => Ok(written.held),
+        Err(Error::Rejected { code: Code::LeaseEnded, .. }) => Ok(false),
+        Err(Error::Indeterminate { .. }) => {
+            sleep(RETRY_PAUSE).await;
+            Ok(false)
+        }
+        Err(error) => Err(error),
+    }
 }

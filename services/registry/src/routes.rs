@@ -1,6 +1,9 @@
 //! The registry over HTTP: `/v1/registry/{service}/{instance}`.
 
-use crate::{Catalogue, Check, Finding, Instance, Program, Registration, Registry, Status, Subject};
+use crate::instance::check_printable;
+use crate::{
+    Catalogue, Check, CheckOptions, Finding, Instance, Program, Registration, Registry, Status, Subject,
+};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
@@ -10,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use client::Error;
 use futures_util::{Stream, stream};
 use serde::{Deserialize, Serialize};
-use serde_json::Map;
+use serde_json::{Map, Value};
 use service_host::{Host, Problem, Right, Routes};
 use service_recipes::MirrorCursor;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,6 +48,25 @@ struct Wanted {
     /// As events, anew after each change.
     #[serde(default)]
     watch: bool,
+}
+
+/// The parameters of a write.
+#[derive(Debug, Deserialize)]
+struct WriteParams {
+    /// See [`Registry::with_owner`].
+    owner: Option<String>,
+    /// A deregistration removes the instance of any owner.
+    #[serde(default)]
+    force: bool,
+}
+
+impl WriteParams {
+    fn registry(&self, host: &Host) -> Result<Registry, Error> {
+        match &self.owner {
+            Some(owner) => registry(host).with_owner(owner),
+            None => Ok(registry(host)),
+        }
+    }
 }
 
 pub(crate) fn routes(catalogue: &Arc<Catalogue>) -> Routes {
@@ -154,19 +176,21 @@ async fn instance(
 async fn register(
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
+    Query(params): Query<WriteParams>,
     body: Bytes,
 ) -> Result<StatusCode, Problem> {
     let registration: Registration = serde_json::from_slice(&body)
         .map_err(|error| Problem::bad_request(format!("no registration: {error}")))?;
-    registry(&host).register(&service, &instance, &registration).await?;
+    params.registry(&host)?.register(&service, &instance, &registration).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 async fn heartbeat(
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
+    Query(params): Query<WriteParams>,
 ) -> Result<StatusCode, Problem> {
-    match registry(&host).heartbeat(&service, &instance).await? {
+    match params.registry(&host)?.heartbeat(&service, &instance).await? {
         Some(_) => Ok(StatusCode::NO_CONTENT),
         None => Err(unknown(&service, &instance)),
     }
@@ -175,8 +199,14 @@ async fn heartbeat(
 async fn deregister(
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
+    Query(params): Query<WriteParams>,
 ) -> Result<StatusCode, Problem> {
-    match registry(&host).deregister(&service, &instance).await? {
+    let registry = params.registry(&host)?;
+    let is_removed = match params.force {
+        true => registry.evict(&service, &instance).await?,
+        false => registry.deregister(&service, &instance).await?,
+    };
+    match is_removed {
         true => Ok(StatusCode::NO_CONTENT),
         false => Err(unknown(&service, &instance)),
     }
@@ -185,23 +215,38 @@ async fn deregister(
 async fn check(
     State(host): State<Host>,
     Path((service, instance, name)): Path<(String, String, String)>,
+    Query(params): Query<WriteParams>,
     body: Bytes,
 ) -> Result<StatusCode, Problem> {
-    let check: Check =
-        serde_json::from_slice(&body).map_err(|error| Problem::bad_request(format!("no check: {error}")))?;
+    check_printable("check", &name)?;
+    let (check, options) =
+        parse_check(&body).map_err(|error| Problem::bad_request(format!("no check: {error}")))?;
     let nothing_yet = Finding::new(Status::Critical, "not checked yet");
     let subject = Subject::Program(&service, &instance);
-    match registry(&host).check(subject, &name, &check, nothing_yet, Map::new()).await? {
+    match params
+        .registry(&host)?
+        .ensure_check(subject, &name, &check, nothing_yet, options.to_fields())
+        .await?
+    {
         true => Ok(StatusCode::NO_CONTENT),
         false => Err(unknown(&service, &instance)),
     }
 }
 
+/// A body has the fields of a check and of its options side by side.
+fn parse_check(body: &[u8]) -> Result<(Check, CheckOptions), serde_json::Error> {
+    let fields: Map<String, Value> = serde_json::from_slice(body)?;
+    let (options, check): (Map<_, _>, Map<_, _>) =
+        fields.into_iter().partition(|(name, _)| CheckOptions::NAMES.contains(&name.as_str()));
+    Ok((serde_json::from_value(check.into())?, serde_json::from_value(options.into())?))
+}
+
 async fn remove_check(
     State(host): State<Host>,
     Path((service, instance, name)): Path<(String, String, String)>,
+    Query(params): Query<WriteParams>,
 ) -> Result<StatusCode, Problem> {
-    match registry(&host).remove_check(Subject::Program(&service, &instance), &name).await? {
+    match params.registry(&host)?.remove_check(Subject::Program(&service, &instance), &name).await? {
         true => Ok(StatusCode::NO_CONTENT),
         false => Err(no_check(&name)),
     }
@@ -210,10 +255,11 @@ async fn remove_check(
 async fn report(
     State(host): State<Host>,
     Path((service, instance, name, status)): Path<(String, String, String, Status)>,
+    Query(params): Query<WriteParams>,
     output: String,
 ) -> Result<StatusCode, Problem> {
     let (subject, finding) = (Subject::Program(&service, &instance), Finding::new(status, output));
-    match registry(&host).report(subject, &name, &finding).await? {
+    match params.registry(&host)?.report(subject, &name, &finding).await? {
         true => Ok(StatusCode::NO_CONTENT),
         false => Err(no_check(&name)),
     }

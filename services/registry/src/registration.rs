@@ -1,0 +1,238 @@
+//! Writes that create, renew and remove an instance.
+//!
+//! An instance may have an owner (see [`Registry::with_owner`]). Every write here is conditional on the entry that it read, so
+//! no writer replaces or removes an entry of another owner, however late its request arrives.
+
+use crate::SPACE;
+use crate::check_id::Subject;
+use crate::checks::{CheckSpec, validate_checks};
+use crate::instance::{Entry, Instance, Registration, check_printable};
+use crate::keys::key;
+use crate::registry::{Registry, is_committed};
+use client::{Code, Error, LeaseId, Transaction, Value};
+use serde_json::Map;
+use service_host::found_space;
+use std::time::Duration;
+
+/// What an endpoint stores beside an instance.
+type Fields = Map<String, serde_json::Value>;
+
+impl Registry {
+    /// Has a program count as there for its time to live, with what it says of itself. Where it has said the same before, that
+    /// is a heartbeat, and nobody who watches hears of it.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] for a name or a time that cannot be, and if the instance has [another
+    /// owner](crate::is_owner_conflict); as [`Client::put`](client::Client::put) else.
+    pub async fn register(
+        &self,
+        service: &str,
+        instance: &str,
+        registration: &Registration,
+    ) -> Result<Instance, Error> {
+        check_printable("service", service)?;
+        check_printable("instance", instance)?;
+        registration.check()?;
+        self.register_beside(service, instance, registration, Map::new()).await
+    }
+
+    /// The same for a door that speaks another protocol, and remembers `more` beside it. The program may serve at no port, and
+    /// its names and tags may be any text.
+    ///
+    /// # Errors
+    /// As [`register`](Self::register).
+    pub async fn register_beside(
+        &self,
+        service: &str,
+        instance: &str,
+        registration: &Registration,
+        more: Fields,
+    ) -> Result<Instance, Error> {
+        let written = self.register_with_checks(service, instance, registration, &[], |_| Some(more.clone()));
+        Ok(written.await?.expect("these fields replace any entry"))
+    }
+
+    /// Like [`register_beside`](Self::register_beside), with checks. A new instance appears together with them, and those of an
+    /// existing one keep their results. `fields` maps the stored registration and fields, if any, to the new fields; where it
+    /// returns `None`, so does this, without a write.
+    ///
+    /// # Errors
+    /// As [`register`](Self::register) and [`check`](Self::check). An invalid check is refused before anything is written.
+    pub async fn register_with_checks(
+        &self,
+        service: &str,
+        instance: &str,
+        registration: &Registration,
+        checks: &[CheckSpec],
+        fields: impl Fn(Option<(&Registration, &Fields)>) -> Option<Fields>,
+    ) -> Result<Option<Instance>, Error> {
+        let (key, subject) = (key(service, instance)?, Subject::Program(service, instance));
+        let registration = registration.clone().normalized();
+        registration.check_address()?;
+        validate_checks(subject, checks)?;
+        loop {
+            let found = match self.client.get(&key).await {
+                Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
+                    found_space(&self.client, SPACE).await?;
+                    continue;
+                }
+                found => found?,
+            };
+            let before = found.as_ref().and_then(Entry::parse);
+            let Some(more) = fields(before.as_ref().map(|before| (&before.registration, &before.more)))
+            else {
+                return Ok(None);
+            };
+            self.require_owner(found.as_ref())?;
+            let lease = self.lease(&key, before.as_ref(), &registration).await?.map_or(0, |lease| lease.0);
+            let entry = Entry { registration: registration.clone(), lease, more, owner: self.owner.clone() };
+            if before.as_ref() != Some(&entry) {
+                let mut write = self.put_entry(&key, found.as_ref(), &entry);
+                if before.is_none() {
+                    write = self.put_first_checks(write, subject, checks, lease).await?;
+                }
+                if !is_committed(write).await? {
+                    continue;
+                }
+            }
+            if let Some(before) = before {
+                if before.lease != lease {
+                    self.tie_checks(subject).await?;
+                }
+                for CheckSpec { name, check, finding, more } in checks {
+                    self.ensure_check(subject, name, check, finding.clone(), more.clone()).await?;
+                }
+            }
+            let (service, instance) = (service.to_owned(), instance.to_owned());
+            return Ok(Some(Instance { service, instance, registration, lease }));
+        }
+    }
+
+    /// Sets one of the fields stored beside an instance, if the instance exists.
+    ///
+    /// # Errors
+    /// As [`Client::put`](client::Client::put).
+    pub async fn set_instance_field(
+        &self,
+        service: &str,
+        instance: &str,
+        (name, value): (&str, serde_json::Value),
+    ) -> Result<(), Error> {
+        let key = key(service, instance)?;
+        loop {
+            let found = self.get(&key).await?;
+            let Some(mut entry) = found.as_ref().and_then(Entry::parse) else { return Ok(()) };
+            if entry.more.insert(name.to_owned(), value.clone()).as_ref() == Some(&value)
+                || is_committed(self.put_entry(&key, found.as_ref(), &entry)).await?
+            {
+                return Ok(());
+            }
+        }
+    }
+
+    fn put_entry(&self, key: &str, found: Option<&Value>, entry: &Entry) -> Transaction {
+        let value = serde_json::to_vec(entry).expect("strings and numbers are always JSON");
+        let write = self.client.transaction().when(key, Value::unchanged(found));
+        match entry.lease {
+            0 => write.put(key, value),
+            lease => write.put_leased(key, value, LeaseId(lease)),
+        }
+    }
+
+    /// A lease that lasts from now on as long as is wanted; `None` where no end is.
+    async fn lease(
+        &self,
+        key: &str,
+        before: Option<&Entry>,
+        registration: &Registration,
+    ) -> Result<Option<LeaseId>, Error> {
+        if registration.ttl_ms == 0 {
+            return Ok(None);
+        }
+        if let Some(Entry { registration: known, lease, .. }) = before
+            && known.ttl_ms == registration.ttl_ms
+        {
+            match self.client.resume_lease(LeaseId(*lease)).await {
+                Ok(lease) => return Ok(Some(lease.id())),
+                Err(Error::NotFound) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.grant_lease(key, registration.ttl_ms).await.map(Some)
+    }
+
+    /// Has a program count as there for its whole time again, which is returned; `None` where it is not registered. One that
+    /// stays until it is taken out has no time: that is zero.
+    ///
+    /// # Errors
+    /// As [`register`](Self::register).
+    pub async fn heartbeat(&self, service: &str, instance: &str) -> Result<Option<Duration>, Error> {
+        let found = self.client.get(key(service, instance)?).await?;
+        self.require_owner(found.as_ref())?;
+        let Some(Entry { lease, .. }) = found.as_ref().and_then(Entry::parse) else { return Ok(None) };
+        if lease == 0 {
+            return Ok(Some(Duration::ZERO));
+        }
+        match self.client.resume_lease(LeaseId(lease)).await {
+            Ok(lease) => Ok(Some(lease.ttl())),
+            Err(Error::NotFound) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Takes a program out at once, with its checks; false where it was not there.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] if the instance has [another owner](crate::is_owner_conflict); as
+    /// [`Client::delete`](client::Client::delete) else.
+    pub async fn deregister(&self, service: &str, instance: &str) -> Result<bool, Error> {
+        self.deregister_if(service, instance, |_| true).await
+    }
+
+    /// Like [`deregister`](Self::deregister), but only if `is_meant` accepts the fields stored beside the instance.
+    ///
+    /// # Errors
+    /// As [`deregister`](Self::deregister).
+    pub async fn deregister_if(
+        &self,
+        service: &str,
+        instance: &str,
+        is_meant: impl Fn(&Fields) -> bool,
+    ) -> Result<bool, Error> {
+        self.remove(service, instance, |found| {
+            self.require_owner(Some(found))?;
+            Ok(Entry::parse(found).is_none_or(|entry| is_meant(&entry.more)))
+        })
+        .await
+    }
+
+    /// Removes an instance whatever its owner, for operators; false if it did not exist.
+    ///
+    /// # Errors
+    /// As [`Client::delete`](client::Client::delete).
+    pub async fn evict(&self, service: &str, instance: &str) -> Result<bool, Error> {
+        self.remove(service, instance, |_| Ok(true)).await
+    }
+
+    async fn remove(
+        &self,
+        service: &str,
+        instance: &str,
+        may_remove: impl Fn(&Value) -> Result<bool, Error>,
+    ) -> Result<bool, Error> {
+        let key = key(service, instance)?;
+        let is_removed = loop {
+            let Some(found) = self.get(&key).await? else { break false };
+            if !may_remove(&found)? {
+                return Ok(false);
+            }
+            let removal = self.client.transaction().when(&key, Value::unchanged(Some(&found)));
+            if removal.delete(&key).commit().await?.held {
+                break true;
+            }
+        };
+        // Also without an instance: an earlier attempt may have ended between the two steps.
+        self.remove_checks(Subject::Program(service, instance)).await?;
+        Ok(is_removed)
+    }
+}
