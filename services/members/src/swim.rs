@@ -230,7 +230,11 @@ impl Swim {
             (member.id().name.clone(), (member.id().address, standing))
         });
         let own = self.foca.identity().address;
-        known.filter(|(name, (address, _))| !name.is_empty() && *address != own).collect()
+        let mut known: Vec<_> =
+            known.filter(|(name, (address, _))| !name.is_empty() && *address != own).collect();
+        // Of participants with the same name the last one stays: one that has left must not hide one that is alive.
+        known.sort_by_key(|(_, (_, standing))| (*standing != Standing::Gone, *standing == Standing::Alive));
+        known.into_iter().collect()
     }
 
     /// Moves the clock on, and takes a pause out of all timers.

@@ -175,8 +175,11 @@ async fn say_so(space: &Client, key: &str, badge: &str) -> Result<(), Error> {
     // Before there is the space, a lease would be for nothing.
     space.get(key).await?;
     let mut lease = space.lease_near(key, LEASE_TIME).await?;
-    space.transaction().put_leased(key, badge, lease.id()).commit().await?;
     while lease.keep_alive().await.is_ok() {
+        // Another worker may have the same name by mistake. Its key must not move to this lease and end with it.
+        if space.get(key).await?.is_none() {
+            space.transaction().when(key, Expect::Absent).put_leased(key, badge, lease.id()).commit().await?;
+        }
         sleep(LEASE_TIME / 3).await;
     }
     Ok(())

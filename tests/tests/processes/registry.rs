@@ -2,10 +2,14 @@
 
 use client::Client;
 use serde_json::{Value, json};
-use service_registry::{Check, Finding, Instance, Registration, Registry, SPACE, Status, Subject};
+use service_registry::{
+    Check, Finding, Instance, Registration, Registry, SPACE, Status, Subject, is_owner_conflict,
+};
+use service_work::{Orders, Worker, WorkerConfig};
 use std::process::Stdio;
 use std::time::Duration;
 use tests::{Cluster, PATIENCE, Ports, Shape, binary, eventually, http};
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -198,4 +202,100 @@ async fn the_cluster_makes_checks() {
     drop(listener);
     assert!(registry.deregister("api", "0").await.expect("taken out"));
     assert_eq!(registry.programs("api").await.expect("listed").len(), PROGRAMS - 1);
+}
+
+/// A program that is started twice by mistake neither changes nor removes the entry of the first, and a configuration that is
+/// applied again takes no instance out.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_writer_harms_no_entry() {
+    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let client = Client::connect(cluster.seeds()).await.expect("the node is ready");
+    let registry = Registry::new(client.space(SPACE));
+    owners_are_kept_apart(&cluster, &registry).await;
+    a_check_that_is_set_again_keeps_its_result(&cluster, &registry).await;
+    a_second_run_leaves_the_first_registered(&cluster, &registry).await;
+    a_worker_outlives_its_namesake(&cluster, &client).await;
+}
+
+async fn send(cluster: &Cluster, method: &str, path: &str, body: Value) -> u16 {
+    let url = format!("http://{}/v1/registry/{path}", cluster.nodes()[0].http());
+    let request = http().request(method.parse().expect("a method"), url).body(body.to_string());
+    request.send().await.expect("answered").status().as_u16()
+}
+
+async fn owners_are_kept_apart(cluster: &Cluster, registry: &Registry) {
+    let [first, second] = ["a", "b"].map(|owner| registry.clone().with_owner(owner).expect("a short name"));
+    let registered = first.register("web", "1", &at(80, Duration::ZERO)).await.expect("registered");
+    let check = Check { ttl_ms: Some(1), ..Check::default() };
+    for result in [
+        second.register("web", "1", &at(81, Duration::ZERO)).await.map(drop),
+        second
+            .check(Subject::Program("web", "1"), "c", &check, Finding::default(), Default::default())
+            .await
+            .map(drop),
+        second.deregister("web", "1").await.map(drop),
+        registry.deregister("web", "1").await.map(drop),
+    ] {
+        assert!(result.as_ref().is_err_and(is_owner_conflict), "{result:?}");
+    }
+    for (method, path) in [("PUT", "web/1"), ("DELETE", "web/1?owner=b"), ("POST", "web/1/heartbeat?owner=b")]
+    {
+        assert_eq!(send(cluster, method, path, json!({"address": "b", "port": 1})).await, 412, "{path}");
+    }
+    assert_eq!(registry.instance("web", "1").await.expect("read"), Some(registered));
+    assert_eq!(send(cluster, "DELETE", "web/1?owner=a", Value::Null).await, 204);
+    second.register("web", "1", &at(81, Duration::ZERO)).await.expect("the name is free");
+    assert_eq!(send(cluster, "DELETE", "web/1?force=true", Value::Null).await, 204);
+}
+
+async fn a_check_that_is_set_again_keeps_its_result(cluster: &Cluster, registry: &Registry) {
+    registry.register("api", "a/b", &at(80, Duration::ZERO)).await.expect("registered");
+    let (path, check) = ("api/a%2Fb/checks/alive", json!({"ttl_ms": 600_000}));
+    assert_eq!(send(cluster, "PUT", path, check.clone()).await, 204);
+    assert_eq!(send(cluster, "POST", &format!("{path}/passing"), json!("fine")).await, 204);
+    for check in [check, json!({"ttl_ms": 900_000, "output_bytes_max": 3})] {
+        assert_eq!(send(cluster, "PUT", path, check).await, 204);
+        assert_eq!(registry.programs("api").await.expect("listed")[0].health, Status::Passing);
+    }
+    let shown = cluster.nodes()[0].get_json("/v1/registry/api/a%2Fb").await.expect("answered");
+    let shown = &shown["checks"]["alive"];
+    assert_eq!((&shown["output_bytes_max"], &shown["output"]), (&json!(3), &json!("\"fi")));
+}
+
+async fn a_second_run_leaves_the_first_registered(cluster: &Cluster, registry: &Registry) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let port = listener.local_addr().expect("it has an address").port().to_string();
+    // `cat` runs until its input is closed.
+    let run = || {
+        let mut command = Command::new(binary());
+        command.args(["run", "--service", "job", "--port", &port, "--ttl", "10m"]);
+        command.args(["--nodes", &cluster.seeds().join(","), "--", "cat"]);
+        command.stdin(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn().expect("it starts")
+    };
+    let mut first = run();
+    let registered =
+        eventually("it is registered", || async { registry.instances("job").await.ok()?.pop() }).await;
+    let mut second = run();
+    let mut log = BufReader::new(second.stderr.take().expect("it is piped")).lines();
+    let mut next_line =
+        async || timeout(PATIENCE, log.next_line()).await.expect("in time").expect("readable");
+    while !next_line().await.expect("a warning").contains("another process has registered") {}
+    // Waiting closes the input.
+    timeout(PATIENCE, second.wait()).await.expect("it ends in time").expect("it has run");
+    assert_eq!(registry.instances("job").await.expect("listed"), [registered]);
+    timeout(PATIENCE, first.wait()).await.expect("it ends in time").expect("it has run");
+}
+
+async fn a_worker_outlives_its_namesake(cluster: &Cluster, client: &Client) {
+    eventually("the space exists", || cluster.nodes()[0].get_json("/v1/work")).await;
+    let config = WorkerConfig { name: "twin".to_owned(), slots: 1, folder: std::env::temp_dir() };
+    let is_listed =
+        || eventually("the worker is listed", || async { Orders::new(client).workers().await.ok()?.pop() });
+    let scenario = async {
+        is_listed().await;
+        // As when the key was on the lease of another worker with this name.
+        client.space(service_work::SPACE).delete("workers/twin").await.expect("deleted");
+        is_listed().await;
+    };
+    Worker::new(client, config, Vec::new()).run(scenario).await.expect("the worker runs");
 }

@@ -141,3 +141,18 @@ fn a_higher_former_incarnation_locks_no_member_out() {
         assert!(network.participants[2].swim.foca.identity().incarnation > YEAR_2100_MS);
     }
 }
+
+/// A second participant with the same name, started by mistake, does not take the first one along when it leaves.
+#[test]
+fn a_namesake_that_leaves_hides_no_member() {
+    for seed in 0..4 {
+        let mut network = Network::converged(1, seed);
+        let own = Peer { address: address(NAMES.len()), name: NAMES[1].to_owned(), incarnation: 2 };
+        let mut swim = Swim::new(own, StdRng::seed_from_u64(seed), broadcast::Sender::new(1), network.now);
+        swim.meet(address(0), network.now);
+        network.participants.push(Participant { swim, socket: Vec::new(), is_running: true });
+        network.run(Duration::from_secs(3), |_| ());
+        network.participants[NAMES.len()].is_running = false;
+        network.run(Duration::from_secs(15), Network::assert_all_alive);
+    }
+}
