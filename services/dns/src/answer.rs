@@ -1,18 +1,38 @@
-//! The records that answer for programs.
+//! The records that answer a query.
 
-use crate::question::name_of;
-use hickory_proto::rr::rdata::{A, AAAA, CNAME, SRV};
+use crate::endpoint::{Endpoint, Target};
+use crate::question::{Asked, canonical_name, domain, name_of};
+use crate::zone::Zone;
+use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use service_registry::Program;
+use service_registry::{Program, Status};
 use std::collections::HashSet;
 use std::net::IpAddr;
 
 /// Nobody remembers an answer: the next moment may have another.
 pub(crate) const TTL: u32 = 0;
 
-/// All programs are equal.
+/// All instances have the same SRV priority.
 const PRIORITY: u16 = 1;
-const WEIGHT: u16 = 1;
+
+/// The zone's times, in seconds, for secondary servers; there are none.
+const REFRESH: i32 = 3_600;
+const RETRY: i32 = 600;
+const EXPIRE: i32 = 86_400;
+
+/// The node that stands for the cluster, and the service under which Consul lists its servers.
+const CLUSTER_NODE: &str = "flotilla";
+const SERVERS_SERVICE: &str = "consul";
+
+/// No more records of these kinds fit into a message of 64 KiB.
+const ADDRESS_RECORDS_MAX: usize = 4_096;
+const SRV_RECORDS_MAX: usize = 1_024;
+
+/// An answer follows at most this many aliases within the domain.
+const ALIASES_MAX: usize = 3;
+
+/// The longest string in a TXT record, in bytes.
+const TEXT_BYTES_MAX: usize = 255;
 
 /// What goes into an answer.
 #[derive(Debug, Default)]
@@ -22,84 +42,179 @@ pub(crate) struct Records {
     pub(crate) beside: Vec<Record>,
 }
 
-/// Where one program is.
-struct Place {
-    port: u16,
-    at: At,
+/// Finds the records for one query.
+#[derive(Clone, Copy)]
+pub(crate) struct Resolver<'a> {
+    zone: &'a Zone,
+    /// Which instance comes first. It spreads the clients that use only the first record.
+    turn: usize,
+    aliases_left: usize,
 }
 
-enum At {
-    Address(IpAddr),
-    Name(Name),
-}
-
-impl Records {
-    /// What `name` is answered when it stands for an address.
-    pub(crate) fn of_address(name: &Name, kind: RecordType, address: IpAddr) -> Self {
-        Self { answers: address_record(name, kind, address).into_iter().collect(), beside: Vec::new() }
+impl<'a> Resolver<'a> {
+    pub(crate) fn new(zone: &'a Zone, turn: usize) -> Self {
+        Self { zone, turn, aliases_left: ALIASES_MAX }
     }
 
-    /// What `name` is answered when it stands for these programs. `turn` says which comes first: callers who take that one are
-    /// shared out by it.
-    pub(crate) fn of(name: &Name, kind: RecordType, programs: &[Program], turn: usize) -> Self {
-        let mut places: Vec<Place> = programs.iter().filter_map(place).collect();
-        let first = turn % places.len().max(1);
-        places.rotate_left(first);
-        let mut records = Self::default();
-        if matches!(kind, RecordType::SRV | RecordType::ANY) {
-            for Place { port, at } in &places {
-                let target = match at {
-                    At::Name(name) => name.clone(),
-                    At::Address(address) => {
-                        let target = name_of(*address);
-                        records.beside.extend(address_record(&target, RecordType::ANY, *address));
-                        target
-                    }
-                };
-                let service = RData::SRV(SRV::new(PRIORITY, WEIGHT, *port, target));
-                records.answers.push(Record::from_rdata(name.clone(), TTL, service));
+    /// `None` if the name does not exist.
+    pub(crate) fn resolve(self, name: &Name, kind: RecordType) -> Option<Records> {
+        let answers = match Asked::by(name, kind) {
+            Asked::Foreign | Asked::Nothing => return None,
+            Asked::Between => Vec::new(),
+            Asked::Apex => return Some(self.apex(name, kind)),
+            Asked::Address(address) => Vec::from_iter(address_record(name, kind, address)),
+            Asked::Reverse(address) => {
+                let pointer = record(name, RData::PTR(PTR(self.name_at(address)?)));
+                Vec::from_iter(matches!(kind, RecordType::PTR | RecordType::ANY).then_some(pointer))
             }
-            return records;
-        }
-        let (mut addresses, mut alias) = (HashSet::new(), None);
-        for Place { at, .. } in places {
-            match at {
-                // Programs at several ports of one machine are one address.
-                At::Address(address) if addresses.insert(address) => {
-                    records.answers.extend(address_record(name, kind, address));
+            Asked::Node(node) => self.node(name, kind, &node)?,
+            Asked::Service { service, tag, has_datacenter } => {
+                let endpoints = self.instances(name, &service, tag.as_deref());
+                match kind {
+                    _ if endpoints.is_empty() => return None,
+                    RecordType::SRV => return Some(self.services(name, &endpoints, has_datacenter)),
+                    _ => self.addresses(name, kind, &endpoints),
                 }
-                At::Address(_) => {}
-                At::Name(target) => alias = alias.or(Some(target)),
             }
+        };
+        Some(Records { answers, beside: Vec::new() })
+    }
+
+    fn apex(self, name: &Name, kind: RecordType) -> Records {
+        let mut records = Records::default();
+        if matches!(kind, RecordType::SOA | RecordType::ANY) {
+            records.answers.push(authority());
         }
-        // A name can be another's alias only where it is nothing else.
-        if let Some(alias) = alias.filter(|_| addresses.is_empty()) {
-            records.answers.push(Record::from_rdata(name.clone(), TTL, RData::CNAME(CNAME(alias))));
+        if matches!(kind, RecordType::NS | RecordType::ANY) {
+            let server = cluster_name();
+            records.beside = self.follow(&server, RecordType::ANY);
+            records.answers.push(record(name, RData::NS(NS(server))));
         }
         records
     }
+
+    fn name_at(self, address: IpAddr) -> Option<Name> {
+        let is_server = self.zone.servers().iter().any(|server| server.target == Target::Address(address));
+        if is_server { Some(cluster_name()) } else { self.zone.node_index().names.get(&address).cloned() }
+    }
+
+    fn node(self, name: &Name, kind: RecordType, node: &str) -> Option<Vec<Record>> {
+        if node == CLUSTER_NODE {
+            return Some(self.addresses(name, kind, &self.zone.servers()));
+        }
+        let index = self.zone.node_index();
+        let node = index.nodes.get(node)?;
+        let mut answers = self.addresses(name, kind, std::slice::from_ref(&node.endpoint));
+        if matches!(kind, RecordType::TXT | RecordType::ANY) {
+            // A text that is empty or too long for a record is left out.
+            let texts = node.texts.iter().filter(|text| !text.is_empty());
+            let texts = texts.filter_map(|text| TXT::try_new(text.as_bytes().chunks(TEXT_BYTES_MAX)).ok());
+            answers.extend(texts.map(|text| record(name, RData::TXT(text))));
+        }
+        Some(answers)
+    }
+
+    /// The instances of a service that have the tag and are not critical.
+    fn instances(self, name: &Name, service: &str, tag: Option<&str>) -> Vec<Endpoint> {
+        let mut programs = self.zone.instances(service);
+        if programs.is_empty() && service == SERVERS_SERVICE && tag.is_none() {
+            return self.zone.servers();
+        }
+        if let Some(tag) = tag {
+            let has_tag = |program: &Program| {
+                program.instance.registration.tags.iter().any(|known| known.eq_ignore_ascii_case(tag))
+            };
+            // `_udp` is a tag to Consul, and a protocol to RFC 2782: it selects all instances if none has that tag.
+            let is_protocol = tag == "udp" && name.iter().any(|label| label.eq_ignore_ascii_case(b"_udp"));
+            if !is_protocol || programs.iter().any(has_tag) {
+                programs.retain(has_tag);
+            }
+        }
+        let healthy = programs.iter().filter(|program| program.health != Status::Critical);
+        healthy.filter_map(|program| endpoint(program, name)).collect()
+    }
+
+    fn services(self, name: &Name, endpoints: &[Endpoint], has_datacenter: bool) -> Records {
+        let (mut records, mut seen, mut resolved) = (Records::default(), HashSet::new(), HashSet::new());
+        let distinct = endpoints.iter().filter(|endpoint| seen.insert((&endpoint.target, endpoint.port)));
+        for Endpoint { target, port, weight, .. } in self.rotated(distinct.collect(), SRV_RECORDS_MAX) {
+            let host = match target {
+                Target::Name(host) => host.clone(),
+                Target::Address(address) => name_of(*address, has_datacenter),
+            };
+            if resolved.insert(target) {
+                records.beside.extend(self.follow(&host, RecordType::ANY));
+            }
+            records.answers.push(record(name, RData::SRV(SRV::new(PRIORITY, *weight, *port, host))));
+        }
+        records
+    }
+
+    /// The addresses of that type or, if there are none, an alias for one of the host names: a name can have only one.
+    fn addresses(self, name: &Name, kind: RecordType, endpoints: &[Endpoint]) -> Vec<Record> {
+        let (mut seen, mut records, mut hosts) = (HashSet::new(), Vec::new(), Vec::new());
+        for target in
+            endpoints.iter().map(|endpoint| endpoint.target_for(kind)).filter(|target| seen.insert(*target))
+        {
+            match target {
+                Target::Address(address) => records.extend(address_record(name, kind, *address)),
+                Target::Name(host) => hosts.push(host),
+            }
+        }
+        match self.rotated(hosts, 1).pop() {
+            Some(host) if records.is_empty() => {
+                let alias = record(name, RData::CNAME(CNAME(host.clone())));
+                [alias].into_iter().chain(self.follow(host, kind)).collect()
+            }
+            _ => self.rotated(records, ADDRESS_RECORDS_MAX),
+        }
+    }
+
+    /// The records of a name that an answer points to. Names in other domains are left to the client's resolver.
+    fn follow(self, host: &Name, kind: RecordType) -> Vec<Record> {
+        let next = self.aliases_left.checked_sub(1).map(|aliases_left| Self { aliases_left, ..self });
+        next.and_then(|next| next.resolve(host, kind)).unwrap_or_default().answers
+    }
+
+    /// At most `count_max` items, starting with the one whose turn it is.
+    fn rotated<T>(self, mut items: Vec<T>, count_max: usize) -> Vec<T> {
+        let first = self.turn % items.len().max(1);
+        items.rotate_left(first);
+        items.truncate(count_max);
+        items
+    }
 }
 
-/// `None` where what a program calls its address can be no name.
-fn place(program: &Program) -> Option<Place> {
-    let (address, port) = (&program.instance.registration.address, program.instance.registration.port);
-    let at = match address.parse() {
-        Ok(address) => At::Address(address),
-        Err(_) => At::Name(Name::from_ascii(address).ok().map(rooted)?),
-    };
-    Some(Place { port, at })
+/// The SOA record. In a negative answer it says how long that may be cached: not at all.
+pub(crate) fn authority() -> Record {
+    let below = |label: &str| domain().prepend_label(label).expect("a short name");
+    record(&domain(), RData::SOA(SOA::new(below("ns"), below("hostmaster"), 1, REFRESH, RETRY, EXPIRE, TTL)))
 }
 
-fn rooted(mut name: Name) -> Name {
-    name.set_fqdn(true);
-    name
+/// An instance that gave the queried name as its own address is at its node, as in Consul.
+fn endpoint(program: &Program, name: &Name) -> Option<Endpoint> {
+    let mut endpoint = Endpoint::of_instance(program)?;
+    if matches!(&endpoint.target, Target::Name(host) if host == name) {
+        let node = program.more.get("Node").and_then(|node| node.as_str()).unwrap_or(CLUSTER_NODE);
+        endpoint.target = Target::Name(canonical_name(node, "node")?);
+    }
+    Some(endpoint)
+}
+
+fn cluster_name() -> Name {
+    canonical_name(CLUSTER_NODE, "node").expect("a word is a label")
 }
 
 fn address_record(name: &Name, kind: RecordType, address: IpAddr) -> Option<Record> {
-    let data = match (address, kind) {
-        (IpAddr::V4(address), RecordType::A | RecordType::ANY) => RData::A(A(address)),
-        (IpAddr::V6(address), RecordType::AAAA | RecordType::ANY) => RData::AAAA(AAAA(address)),
-        _ => return None,
-    };
-    Some(Record::from_rdata(name.clone(), TTL, data))
+    match (address, kind) {
+        (IpAddr::V4(address), RecordType::A | RecordType::ANY) => Some(record(name, RData::A(A(address)))),
+        (IpAddr::V6(address), RecordType::AAAA | RecordType::ANY) => {
+            Some(record(name, RData::AAAA(AAAA(address))))
+        }
+        _ => None,
+    }
+}
+
+fn record(name: &Name, data: RData) -> Record {
+    Record::from_rdata(name.clone(), TTL, data)
 }

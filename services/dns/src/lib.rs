@@ -7,7 +7,9 @@
 //! is behind by as long as news takes.
 
 mod answer;
+mod endpoint;
 mod message;
+mod node_index;
 mod question;
 mod zone;
 
@@ -35,6 +37,13 @@ impl Service for Dns {
     fn parts(&self, _host: &Host) -> Parts {
         let zone = Arc::new(Zone::default());
         let (by_datagram, by_connection) = (zone.clone(), zone.clone());
+        let servers = {
+            let zone = zone.clone();
+            move |host: Host| {
+                let zone = zone.clone();
+                async move { zone.follow_servers(&host).await }
+            }
+        };
         let follow = move |host: Host| {
             let zone = zone.clone();
             async move { zone.follow(&host).await }
@@ -44,6 +53,7 @@ impl Service for Dns {
         });
         Parts::new()
             .task(Task::on_every_node("follow", follow))
+            .task(Task::on_every_node("servers", servers))
             .door(Door::udp("udp", Right::Read, move |host, datagram| {
                 answer(by_datagram.clone(), host, datagram)
             }))
@@ -52,8 +62,8 @@ impl Service for Dns {
 }
 
 async fn answer(zone: Arc<Zone>, host: Host, datagram: Datagram) -> Result<(), Failure> {
-    let catalogue = zone.catalogue_after(host.pause_count()).await;
-    if let Some(answer) = message::answered(catalogue, &datagram.bytes, message::Limit::Datagram).await {
+    zone.await_listing_after(host.pause_count()).await;
+    if let Some(answer) = message::answered(&zone, &datagram.bytes, message::Limit::Datagram).await {
         datagram.reply(&answer).await?;
     }
     Ok(())
@@ -69,8 +79,8 @@ async fn talk(zone: Arc<Zone>, host: Host, mut connection: Connection) -> Result
         };
         let mut question = vec![0; length.into()];
         connection.read_exact(&mut question).await?;
-        let catalogue = zone.catalogue_after(host.pause_count()).await;
-        let Some(answer) = message::answered(catalogue, &question, message::Limit::Frame).await else {
+        zone.await_listing_after(host.pause_count()).await;
+        let Some(answer) = message::answered(&zone, &question, message::Limit::Frame).await else {
             return Ok(());
         };
         let length = u16::try_from(answer.len()).expect("a frame's answer is as long as its length can say");

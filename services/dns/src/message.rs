@@ -1,22 +1,25 @@
 //! One message and its answer.
 
-use crate::answer::{Records, TTL};
-use crate::question::{Asked, domain};
+use crate::answer::{Records, Resolver, authority};
+use crate::question::Asked;
+use crate::zone::Zone;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
-use hickory_proto::rr::rdata::SOA;
-use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
-use service_registry::{Catalogue, Status};
+use hickory_proto::rr::rdata::opt::{ClientSubnet, EdnsCode, EdnsOption};
+use hickory_proto::rr::{DNSClass, RecordType};
 
-/// A datagram is no longer: that much passes every link whole.
-const DATAGRAM_BYTES_MAX: u16 = 1_232;
+/// The longest answer by UDP, in bytes, for a client that asks for as much. HAProxy learns only of the instances in one datagram, so
+/// its operators raise the size far above what passes a link whole.
+const DATAGRAM_BYTES_MAX: u16 = 65_000;
 
 /// What every caller takes, in bytes.
 const DATAGRAM_BYTES_MIN: u16 = 512;
 
-/// The zone's times, in seconds, for those who copy zones; nobody does.
-const REFRESH: i32 = 3_600;
-const RETRY: i32 = 600;
-const EXPIRE: i32 = 86_400;
+/// The size of queries that the answers advertise: that much passes every link whole.
+const ADVERTISED_BYTES: u16 = 1_232;
+
+/// The length of a message's header, and the bit in its third byte that marks a response.
+const HEADER_BYTES: usize = 12;
+const RESPONSE_BIT: u8 = 0x80;
 
 /// How long an answer may be.
 #[derive(Clone, Copy, Debug)]
@@ -27,10 +30,11 @@ pub(crate) enum Limit {
 }
 
 /// The answer to `question`; `None` where it is none.
-pub(crate) async fn answered(catalogue: &Catalogue, question: &[u8], limit: Limit) -> Option<Vec<u8>> {
+pub(crate) async fn answered(zone: &Zone, question: &[u8], limit: Limit) -> Option<Vec<u8>> {
     let Ok(question) = Message::from_vec(question) else {
         // Whoever it was is told that it was not understood, if there is a number to say it by.
-        let id = question.first_chunk().map(|id| u16::from_be_bytes(*id))?;
+        let header = question.first_chunk::<HEADER_BYTES>().filter(|header| header[2] & RESPONSE_BIT == 0)?;
+        let id = u16::from_be_bytes([header[0], header[1]]);
         return written(&Message::error_msg(id, OpCode::Query, ResponseCode::FormErr));
     };
     // An answer to an answer might go on for ever.
@@ -43,17 +47,15 @@ pub(crate) async fn answered(catalogue: &Catalogue, question: &[u8], limit: Limi
     let mut bytes_max = DATAGRAM_BYTES_MIN;
     if let Some(edns) = &question.edns {
         bytes_max = edns.max_payload().clamp(DATAGRAM_BYTES_MIN, DATAGRAM_BYTES_MAX);
-        let mut own = Edns::new();
-        own.set_max_payload(DATAGRAM_BYTES_MAX);
-        answer.set_edns(own);
+        answer.set_edns(edns_for(edns));
     }
     if matches!(limit, Limit::Frame) {
         bytes_max = u16::MAX;
     }
     answer.metadata.response_code = match (question.metadata.op_code, question.queries.as_slice()) {
         _ if question.edns.as_ref().is_some_and(|edns| edns.version() > 0) => ResponseCode::BADVERS,
-        (OpCode::Query, [query]) if query.query_class() == DNSClass::IN => {
-            ask(catalogue, query, &mut answer).await
+        (OpCode::Query, [query]) if matches!(query.query_class(), DNSClass::IN | DNSClass::ANY) => {
+            ask(zone, query, &mut answer).await
         }
         (OpCode::Query, [_]) => ResponseCode::Refused,
         (OpCode::Query, _) => ResponseCode::FormErr,
@@ -62,52 +64,44 @@ pub(crate) async fn answered(catalogue: &Catalogue, question: &[u8], limit: Limi
     shortened(answer, bytes_max.into())
 }
 
-/// Puts into `answer` what the registry says.
-async fn ask(catalogue: &Catalogue, query: &Query, answer: &mut Message) -> ResponseCode {
-    let (name, kind) = (query.name(), query.query_type());
-    let records = match Asked::by(name) {
-        Asked::Foreign => return ResponseCode::Refused,
-        Asked::Nothing => None,
-        Asked::Between => Some(Records::default()),
-        Asked::Address(address) => Some(Records::of_address(name, kind, address)),
-        Asked::Service { service, tag } => {
-            // A node that has just started hears in a moment who there is.
-            if catalogue.changes().wait_for(|changes| *changes > 0).await.is_err() {
-                return ResponseCode::ServFail;
-            }
-            // No service can have a name that is refused.
-            let mut programs = catalogue.programs(&service).unwrap_or_default();
-            programs.retain(|program| program.health != Status::Critical);
-            if let Some(tag) = tag {
-                let is_wanted = |known: &String| known.eq_ignore_ascii_case(&tag);
-                programs.retain(|program| program.instance.registration.tags.iter().any(is_wanted));
-            }
-            // Questions are numbered at random.
-            let turn = answer.metadata.id.into();
-            (!programs.is_empty()).then(|| Records::of(name, kind, &programs, turn))
-        }
-    };
-    answer.metadata.authoritative = true;
-    let is_known = records.is_some();
-    let Records { mut answers, beside } = records.unwrap_or_default();
-    let is_domain = *name == domain() && matches!(kind, RecordType::SOA | RecordType::ANY);
-    if is_domain {
-        answers.push(authority());
+fn edns_for(query: &Edns) -> Edns {
+    let mut own = Edns::new();
+    own.set_max_payload(ADVERTISED_BYTES).set_dnssec_ok(query.flags().dnssec_ok);
+    if let Some(EdnsOption::Subnet(subnet)) = query.option(EdnsCode::Subnet) {
+        // Scope 0: the answer is the same for all clients (RFC 7871).
+        own.options_mut().insert(EdnsOption::Subnet(ClientSubnet::new(
+            subnet.addr(),
+            subnet.source_prefix(),
+            0,
+        )));
     }
-    if answers.is_empty() {
-        answer.add_authority(authority());
-    }
-    answer.add_answers(answers);
-    answer.add_additionals(beside);
-    if is_known { ResponseCode::NoError } else { ResponseCode::NXDomain }
+    own
 }
 
-/// The record that goes with the word that there is nothing, and says for how long: not at all.
-fn authority() -> Record {
-    let below = |label: &str| Name::from_ascii(label).and_then(|name| name.append_domain(&domain()));
-    let (server, keeper) = (below("ns").expect("a short name"), below("hostmaster").expect("a short name"));
-    let soa = SOA::new(server, keeper, 1, REFRESH, RETRY, EXPIRE, TTL);
-    Record::from_rdata(domain(), TTL, RData::SOA(soa))
+/// Puts into `answer` what the registry says.
+async fn ask(zone: &Zone, query: &Query, answer: &mut Message) -> ResponseCode {
+    let (name, kind) = (query.name(), query.query_type());
+    let asked = Asked::by(name, kind);
+    match asked {
+        Asked::Foreign => return ResponseCode::Refused,
+        _ if matches!(kind, RecordType::AXFR | RecordType::IXFR) => return ResponseCode::NotImp,
+        Asked::Service { .. } | Asked::Node(_) | Asked::Reverse(_) if !zone.is_known().await => {
+            return ResponseCode::ServFail;
+        }
+        _ => {}
+    }
+    // Questions are numbered at random.
+    let records = Resolver::new(zone, answer.metadata.id.into()).resolve(name, kind);
+    let code = if records.is_some() { ResponseCode::NoError } else { ResponseCode::NXDomain };
+    let Records { answers, beside } = records.unwrap_or_default();
+    // A resolver rejects the domain's SOA record in an answer for a reverse name.
+    if answers.is_empty() && !matches!(asked, Asked::Reverse(_)) {
+        answer.add_authority(authority());
+    }
+    answer.metadata.authoritative = true;
+    answer.add_answers(answers);
+    answer.add_additionals(beside);
+    code
 }
 
 /// `answer` in at most `bytes_max` bytes: without what it has beside, then with fewer answers, and the word that there are more.
@@ -135,7 +129,28 @@ fn written(answer: &Message) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::answer::TTL;
     use hickory_proto::rr::rdata::A;
+    use hickory_proto::rr::{Name, RData, Record};
+
+    /// A node that has not listed the registry fails a query in time, and does not deny the name.
+    #[tokio::test(start_paused = true)]
+    async fn an_unknown_registry_is_a_server_failure() {
+        let mut query = Message::new(7, MessageType::Query, OpCode::Query);
+        query.add_query(Query::query(Name::from_ascii("web.service.consul.").unwrap(), RecordType::A));
+        let answer = answered(&Zone::default(), &query.to_vec().unwrap(), Limit::Datagram).await.unwrap();
+        assert_eq!(Message::from_vec(&answer).unwrap().metadata.response_code, ResponseCode::ServFail);
+    }
+
+    /// A malformed query gets an error and a malformed response gets nothing, so two servers cannot keep each other busy.
+    #[tokio::test]
+    async fn only_malformed_queries_are_answered() {
+        let (zone, mut bytes) = (Zone::default(), [0, 7, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
+        let answer = answered(&zone, &bytes, Limit::Datagram).await.unwrap();
+        assert_eq!(Message::from_vec(&answer).unwrap().metadata.response_code, ResponseCode::FormErr);
+        bytes[2] = RESPONSE_BIT;
+        assert_eq!(answered(&zone, &bytes, Limit::Datagram).await, None);
+    }
 
     /// As many answers as fit are given, and that there are more is said.
     #[test]

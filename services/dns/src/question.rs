@@ -1,56 +1,111 @@
-//! What a name asks for.
+//! What a name asks for, by the grammar of Consul's DNS interface: `<subject>.<kind>[.<locality>].consul`.
 
-use hickory_proto::rr::Name;
+use hickory_proto::rr::{Name, RecordType};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The domain that is answered for.
 const DOMAIN: &str = "consul";
 
+/// The only datacenter.
+const DATACENTER: &str = "dc1";
+
+/// The labels that say what kind of lookup a name is. The last four need a service mesh or prepared queries, so no such name exists.
+const KINDS: [&str; 7] = ["service", "node", "addr", "connect", "virtual", "ingress", "query"];
+
 /// What a name stands for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Asked {
     /// `[tag.]web.service.consul`, or `_web._tag.service.consul` as RFC 2782 has it.
-    Service { service: String, tag: Option<String> },
+    Service { service: String, tag: Option<String>, has_datacenter: bool },
+    /// `db-1.node.consul`.
+    Node(String),
     /// `0a000007.addr.consul`: the address that the name spells, which answers for services point to.
     Address(IpAddr),
-    /// A name that has others below it.
+    /// `7.0.0.10.in-addr.arpa`, or a name below `ip6.arpa`.
+    Reverse(IpAddr),
+    /// The domain itself.
+    Apex,
+    /// A name that has others below it. Resolvers that minimise their queries give up if it does not exist (RFC 8020).
     Between,
     /// Nothing could have this name.
     Nothing,
-    /// A name of somebody else's.
+    /// A name outside of the domain.
     Foreign,
 }
 
 impl Asked {
-    /// Case does not matter in names: services and tags are looked for in lower case.
-    pub(crate) fn by(name: &Name) -> Self {
+    /// Case does not matter in names: services, tags and nodes are returned in lower case.
+    pub(crate) fn by(name: &Name, kind: RecordType) -> Self {
         let labels: Vec<String> =
             name.iter().map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect();
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
-        let Some((&DOMAIN, below)) = labels.split_last() else { return Self::Foreign };
-        match below {
-            [] | ["service" | "addr"] => Self::Between,
-            [hexadecimal, "addr"] => address(hexadecimal).map_or(Self::Nothing, Self::Address),
-            [service, "service"] => Self::Service { service: (*service).to_owned(), tag: None },
-            [tags @ .., service, "service"] => match (tags, service.strip_prefix('_')) {
-                ([name], Some(tag)) if name.starts_with('_') => {
-                    let tag = Some(tag.to_owned()).filter(|tag| !matches!(tag.as_str(), "tcp" | "udp"));
-                    Self::Service { service: name[1..].to_owned(), tag }
-                }
-                _ => Self::Service { service: (*service).to_owned(), tag: Some(tags.join(".")) },
-            },
+        let below = match labels.as_slice() {
+            [DOMAIN] => return Self::Apex,
+            [below @ .., DOMAIN] => below,
+            [_, _, _, _, "in-addr", "arpa"] => return Self::reverse(name),
+            [nibbles @ .., "ip6", "arpa"] if nibbles.len() == 32 => return Self::reverse(name),
+            _ => return Self::Foreign,
+        };
+        // In an SRV query of the RFC 2782 form the label `service` is optional.
+        let ends_subject = |label: &str| kind == RecordType::SRV && label.starts_with('_');
+        match below.iter().rposition(|label| KINDS.contains(label) || ends_subject(label)) {
+            Some(at) if ends_subject(below[at]) => Self::of(&below[..=at], "service", &below[at + 1..]),
+            Some(at) => Self::of(&below[..at], below[at], &below[at + 1..]),
+            None if is_local(below) || matches!(below, ["dc" | "ap" | "ns", ..] if is_local(&below[1..])) => {
+                Self::Between
+            }
+            None => Self::Nothing,
+        }
+    }
+
+    fn of(subject: &[&str], kind: &str, locality: &[&str]) -> Self {
+        match (subject, kind) {
+            ([digits], "addr") => address(digits).map_or(Self::Nothing, Self::Address),
+            _ if !is_local(locality) => Self::Nothing,
+            ([], "service" | "node" | "addr") => Self::Between,
+            (_, "node") => Self::Node(subject.join(".")),
+            ([tags @ .., last], "service") => {
+                let (service, tag) = match (tags, last.strip_prefix('_')) {
+                    ([name], Some(tag)) if name.starts_with('_') => {
+                        (&name[1..], Some(tag.to_owned()).filter(|tag| tag != "tcp"))
+                    }
+                    _ => (*last, Some(tags.join("."))),
+                };
+                let (tag, has_datacenter) =
+                    (tag.filter(|tag| !tag.is_empty()), locality.contains(&DATACENTER));
+                Self::Service { service: service.to_owned(), tag, has_datacenter }
+            }
             _ => Self::Nothing,
         }
     }
+
+    fn reverse(name: &Name) -> Self {
+        name.parse_arpa_name().map_or(Self::Foreign, |network| Self::Reverse(network.addr()))
+    }
 }
 
-/// The name that spells an address.
-pub(crate) fn name_of(address: IpAddr) -> Name {
+/// Whether the labels after the kind mean this cluster: none, `dc1`, or pairs as in `default.ns.default.ap.dc1.dc`.
+fn is_local(locality: &[&str]) -> bool {
+    match locality {
+        [] | [DATACENTER] => true,
+        [DATACENTER, "dc", rest @ ..] | ["default", "ns" | "ap", rest @ ..] => is_local(rest),
+        _ => false,
+    }
+}
+
+/// The name that spells an address. It has the datacenter if the query had it: a resolver may forward only that subdomain.
+pub(crate) fn name_of(address: IpAddr, has_datacenter: bool) -> Name {
     let digits = match address {
         IpAddr::V4(address) => format!("{:08x}", address.to_bits()),
         IpAddr::V6(address) => format!("{:032x}", address.to_bits()),
     };
-    Name::from_ascii(format!("{digits}.addr.{DOMAIN}.")).expect("digits are a label")
+    let labels = [&digits, "addr"].into_iter().chain(has_datacenter.then_some(DATACENTER)).chain([DOMAIN]);
+    Name::from_labels(labels.map(str::as_bytes)).expect("digits are a label")
+}
+
+/// `<subject>.<kind>.dc1.consul`; `None` if `subject` cannot be part of a name.
+pub(crate) fn canonical_name(subject: &str, kind: &str) -> Option<Name> {
+    Name::from_labels(subject.split('.').chain([kind, DATACENTER, DOMAIN]).map(str::as_bytes)).ok()
 }
 
 /// The domain itself.
@@ -74,30 +129,75 @@ mod tests {
     use super::*;
 
     fn asked(name: &str) -> Asked {
-        Asked::by(&Name::from_ascii(name).unwrap())
+        Asked::by(&Name::from_ascii(name).unwrap(), RecordType::SRV)
     }
 
-    fn service(service: &str, tag: Option<&str>) -> Asked {
-        Asked::Service { service: service.to_owned(), tag: tag.map(str::to_owned) }
+    fn service(service: &str, tag: Option<&str>, has_datacenter: bool) -> Asked {
+        Asked::Service { service: service.to_owned(), tag: tag.map(str::to_owned), has_datacenter }
     }
 
+    /// Every form of a service's name is understood in any case, with the datacenter and without.
     #[test]
-    fn names_are_understood() {
-        assert_eq!(asked("Web.SERVICE.consul."), service("web", None));
-        assert_eq!(asked("v2.web.service.consul."), service("web", Some("v2")));
-        assert_eq!(asked("v2.1.web.service.consul."), service("web", Some("v2.1")));
-        assert_eq!(asked("_web._tcp.service.consul."), service("web", None));
-        assert_eq!(asked("_web._amqp.service.consul."), service("web", Some("amqp")));
-        for between in ["consul.", "service.consul.", "addr.consul."] {
-            assert_eq!(asked(between), Asked::Between);
+    fn service_names_are_understood() {
+        for (locality, has_datacenter) in
+            [("", false), ("DC1.", true), ("dc1.dc.", true), ("default.ns.default.ap.dc1.dc.", true)]
+        {
+            for (subject, name, tag) in [
+                ("Web.SERVICE", "web", None),
+                ("v2.web.service", "web", Some("v2")),
+                ("v2.1.web.service", "web", Some("v2.1")),
+                ("_web._tcp.service", "web", None),
+                ("_web._tcp", "web", None),
+                ("_web._amqp", "web", Some("amqp")),
+                ("node.service", "node", None),
+                ("_my_app.service", "_my_app", None),
+            ] {
+                let full = format!("{subject}.{locality}consul.");
+                assert_eq!(asked(&full), service(name, tag, has_datacenter), "{full}");
+            }
         }
-        for nothing in ["web.consul.", "10.addr.consul.", "ga000007.addr.consul.", "a.b.addr.consul."] {
-            assert_eq!(asked(nothing), Asked::Nothing);
+    }
+
+    /// Nodes, addresses and reverse names are understood; other datacenters do not exist, and names on the way down do.
+    #[test]
+    fn other_names_are_understood() {
+        assert_eq!(asked("Db.1.node.dc1.consul."), Asked::Node("db.1".to_owned()));
+        assert_eq!(asked("7.0.0.10.IN-ADDR.arpa."), Asked::Reverse([10, 0, 0, 7].into()));
+        for between in ["service", "addr", "node.dc1", "dc1", "dc", "dc1.dc", "ap.dc1.dc", "service.dc1"] {
+            assert_eq!(asked(&format!("{between}.consul.")), Asked::Between, "{between}");
         }
-        assert_eq!((asked("example.com."), asked(".")), (Asked::Foreign, Asked::Foreign));
-        for address in ["10.0.0.7", "::1"] {
+        for nothing in [
+            "web",
+            "10.addr",
+            "ga000007.addr",
+            "a.b.addr",
+            "web.service.dc2",
+            "a.node.dc2",
+            "web.service.x.ns",
+            "a.query",
+        ] {
+            assert_eq!(asked(&format!("{nothing}.consul.")), Asked::Nothing, "{nothing}");
+        }
+        for foreign in ["example.com.", ".", "10.in-addr.arpa.", "a.b.c.d.in-addr.arpa."] {
+            assert_eq!(asked(foreign), Asked::Foreign, "{foreign}");
+        }
+        for (address, has_datacenter) in [("10.0.0.7", false), ("::1", true)] {
             let address = address.parse().unwrap();
-            assert_eq!(Asked::by(&name_of(address)), Asked::Address(address));
+            assert_eq!(Asked::by(&name_of(address, has_datacenter), RecordType::A), Asked::Address(address));
+            assert_eq!(Asked::by(&address.into(), RecordType::PTR), Asked::Reverse(address));
+        }
+    }
+
+    /// No sequence of the grammar's own labels makes the parser panic.
+    #[test]
+    fn any_labels_are_parsed() {
+        const LABELS: [&str; 10] =
+            ["service", "node", "addr", "dc1", "dc", "ns", "default", "_", "_é", "7f000001"];
+        for number in 0..10_000_usize {
+            let digits = number.to_string();
+            let labels = digits.bytes().map(|digit| LABELS[usize::from(digit - b'0')]).chain([DOMAIN]);
+            let name = Name::from_labels(labels.map(str::as_bytes)).unwrap();
+            assert_ne!(Asked::by(&name, RecordType::SRV), Asked::Foreign);
         }
     }
 }

@@ -1,13 +1,22 @@
 //! The registry that DNS answers come from: this node's catalogue, which it lists again after a pause.
 
+use crate::endpoint::Endpoint;
+use crate::node_index::NodeIndex;
 use service_host::{Failure, Host};
-use service_registry::{Catalogue, SPACE};
+use service_registry::{Catalogue, Program, SPACE};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 /// How long answers wait for the listing after a pause. Without a reachable cluster they then use the old one.
 const LISTING_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// How often the cluster's own nodes are listed.
+const SERVERS_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The node index is kept for at least this many times as long as it took to build, which bounds its share of the CPU.
+const INDEX_REUSE_FACTOR: u32 = 10;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -15,6 +24,17 @@ pub(crate) struct Zone {
     catalogue: Catalogue,
     /// The host's pause count when the last listing began, once that has ended or timed out.
     listed_after_pauses: watch::Sender<u64>,
+    /// The cluster's own nodes, with their HTTP ports; empty until they are listed.
+    servers: watch::Sender<Vec<Endpoint>>,
+    node_index: Mutex<Option<CachedIndex>>,
+}
+
+#[derive(Debug)]
+struct CachedIndex {
+    index: Arc<NodeIndex>,
+    /// The catalogue's count of changes before the index was built.
+    changes: u64,
+    kept_until: Instant,
 }
 
 impl Zone {
@@ -36,20 +56,66 @@ impl Zone {
         }
     }
 
-    /// The catalogue, once it is newer than the pause of that number.
-    pub(crate) async fn catalogue_after(&self, pauses: u64) -> &Catalogue {
+    /// Keeps the list of the cluster's nodes up to date, so that no query waits for the cluster.
+    pub(crate) async fn follow_servers(&self, host: &Host) -> Result<(), Failure> {
+        loop {
+            let nodes = host.nodes().await?;
+            let servers = nodes.iter().filter_map(|node| {
+                let (address, port) = node.http.rsplit_once(':')?;
+                Endpoint::new(address, port.parse().ok()?, &serde_json::Map::new())
+            });
+            self.servers.send_replace(servers.collect());
+            sleep(SERVERS_INTERVAL).await;
+        }
+    }
+
+    /// Waits until the catalogue is newer than the pause of that number.
+    pub(crate) async fn await_listing_after(&self, pauses: u64) {
         let mut listed = self.listed_after_pauses.subscribe();
         if timeout(LISTING_WAIT_MAX, listed.wait_for(|listed| *listed >= pauses)).await.is_err() {
             tracing::debug!("a DNS answer uses the registry from before a pause");
         }
-        &self.catalogue
+    }
+
+    /// Whether the registry is known, now or in a moment. Before that, every name would seem not to exist.
+    pub(crate) async fn is_known(&self) -> bool {
+        let mut changes = self.catalogue.changes();
+        timeout(LISTING_WAIT_MAX, changes.wait_for(|changes| *changes > 0))
+            .await
+            .is_ok_and(|known| known.is_ok())
+    }
+
+    /// The instances of all services that have this name in any case.
+    pub(crate) fn instances(&self, service: &str) -> Vec<Program> {
+        let names = self.catalogue.service_spellings(service);
+        // A registered name is never refused.
+        names.iter().flat_map(|name| self.catalogue.programs(name).unwrap_or_default()).collect()
+    }
+
+    pub(crate) fn servers(&self) -> Vec<Endpoint> {
+        self.servers.borrow().clone()
+    }
+
+    /// The index, built again from the whole catalogue if that has changed.
+    pub(crate) fn node_index(&self) -> Arc<NodeIndex> {
+        let mut cached = self.node_index.lock().unwrap_or_else(PoisonError::into_inner);
+        let (changes, started) = (*self.catalogue.changes().borrow(), Instant::now());
+        let usable = cached.take().filter(|cached| cached.changes == changes || started < cached.kept_until);
+        let current = usable.unwrap_or_else(|| {
+            let index = Arc::new(NodeIndex::new(&self.catalogue.snapshot()));
+            CachedIndex {
+                index,
+                changes,
+                kept_until: Instant::now() + started.elapsed() * INDEX_REUSE_FACTOR,
+            }
+        });
+        cached.insert(current).index.clone()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::time::{Instant, sleep};
 
     /// After a pause an answer waits for the new listing, and not for ever.
     #[tokio::test(start_paused = true)]
@@ -57,7 +123,7 @@ mod tests {
         let (zone, listing_time) = (Zone::default(), Duration::from_millis(100));
         let wait_after = async |pauses| {
             let started = Instant::now();
-            zone.catalogue_after(pauses).await;
+            zone.await_listing_after(pauses).await;
             started.elapsed()
         };
         assert_eq!(wait_after(0).await, Duration::ZERO);

@@ -1,0 +1,91 @@
+//! Where an instance or a node is reached, from its registration and the fields that the Consul endpoint stores beside it.
+
+use hickory_proto::rr::{Name, RecordType};
+use serde_json::{Map, Value};
+use service_registry::{Program, Status};
+use std::net::IpAddr;
+
+/// The SRV weight of an instance that was registered without `Weights`.
+const WEIGHT_DEFAULT: u16 = 1;
+
+/// An address as it was registered.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Target {
+    Address(IpAddr),
+    Name(Name),
+}
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub(crate) struct Endpoint {
+    pub(crate) target: Target,
+    pub(crate) port: u16,
+    pub(crate) weight: u16,
+    /// The tagged addresses `lan_ipv4` and `lan_ipv6`, which replace `target` in A and in AAAA answers.
+    lan_ipv4: Option<Target>,
+    lan_ipv6: Option<Target>,
+}
+
+impl Target {
+    /// `None` if `text` is neither an IP address, with or without brackets, nor a host name.
+    fn parse(text: &str) -> Option<Self> {
+        let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
+        if let Ok(address) = bare.parse::<IpAddr>() {
+            return Some(Self::Address(address.to_canonical()));
+        }
+        let mut name = Name::from_ascii(text).ok().filter(|name| name.num_labels() > 0)?;
+        name.set_fqdn(true);
+        Some(Self::Name(name))
+    }
+}
+
+impl Endpoint {
+    /// `fields` are those of a service or a node of Consul's.
+    pub(crate) fn new(address: &str, port: u16, fields: &Map<String, Value>) -> Option<Self> {
+        let tagged = |tag: &str| {
+            // A node's tagged address is a string, a service's an object.
+            let value = fields.get("TaggedAddresses")?.get(tag)?;
+            Target::parse(value.get("Address").unwrap_or(value).as_str()?)
+        };
+        let (lan_ipv4, lan_ipv6) = (tagged("lan_ipv4"), tagged("lan_ipv6"));
+        Some(Self { target: Target::parse(address)?, port, weight: WEIGHT_DEFAULT, lan_ipv4, lan_ipv6 })
+    }
+
+    pub(crate) fn of_instance(program: &Program) -> Option<Self> {
+        let registration = &program.instance.registration;
+        let endpoint = Self::new(&registration.address, registration.port, &program.more)?;
+        let status = if program.health == Status::Passing { "Passing" } else { "Warning" };
+        let weights = program.more.get("Weights").and_then(Value::as_object).into_iter().flatten();
+        let weight = weights
+            .filter(|(name, _)| name.eq_ignore_ascii_case(status))
+            .find_map(|(_, weight)| weight.as_u64());
+        let weight = weight.map_or(WEIGHT_DEFAULT, |weight| u16::try_from(weight).unwrap_or(u16::MAX));
+        Some(Self { weight, ..endpoint })
+    }
+
+    /// The address for a query of this type.
+    pub(crate) fn target_for(&self, kind: RecordType) -> &Target {
+        let tagged = match kind {
+            RecordType::A => self.lan_ipv4.as_ref(),
+            RecordType::AAAA => self.lan_ipv6.as_ref(),
+            _ => None,
+        };
+        tagged.unwrap_or(&self.target)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Brackets and the IPv4-mapped form do not hide an address, and what is no address is a host name or nothing.
+    #[test]
+    fn addresses_are_read_in_every_form() {
+        for (text, address) in [("[::1]", "::1"), ("::1", "::1"), ("::ffff:10.0.0.7", "10.0.0.7")] {
+            assert_eq!(Target::parse(text), Some(Target::Address(address.parse().unwrap())));
+        }
+        let name = Target::Name(Name::from_ascii("db_1.example.com.").unwrap());
+        assert_eq!(Target::parse("db_1.example.com"), Some(name));
+        assert_eq!((Target::parse(""), Target::parse("[db]")), (None, None));
+    }
+}
