@@ -15,6 +15,7 @@ use service_console::Console;
 use service_host::{
     Access, ClockSkew, Environment, LogTail, NodeContext, Playground, Service, Services, Settings,
 };
+use service_web::{ProxyAllow, Web};
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use tls::Tls;
@@ -26,6 +27,11 @@ static CONSOLE: LazyLock<Console> = LazyLock::new(Console::default);
 
 /// Every service, in the order in which they start.
 pub(crate) fn all() -> Vec<Box<dyn Service>> {
+    configured(ProxyAllow::default())
+}
+
+/// [`all`], with the settings that a service takes when it is made.
+fn configured(proxy_allow: ProxyAllow) -> Vec<Box<dyn Service>> {
     vec![
         Box::new(CONSOLE.clone()),
         Box::new(service_sample::Sample),
@@ -33,7 +39,7 @@ pub(crate) fn all() -> Vec<Box<dyn Service>> {
         Box::new(service_dns::Dns),
         Box::new(service_consul::Consul),
         Box::new(service_balancer::Balance),
-        Box::new(service_web::Web),
+        Box::new(Web::with_proxy_allow(proxy_allow)),
         Box::new(service_members::Membership),
         Box::new(service_bus::Messages),
         Box::new(service_redis::Redis),
@@ -51,6 +57,8 @@ pub(crate) fn all() -> Vec<Box<dyn Service>> {
 pub(crate) struct Surroundings {
     /// By the services' names.
     pub(crate) settings: BTreeMap<String, Settings>,
+    /// What the web server's proxy rules may reach beside public addresses.
+    pub(crate) proxy_allow: ProxyAllow,
     /// The last lines of this process's log.
     pub(crate) log: Arc<LogTail>,
     /// In `flotilla dev`.
@@ -75,7 +83,7 @@ pub(crate) fn mount(
     tracer: Tracer,
     clock_skew: ClockSkew,
 ) -> Result<(Mount, oneshot::Receiver<Services>), Error> {
-    let Surroundings { mut settings, log, playground, access, tls, .. } = surroundings;
+    let Surroundings { mut settings, proxy_allow, log, playground, access, tls, .. } = surroundings;
     let node = config.node;
     let refused = |error| Error::Failed(format!("{node} cannot ask other nodes by HTTP: {error}"));
     let credentials = match access.authenticator.own() {
@@ -96,7 +104,7 @@ pub(crate) fn mount(
         };
         let (client, founder) = (of_node(false), of_node(true));
         let context = NodeContext { node, client, founder, log, playground, http: http.clone(), access, tls };
-        let wanted = all().into_iter().map(|service| {
+        let wanted = configured(proxy_allow).into_iter().map(|service| {
             let settings = settings.remove(service.name()).unwrap_or_else(|| service.settings());
             (service, settings)
         });

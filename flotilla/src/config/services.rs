@@ -1,10 +1,12 @@
 //! `[services.<name>]`: which services a node runs, where they listen, and how much they let in. Each service brings its
 //! own defaults; this owns their notation, and the ports that they get in `flotilla dev`.
 
+use super::list::List;
 use crate::services;
 use serde::de::{Deserialize, Deserializer, Error as _};
 use serde::ser::{Serialize, Serializer};
 use service_host::{DoorSettings, Settings};
+use service_web::ProxyAllow;
 use std::collections::BTreeMap;
 use toml::{Table, Value};
 
@@ -12,13 +14,17 @@ use toml::{Table, Value};
 /// may be nodes, and one.
 const DEV_PORTS_PACE: u16 = 10;
 
-/// The settings of all services, by their names.
+/// The one field that only the web server has.
+const PROXY_ALLOW: &str = "proxy_allow";
+
+/// The settings of all services, by their names; and `services.web.proxy_allow`.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Services(pub(crate) BTreeMap<String, Settings>);
+pub(crate) struct Services(pub(crate) BTreeMap<String, Settings>, List);
 
 impl Default for Services {
     fn default() -> Self {
-        Self(services::all().iter().map(|service| (service.name().to_owned(), service.settings())).collect())
+        let all = services::all().into_iter().map(|service| (service.name().to_owned(), service.settings()));
+        Self(all.collect(), List::default())
     }
 }
 
@@ -51,6 +57,11 @@ impl Services {
         })
     }
 
+    /// What the web server's proxy rules may reach; the error starts with the field's path.
+    pub(crate) fn proxy_allow(&self) -> Result<ProxyAllow, String> {
+        self.1.0.join(",").parse().map_err(|what| format!("services.web.{PROXY_ALLOW} {what}"))
+    }
+
     /// Checks the values alone; the message starts with the path of the offending field.
     pub(super) fn validate(&self) -> Result<(), String> {
         for (name, settings) in &self.0 {
@@ -58,7 +69,7 @@ impl Services {
                 doors.validate().map_err(|what| format!("services.{name}.{what}"))?;
             }
         }
-        Ok(())
+        self.proxy_allow().map(drop)
     }
 }
 
@@ -72,7 +83,13 @@ fn written(settings: &Settings) -> Table {
 
 impl Serialize for Services {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.iter().map(|(name, settings)| (name, written(settings))))
+        serializer.collect_map(self.0.iter().map(|(name, settings)| {
+            let mut table = written(settings);
+            if name == service_web::SPACE {
+                table.insert(PROXY_ALLOW.to_owned(), Value::String(self.1.0.join(",")));
+            }
+            (name, table)
+        }))
     }
 }
 
@@ -85,6 +102,11 @@ impl<'de> Deserialize<'de> for Services {
             let settings = settings.ok_or_else(|| D::Error::custom(format!("there is no service {name}")))?;
             let mut table = written(settings);
             table.extend(said);
+            if name == service_web::SPACE
+                && let Some(allow) = table.remove(PROXY_ALLOW)
+            {
+                services.1 = allow.try_into().map_err(D::Error::custom)?;
+            }
             let enabled = table.remove("enabled").and_then(|enabled| enabled.as_bool());
             settings.is_enabled = enabled.ok_or_else(|| D::Error::custom("enabled must be true or false"))?;
             match &mut settings.doors {
@@ -121,6 +143,7 @@ mod tests {
             ("services.smaple.enabled=true", "did you mean services.sample.enabled?"),
             ("services.sample.enabled=maybe", "services.sample.enabled must be true or false"),
             ("services.sample.listen=7301", "services.sample.listen must be host:port"),
+            ("services.web.proxy_allow=10.0.0.0/8,lan", "services.web.proxy_allow must list IP addresses"),
             ("services.sample.connections_max=0", "services.sample.connections_max must be 1 to"),
             ("services.sample.idle_timeout_ms=-1", "services.sample.idle_timeout_ms must be a whole number"),
         ] {

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use client::{Client, Consistency, Error};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write as _;
@@ -13,6 +14,9 @@ pub(crate) const PIECE_BYTES: usize = 512 << 10;
 
 /// A node keeps so much of what it was asked for, in bytes.
 const KEPT_BYTES_MAX: usize = 256 << 20;
+
+/// So many pieces are on their way at once.
+const PIECES_AT_ONCE: usize = 8;
 
 /// All pieces are below this.
 pub(crate) const BLOBS: &str = "blobs/";
@@ -28,6 +32,17 @@ pub(crate) fn sum(hasher: Sha256) -> String {
 /// A piece's key.
 pub(crate) fn key(hash: &str, piece: u64) -> String {
     format!("{BLOBS}{hash}/{piece:08}")
+}
+
+/// Writes the pieces of `bytes`, whose sum is `hash`.
+pub(crate) async fn store(client: &Client, hash: &str, bytes: &[u8]) -> Result<(), Error> {
+    let pieces = (0..).zip(bytes.chunks(PIECE_BYTES).chain(bytes.is_empty().then_some(&[][..])));
+    let put = |(piece, bytes)| {
+        let (client, key, bytes) = (client.clone(), key(hash, piece), Bytes::copy_from_slice(bytes));
+        async move { client.put(key, bytes).await }
+    };
+    let putting: Vec<_> = pieces.map(put).collect();
+    stream::iter(putting).buffer_unordered(PIECES_AT_ONCE).try_collect::<Vec<_>>().await.map(drop)
 }
 
 /// Pieces that were asked for, the latest of them.

@@ -17,6 +17,8 @@ pub(crate) enum Answer {
     Unchanged,
     /// It has no such part.
     OutOfRange,
+    /// It is no longer the file that the request insists on.
+    PreconditionFailed,
 }
 
 fn text<'b>(request: &Request<'_, 'b>, name: &str) -> Option<&'b str> {
@@ -46,12 +48,20 @@ impl Answer {
             let tag = opaque(tag);
             tag == file.etag || (file.gzip.is_some() && tag == compressed(&file.etag))
         };
+        // A date between the two may be that of an earlier version, published from a machine with another clock.
+        let is_current = |known: u64| known == file.modified || known >= file.current_since;
+        let is_required = match text(request, "if-match") {
+            Some(tags) => {
+                tags.trim() == "*" || tags.split(',').any(|tag| !tag.trim().starts_with("W/") && is_same(tag))
+            }
+            None => text(request, "if-unmodified-since").and_then(seconds).is_none_or(is_current),
+        };
+        if !is_required {
+            return Self::PreconditionFailed;
+        }
         let is_known = match text(request, "if-none-match") {
             Some(tags) => tags.trim() == "*" || tags.split(',').any(is_same),
-            None => text(request, "if-modified-since")
-                .and_then(seconds)
-                // A date between the two may be that of an earlier version, published from a machine with another clock.
-                .is_some_and(|known| known == file.modified || known >= file.current_since),
+            None => text(request, "if-modified-since").and_then(seconds).is_some_and(is_current),
         };
         if is_known {
             return Self::Unchanged;
@@ -110,7 +120,7 @@ mod tests {
 
     fn ask<T>(headers: &str, look: impl Fn(&Request<'_, '_>, &File) -> T) -> T {
         let stored = || Content::Stored("x".into());
-        let file = File::new("/a.txt", (stored(), 100), Some((stored(), 10)), ("abc", 1_000_000_000), &[]);
+        let file = File::new("/a.txt", (stored(), 100), Some((stored(), 10)), ("abc", 1_000_000_000));
         let head = format!("GET / HTTP/1.1\r\nHost: a\r\n{headers}\r\n\r\n");
         let mut room = slots();
         let (request, _) = Request::read(head.as_bytes(), &mut room).unwrap().unwrap();
@@ -139,6 +149,10 @@ mod tests {
             ("If-None-Match: \"x\"\r\nIf-Modified-Since: Sun, 09 Sep 2001 01:46:40 GMT", Answer::Whole),
             ("If-Modified-Since: Sun, 09 Sep 2001 01:46:40 GMT", Answer::Unchanged),
             ("If-Modified-Since: Sun, 09 Sep 2001 01:46:39 GMT", Answer::Whole),
+            ("If-Match: \"x\", \"abc\"", Answer::Whole),
+            ("If-Match: W/\"abc\"", Answer::PreconditionFailed),
+            ("If-Unmodified-Since: Sun, 09 Sep 2001 01:46:40 GMT", Answer::Whole),
+            ("If-Unmodified-Since: Sun, 09 Sep 2001 01:46:39 GMT", Answer::PreconditionFailed),
             ("If-Modified-Since: nonsense", Answer::Whole),
             ("Range: bytes=0-9\r\nIf-Range: \"abc\"", part(0, 10)),
             ("Range: bytes=0-9\r\nIf-Range: \"x\"", Answer::Whole),

@@ -1,41 +1,23 @@
 //! A site in a folder on this machine, as it is at each moment.
 
-use crate::rules::{Headers, Redirect, headers, redirects};
-use crate::site::{Content, File, Found, find};
+use crate::routing::{Resolved, resolve};
+use crate::rule_file::is_rule_file;
+use crate::rules::Rules;
+use crate::site::{Content, File};
+use crate::visitor::Visitor;
+use crate::walk::{is_backup, is_public};
+use crate::warnings::Warnings;
 use std::fs::{self, Metadata};
-use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-/// Files that are no part of a site, though they are in its folder.
-pub(crate) const REDIRECTS: &str = "_redirects";
-pub(crate) const HEADERS: &str = "_headers";
-
 /// See the module.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Folder {
     /// Without links on the way.
     root: PathBuf,
-    redirects: Vec<Redirect>,
-    headers: Vec<Headers>,
-}
-
-/// A file's rules; none, where it is not there.
-pub(crate) fn rules<T>(
-    root: &Path,
-    name: &str,
-    read: fn(&str) -> Result<Vec<T>, String>,
-) -> Result<Vec<T>, String> {
-    match fs::read_to_string(root.join(name)) {
-        Ok(text) => read(&text),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(format!("cannot read {name}: {error}")),
-    }
-}
-
-/// Whether a file or folder is part of a site: what is hidden is not, but for `.well-known`.
-pub(crate) fn is_public(name: &str) -> bool {
-    !name.starts_with('.') || name == ".well-known"
+    rules: Rules,
 }
 
 /// When a file was changed last, in seconds since 1970.
@@ -48,24 +30,24 @@ impl Folder {
     /// The site in the folder `root`.
     ///
     /// # Errors
-    /// Where there is no such folder, or its rules make no sense.
-    pub(crate) fn open(root: &Path) -> Result<Self, String> {
+    /// Where there is no such folder, or a rule file cannot be read.
+    pub(crate) fn open(root: &Path, warnings: &mut Warnings) -> Result<Self, String> {
         let root = root.canonicalize().map_err(|error| format!("cannot open {}: {error}", root.display()))?;
         if !root.is_dir() {
             return Err(format!("{} is not a folder", root.display()));
         }
-        let (redirects, headers) = (rules(&root, REDIRECTS, redirects)?, rules(&root, HEADERS, headers)?);
-        Ok(Self { root, redirects, headers })
+        Ok(Self { rules: Rules::read(&root, warnings)?, root })
     }
 
-    /// What answers for a path. Looks at the disk.
-    pub(crate) fn find(&self, path: &str) -> Found<File> {
-        find(path, &self.redirects, |path| self.file(path))
+    /// What answers a request. Looks at the disk.
+    pub(crate) fn find(&self, visitor: &Visitor<'_>) -> Resolved {
+        resolve(&self.rules, visitor, &|path| self.file(path).map(Arc::new))
     }
 
     fn file(&self, path: &str) -> Option<File> {
         let parts = || path.split('/').filter(|part| !part.is_empty());
-        if path.ends_with('/') || !parts().all(is_public) || matches!(&path[1..], REDIRECTS | HEADERS) {
+        let is_left_out = is_backup(parts().next_back()?) || is_rule_file(&path[1..]);
+        if path.ends_with('/') || is_left_out || !parts().all(is_public) {
             return None;
         }
         // A link may lead anywhere: it must end within the folder.
@@ -76,16 +58,16 @@ impl Folder {
         }
         let (bytes, modified) = (metadata.len(), modified(&metadata));
         let nanoseconds = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?.as_nanos();
-        let more: Vec<(String, String)> =
-            self.headers.iter().flat_map(|rule| rule.on(path)).cloned().collect();
         let etag = format!("{nanoseconds:x}-{bytes:x}");
-        Some(File::new(path, (Content::Disk(place), bytes), None, (&etag, modified), &more))
+        Some(File::new(path, (Content::Disk(place), bytes), None, (&etag, modified)))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::routing::Found;
+    use service_http1::{Request, slots};
     use std::os::unix::fs::symlink;
 
     /// Nothing outside of the folder is served, nor what is hidden, whatever links there are.
@@ -97,6 +79,7 @@ mod tests {
         for (name, text) in [
             ("site/index.html", "hi"),
             ("site/.git/config", "x"),
+            ("site/index.html~", "x"),
             ("secret", "x"),
             ("site/_headers", "/*\n  a: b\n"),
         ] {
@@ -105,16 +88,20 @@ mod tests {
         symlink(place.path().join("secret"), root.join("out")).unwrap();
         symlink(root.join("index.html"), root.join("in")).unwrap();
         symlink(place.path(), root.join("up")).unwrap();
-        let folder = Folder::open(&root).unwrap();
+        let folder = Folder::open(&root, &mut Warnings::default()).unwrap();
+        let find = |path: &str| {
+            let (head, mut room) = (format!("GET {path} HTTP/1.0\r\n\r\n"), slots());
+            let (request, _) = Request::read(head.as_bytes(), &mut room).unwrap().unwrap();
+            folder.find(&Visitor::new(&request, false).unwrap()).found
+        };
         for there in ["/", "/in"] {
-            assert!(
-                matches!(folder.find(there), Found::File(file, 200) if file.head.ends_with(b"a: b\r\n")),
-                "{there}"
-            );
+            assert!(matches!(find(there), Found::File(_, 200, headers) if headers.overrides("a")), "{there}");
         }
-        for hidden in ["/out", "/up/secret", "/.git/config", "/_headers", "/index.html/"] {
-            assert_eq!(folder.find(hidden), Found::Nothing, "{hidden}");
+        for hidden in
+            ["/out", "/up/secret", "/.git/config", "/_headers", "//_headers", "/index.html/", "/index.html~"]
+        {
+            assert_eq!(find(hidden), Found::Nothing(404), "{hidden}");
         }
-        assert!(Folder::open(&root.join("index.html")).is_err());
+        assert!(Folder::open(&root.join("index.html"), &mut Warnings::default()).is_err());
     }
 }

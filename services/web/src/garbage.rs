@@ -1,8 +1,9 @@
 //! Removes what no site needs any more, on one node at a time. Who publishes keeps it from that, as it keeps others from publishing.
 
 use crate::blobs::{BLOBS, Blobs};
-use crate::publish::{PUBLISHING, VERSIONS, sums};
+use crate::publish::{PUBLISHING, sums};
 use crate::sites::{SITES, read};
+use crate::versions::VERSIONS;
 use client::{Client, Range};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;

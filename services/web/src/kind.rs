@@ -1,65 +1,41 @@
 //! What files hold, by the ends of their names, as browsers are told it.
 
-/// By the letters behind the last dot, in lower case.
-const KINDS: [(&str, &str); 44] = [
-    ("avif", "image/avif"),
-    ("bin", "application/octet-stream"),
-    ("bmp", "image/bmp"),
-    ("css", "text/css; charset=utf-8"),
-    ("csv", "text/csv; charset=utf-8"),
-    ("eot", "application/vnd.ms-fontobject"),
-    ("gif", "image/gif"),
-    ("gz", "application/gzip"),
-    ("htm", "text/html; charset=utf-8"),
-    ("html", "text/html; charset=utf-8"),
+const UNKNOWN: &str = "application/octet-stream";
+
+/// Where the list of `mime_guess` lacks the registered type that browsers and players expect.
+const CORRECTIONS: [(&str, &str); 15] = [
+    ("cjs", "text/javascript"),
     ("ico", "image/vnd.microsoft.icon"),
-    ("ics", "text/calendar; charset=utf-8"),
-    ("jpeg", "image/jpeg"),
-    ("jpg", "image/jpeg"),
-    ("js", "text/javascript; charset=utf-8"),
-    ("json", "application/json"),
+    ("m3u8", "application/vnd.apple.mpegurl"),
     ("m4a", "audio/mp4"),
+    ("m4s", "video/iso.segment"),
     ("map", "application/json"),
-    ("md", "text/markdown; charset=utf-8"),
-    ("mjs", "text/javascript; charset=utf-8"),
-    ("mov", "video/quicktime"),
-    ("mp3", "audio/mpeg"),
-    ("mp4", "video/mp4"),
-    ("oga", "audio/ogg"),
-    ("ogg", "audio/ogg"),
-    ("ogv", "video/ogg"),
+    ("mjs", "text/javascript"),
     ("otf", "font/otf"),
-    ("pdf", "application/pdf"),
-    ("png", "image/png"),
-    ("rss", "application/rss+xml"),
-    ("svg", "image/svg+xml"),
-    ("tar", "application/x-tar"),
-    ("ttf", "font/ttf"),
-    ("txt", "text/plain; charset=utf-8"),
-    ("wasm", "application/wasm"),
-    ("wav", "audio/wav"),
-    ("webm", "video/webm"),
-    ("webmanifest", "application/manifest+json"),
-    ("webp", "image/webp"),
+    ("toml", "application/toml"),
+    ("ts", "video/mp2t"),
+    ("usdz", "model/vnd.usdz+zip"),
     ("woff", "font/woff"),
-    ("woff2", "font/woff2"),
-    ("xhtml", "application/xhtml+xml"),
-    ("xml", "text/xml; charset=utf-8"),
-    ("zip", "application/zip"),
+    ("yaml", "application/yaml"),
+    ("yml", "application/yaml"),
+    ("zst", "application/zstd"),
 ];
 
-/// What a file holds.
-pub(crate) fn kind_of(path: &str) -> &'static str {
+/// The `Content-Type` of a file.
+pub(crate) fn kind_of(path: &str) -> String {
     let name = path.rsplit('/').next().unwrap_or_default();
-    let end = name.rsplit_once('.').map(|(_, end)| end.to_ascii_lowercase()).unwrap_or_default();
-    KINDS
-        .binary_search_by(|(known, _)| (*known).cmp(&end))
-        .map_or("application/octet-stream", |at| KINDS[at].1)
+    let end = name.rsplit_once('.').map_or("", |(_, end)| end);
+    let corrected = CORRECTIONS.iter().find(|(known, _)| known.eq_ignore_ascii_case(end));
+    let kind = corrected.map(|(_, kind)| *kind).or_else(|| mime_guess::from_ext(end).first_raw());
+    match kind.unwrap_or(UNKNOWN) {
+        text if text.starts_with("text/") => format!("{text}; charset=utf-8"),
+        other => other.to_owned(),
+    }
 }
 
 /// Whether compressing it is worth a try.
 pub(crate) fn is_compressible(kind: &str) -> bool {
-    const PARTS: [&str; 5] = ["text/", "json", "xml", "wasm", "font/ttf"];
+    const PARTS: [&str; 8] = ["text/", "json", "xml", "yaml", "toml", "mpegurl", "wasm", "font/ttf"];
     PARTS.iter().any(|part| kind.contains(part)) || kind == "font/otf" || kind == "image/bmp"
 }
 
@@ -67,11 +43,22 @@ pub(crate) fn is_compressible(kind: &str) -> bool {
 mod tests {
     use super::*;
 
+    /// Files get the types that browsers insist on, in any letter case.
     #[test]
     fn names_tell_kinds() {
-        assert!(KINDS.is_sorted_by_key(|(end, _)| *end));
-        assert_eq!(kind_of("/a.b/INDEX.HTML"), "text/html; charset=utf-8");
-        assert_eq!(kind_of("/a.html/none"), "application/octet-stream");
-        assert!(is_compressible(kind_of("a.svg")) && !is_compressible(kind_of("a.png")));
+        for (path, kind) in [
+            ("/a.b/INDEX.HTML", "text/html; charset=utf-8"),
+            ("/a.html/none", UNKNOWN),
+            ("/a.js", "text/javascript; charset=utf-8"),
+            ("/a.MJS", "text/javascript; charset=utf-8"),
+            ("/a.vtt", "text/vtt; charset=utf-8"),
+            ("/a.wasm", "application/wasm"),
+            ("/a.woff2", "font/woff2"),
+            ("/a.atom", "application/atom+xml"),
+            ("/a.glb", "model/gltf-binary"),
+        ] {
+            assert_eq!(kind_of(path), kind);
+        }
+        assert!(is_compressible(&kind_of("a.svg")) && !is_compressible(&kind_of("a.png")));
     }
 }

@@ -4,25 +4,49 @@
 //!   flotilla web publish ──▶ pieces of files, by their sums ──▶ one transaction: hosts show the new site
 //!                                                                        │ heard by every node
 //!   browser ──▶ head ──▶ host, path, rules ──▶ file ──▶ conditions ──▶ pieces, from memory or the cluster
+//!                                 └──▶ a redirect, or the response of another origin
 //! ```
 //! A request sees one version of a site. What a node remembers of it are pieces that never change under their sums.
 
 mod blobs;
 mod conditions;
+mod egress;
 mod folder;
+mod forwarding;
 mod garbage;
+mod headers;
 mod kind;
+mod legacy;
 mod page;
+mod pattern;
+mod pattern_index;
+mod proxy;
 mod publish;
+mod redirects;
+mod request_path;
+mod response;
+mod routing;
+mod rule_file;
 mod rules;
 mod serve;
 mod site;
 mod sites;
+mod target;
+#[cfg(test)]
+mod tests;
+mod versions;
+mod visitor;
+mod walk;
+mod warnings;
+
+pub use egress::ProxyAllow;
 
 use axum::Json;
 use axum::extract::State;
+use egress::Egress;
+use proxy::Proxy;
 use publish::Publisher;
-use serve::{Source, Visit};
+use serve::{Peer, Source, Visit};
 use service_host::{
     Command, Connection, Door, Failure, Host, Page, Parts, Problem, Right, Routes, Service, Settings, Task,
 };
@@ -30,6 +54,7 @@ use sites::Sites;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use tokio::io::AsyncReadExt;
 
 /// The service, which `flotilla/src/services.rs` lists.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +62,14 @@ pub struct Web;
 
 /// The space in which sites are, which is also the service's name.
 pub const SPACE: &str = "web";
+
+impl Web {
+    /// The service with proxy rules that may also reach the addresses in `allow`. [`Web`] itself lets them reach public
+    /// addresses only.
+    pub fn with_proxy_allow(allow: ProxyAllow) -> impl Service {
+        ConfiguredWeb(allow)
+    }
+}
 
 impl Service for Web {
     fn name(&self) -> &'static str {
@@ -58,6 +91,28 @@ impl Service for Web {
     }
 
     fn parts(&self, host: &Host) -> Parts {
+        ConfiguredWeb(ProxyAllow::default()).parts(host)
+    }
+}
+
+/// [`Web`] with the operator's setting.
+struct ConfiguredWeb(ProxyAllow);
+
+impl Service for ConfiguredWeb {
+    fn name(&self) -> &'static str {
+        Web.name()
+    }
+
+    fn settings(&self) -> Settings {
+        Web.settings()
+    }
+
+    fn command(&self) -> Option<Command> {
+        Web.command()
+    }
+
+    fn parts(&self, host: &Host) -> Parts {
+        let proxy = Arc::new(Proxy::new(Egress::new(self.0.clone(), Some(host.client().clone()))));
         let sites = Arc::new(Sites::new(host.space()));
         let answered = Arc::new(AtomicU64::new(0));
         let (followed, kept) = (sites.clone(), sites.clone());
@@ -71,7 +126,7 @@ impl Service for Web {
         };
         let (source, counted) = (Source::Cluster(sites.clone()), answered.clone());
         let door = Door::tcp("http", Right::Read, move |_, connection| {
-            visit(source.clone(), counted.clone(), connection)
+            visit(source.clone(), proxy.clone(), counted.clone(), connection)
         });
         Parts::new()
             .routes(Routes::new().get("/", Right::Read, list))
@@ -88,8 +143,21 @@ async fn list(State(host): State<Host>) -> Result<Json<Vec<publish::Shown>>, Pro
     Ok(Json(Publisher::new(host.space()).sites().await?))
 }
 
-async fn visit(source: Source, answered: Arc<AtomicU64>, connection: Connection) -> Result<(), Failure> {
-    match Visit::new(&source, &answered, connection).run().await {
+async fn visit(
+    source: Source,
+    proxy: Arc<Proxy>,
+    answered: Arc<AtomicU64>,
+    mut connection: Connection,
+) -> Result<(), Failure> {
+    let served = async {
+        // The first read completes the TLS handshake, if there is one.
+        let mut first = [0; 1 << 10];
+        let count = connection.read(&mut first).await?;
+        connection.put_back(&first[..count]);
+        let peer = Peer { address: connection.peer().ip(), is_encrypted: connection.is_secure() };
+        Visit::new(&source, &proxy, &answered, connection, peer).run().await
+    };
+    match served.await {
         // Browsers leave when they have what they want.
         Err(error) if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe) => {
             Ok(())

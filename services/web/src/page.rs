@@ -1,9 +1,12 @@
 //! What people see of sites: in the console, and by `flotilla web`.
 
+use crate::egress::{Egress, ProxyAllow};
 use crate::folder::Folder;
+use crate::proxy::Proxy;
 use crate::publish::{Publisher, Shown};
-use crate::serve::{Source, Visit};
+use crate::serve::{Peer, Source, Visit};
 use crate::sites::{ANY, Published, Sites};
+use crate::warnings::Warnings;
 use client::Client;
 use futures_util::future::BoxFuture;
 use maud::html;
@@ -71,24 +74,31 @@ pub(crate) fn serve_folder(
         _ => return None,
     };
     Some(Box::pin(async move {
-        let source = Source::Folder(Arc::new(Folder::open(Path::new(&folder))?));
+        let mut warnings = Warnings::default();
+        let source = Source::Folder(Arc::new(Folder::open(Path::new(&folder), &mut warnings)?));
+        warnings.to_string().lines().for_each(|warning| tell(warning));
         let listener = TcpListener::bind(&listen)
             .await
             .map_err(|error| format!("cannot listen on {listen}: {error}"))?;
         tell(&format!("{folder} is at http://{}/", listener.local_addr()?));
+        // On loopback only this machine's users can ask, and they reach its other ports anyway.
+        let is_local = listener.local_addr()?.ip().is_loopback();
+        let allow = if is_local { ProxyAllow::loopback() } else { ProxyAllow::default() };
+        let proxy = Arc::new(Proxy::new(Egress::new(allow, None)));
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
             let place = places.clone().acquire_owned().await?;
-            let Ok((stream, _)) = listener.accept().await else {
+            let Ok((stream, address)) = listener.accept().await else {
                 // The system has no room for another connection.
                 sleep(Duration::from_millis(100)).await;
                 continue;
             };
-            let source = source.clone();
+            let (source, proxy) = (source.clone(), proxy.clone());
+            let peer = Peer { address: address.ip(), is_encrypted: false };
             tokio::spawn(async move {
                 let answered = AtomicU64::new(0);
                 // Browsers keep connections that they do not need.
-                match timeout(VISIT_TIME, Visit::new(&source, &answered, stream).run()).await {
+                match timeout(VISIT_TIME, Visit::new(&source, &proxy, &answered, stream, peer).run()).await {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => tracing::debug!(%error, "a browser left"),
                     Err(_) => tracing::debug!("a connection was open for long enough"),

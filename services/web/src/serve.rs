@@ -1,13 +1,17 @@
 //! A connection that asks for files, request by request.
 
 use crate::blobs::PIECE_BYTES;
-use crate::conditions::{Answer, compressed, takes_gzip};
 use crate::folder::Folder;
-use crate::site::{Content, File, Found, path_of};
+use crate::proxy::{Proxy, ProxyRequest};
+use crate::response::{Part, write_head, write_refusal};
+use crate::routing::{Found, Resolved};
+use crate::site::Content;
 use crate::sites::Sites;
+use crate::visitor::Visitor;
 use bytes::{Buf, Bytes};
 use service_http1::{Framing, Refusal, Request, Wire, slots};
 use std::io::{self, SeekFrom};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -28,20 +32,21 @@ pub(crate) enum Source {
     Folder(Arc<Folder>),
 }
 
-/// The bytes that are sent behind a head.
-#[derive(Clone, Debug)]
-struct Part {
-    content: Content,
-    from: u64,
-    bytes: u64,
+/// The other end of a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Peer {
+    pub(crate) address: IpAddr,
+    pub(crate) is_encrypted: bool,
 }
 
 /// What becomes of a request.
 enum Step {
     /// The head is in the buffer; a part of a file may follow, and then another request.
     Answer(Option<Part>, bool),
-    /// The folder must be looked at first.
-    Look(String),
+    /// The folder must be looked at first, for the request with this head.
+    Look(Arc<Folder>, Vec<u8>),
+    /// Another origin answers. The request's body is still to be read.
+    Proxy(Box<ProxyRequest>),
     More,
 }
 
@@ -69,43 +74,56 @@ impl Clock {
 /// See the module.
 pub(crate) struct Visit<'a, S> {
     source: &'a Source,
+    proxy: &'a Proxy,
     answered: &'a AtomicU64,
+    peer: Peer,
     client: Wire<S>,
     out: Vec<u8>,
     clock: Clock,
 }
 
 impl<'a, S: AsyncRead + AsyncWrite + Unpin> Visit<'a, S> {
-    pub(crate) fn new(source: &'a Source, answered: &'a AtomicU64, stream: S) -> Self {
+    pub(crate) fn new(
+        source: &'a Source,
+        proxy: &'a Proxy,
+        answered: &'a AtomicU64,
+        stream: S,
+        peer: Peer,
+    ) -> Self {
         let clock = Clock { text: String::new(), at: None };
-        Self { source, answered, client: Wire::new(stream), out: Vec::new(), clock }
+        Self { source, proxy, answered, peer, client: Wire::new(stream), out: Vec::new(), clock }
     }
 
     /// Answers one request after the other, until the browser has no more.
     pub(crate) async fn run(mut self) -> io::Result<()> {
-        let (mut found, mut since) = (None, None);
+        let (mut resolved, mut since) = (None, None);
         loop {
-            match self.step(found.take()) {
-                Step::More => {
-                    if !self.client.read_head(&mut since).await? {
-                        return Ok(());
-                    }
+            let goes_on = match self.step(resolved.take()) {
+                Step::More if self.client.read_head(&mut since).await? => continue,
+                Step::More => return Ok(()),
+                Step::Look(folder, head) => {
+                    resolved = Some(look(folder, head, self.peer).await?);
+                    continue;
                 }
-                Step::Look(path) => found = Some(look(self.source, path).await),
                 Step::Answer(part, goes_on) => {
                     self.answered.fetch_add(1, Relaxed);
                     self.send(part).await?;
-                    since = None;
-                    if !goes_on {
-                        return Ok(());
-                    }
+                    goes_on
                 }
+                Step::Proxy(request) => {
+                    self.answered.fetch_add(1, Relaxed);
+                    self.proxy.forward(*request, &mut self.client).await?
+                }
+            };
+            since = None;
+            if !goes_on {
+                return Ok(());
             }
         }
     }
 
-    /// Reads what has arrived, and writes the answer's head where it is a request. `found` is what the folder has for it.
-    fn step(&mut self, found: Option<Found<Arc<File>>>) -> Step {
+    /// Reads what has arrived, and writes the answer's head where it is a request. `resolved` is what the folder has for it.
+    fn step(&mut self, resolved: Option<Resolved>) -> Step {
         self.out.clear();
         let mut room = slots();
         let (request, end) = match Request::read(self.client.arrived(), &mut room) {
@@ -113,24 +131,36 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Visit<'a, S> {
             Ok(None) => return Step::More,
             Err(refusal) => return refuse(&mut self.out, refusal),
         };
-        if request.framing != Framing::Empty {
-            return refuse(&mut self.out, Refusal { status: 413, why: "nothing is taken here" });
-        }
-        if !matches!(request.method, "GET" | "HEAD") {
-            return refuse(&mut self.out, Refusal { status: 405, why: "files can only be read" });
-        }
-        let Some(path) = path_of(request.target) else {
-            return refuse(&mut self.out, Refusal { status: 400, why: "this is no path" });
+        let visitor = match Visitor::new(&request, self.peer.is_encrypted) {
+            Ok(visitor) => visitor,
+            Err(refusal) => return refuse(&mut self.out, check_is_read(&request).err().unwrap_or(refusal)),
         };
-        let found = match (found, self.source) {
-            (Some(found), _) => found,
-            (None, Source::Cluster(sites)) => sites.find(request.host, &path),
-            (None, Source::Folder(_)) => return Step::Look(path),
+        let resolved = match (resolved, self.source) {
+            (Some(resolved), _) => resolved,
+            (None, Source::Cluster(sites)) => sites.find(&visitor),
+            (None, Source::Folder(folder)) => {
+                return Step::Look(folder.clone(), self.client.arrived()[..end].to_vec());
+            }
         };
-        let part = write_head(&request, found, self.clock.date(), &mut self.out);
-        let (goes_on, is_head) = (request.keeps_alive, request.method == "HEAD");
+        let step = match (&resolved.found, check_is_read(&request)) {
+            (Found::Proxy(url), _) => {
+                match ProxyRequest::new(&visitor, self.peer.address, url, resolved.vary) {
+                    Ok(request) => Step::Proxy(Box::new(request)),
+                    Err(refusal) => refuse(&mut self.out, refusal),
+                }
+            }
+            (Found::File(..) | Found::Nothing(_), Err(refusal)) => refuse(&mut self.out, refusal),
+            _ => {
+                // A body that was not read cannot be told from the next request.
+                let goes_on = request.keeps_alive && request.framing == Framing::Empty;
+                Step::Answer(
+                    write_head(&request, &resolved, self.clock.date(), goes_on, &mut self.out),
+                    goes_on,
+                )
+            }
+        };
         self.client.take(end);
-        Step::Answer(part.filter(|_| !is_head), goes_on)
+        step
     }
 
     async fn send(&mut self, part: Option<Part>) -> io::Result<()> {
@@ -188,134 +218,29 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Visit<'a, S> {
     }
 }
 
-/// What a folder has for a path.
-async fn look(source: &Source, path: String) -> Found<Arc<File>> {
-    let Source::Folder(folder) = source else { return Found::Nothing };
-    let folder = folder.clone();
-    let found = spawn_blocking(move || folder.find(&path)).await;
-    match found {
-        Ok(Found::File(file, status)) => Found::File(Arc::new(file), status),
-        Ok(Found::Elsewhere(to, status)) => Found::Elsewhere(to, status),
-        Ok(Found::Nothing) | Err(_) => Found::Nothing,
-    }
+/// What a folder has for the request with this head. The blocking thread reads the head again, since a request borrows its buffer.
+async fn look(folder: Arc<Folder>, head: Vec<u8>, peer: Peer) -> io::Result<Resolved> {
+    let find = move || {
+        let mut room = slots();
+        let read = Request::read(&head, &mut room).map_err(io::Error::other)?;
+        let (request, _) = read.ok_or(io::ErrorKind::UnexpectedEof)?;
+        let visitor = Visitor::new(&request, peer.is_encrypted).map_err(io::Error::other)?;
+        Ok(folder.find(&visitor))
+    };
+    spawn_blocking(find).await?
 }
 
-fn status_line(status: u16) -> &'static str {
-    match status {
-        200 => "HTTP/1.1 200 OK\r\n",
-        206 => "HTTP/1.1 206 Partial Content\r\n",
-        301 => "HTTP/1.1 301 Moved Permanently\r\n",
-        302 => "HTTP/1.1 302 Found\r\n",
-        303 => "HTTP/1.1 303 See Other\r\n",
-        304 => "HTTP/1.1 304 Not Modified\r\n",
-        307 => "HTTP/1.1 307 Temporary Redirect\r\n",
-        308 => "HTTP/1.1 308 Permanent Redirect\r\n",
-        400 => "HTTP/1.1 400 Bad Request\r\n",
-        404 => "HTTP/1.1 404 Not Found\r\n",
-        405 => "HTTP/1.1 405 Method Not Allowed\r\nallow: GET, HEAD\r\n",
-        410 => "HTTP/1.1 410 Gone\r\n",
-        413 => "HTTP/1.1 413 Content Too Large\r\n",
-        416 => "HTTP/1.1 416 Range Not Satisfiable\r\n",
-        417 => "HTTP/1.1 417 Expectation Failed\r\n",
-        431 => "HTTP/1.1 431 Request Header Fields Too Large\r\n",
-        501 => "HTTP/1.1 501 Not Implemented\r\n",
-        505 => "HTTP/1.1 505 HTTP Version Not Supported\r\n",
-        _ => unreachable!("every status that is answered is in this list"),
+/// Refuses a request that a file cannot answer.
+fn check_is_read(request: &Request<'_, '_>) -> Result<(), Refusal> {
+    match (request.framing, request.method) {
+        (Framing::Empty, "GET" | "HEAD") => Ok(()),
+        (Framing::Empty, _) => Err(Refusal { status: 405, why: "files can only be read" }),
+        _ => Err(Refusal { status: 413, why: "nothing is taken here" }),
     }
 }
 
 /// Answers a request that is none, and ends the connection: what follows it cannot be told from it.
 fn refuse(out: &mut Vec<u8>, refusal: Refusal) -> Step {
-    let Refusal { status, why } = refusal;
-    let line = status_line(status);
-    let length = why.len() + 1;
-    let kind = "content-type: text/plain; charset=utf-8\r\n";
-    out.extend_from_slice(
-        format!("{line}{kind}content-length: {length}\r\nconnection: close\r\n\r\n{why}\n").as_bytes(),
-    );
+    write_refusal(refusal, out);
     Step::Answer(None, false)
-}
-
-/// Writes an answer's head, and tells which part of a file follows it.
-fn write_head(
-    request: &Request<'_, '_>,
-    found: Found<Arc<File>>,
-    date: &str,
-    out: &mut Vec<u8>,
-) -> Option<Part> {
-    let mut write = |parts: &[&[u8]]| parts.iter().for_each(|part| out.extend_from_slice(part));
-    let connection: &[u8] = match (request.keeps_alive, request.is_modern) {
-        (true, true) => b"",
-        (true, false) => b"connection: keep-alive\r\n",
-        (false, _) => b"connection: close\r\n",
-    };
-    let (file, status) = match found {
-        Found::File(file, status) => (file, status),
-        Found::Elsewhere(to, status) => {
-            let to = to.replace(|letter: char| letter.is_control() || letter == ' ', "%20");
-            write(&[
-                status_line(status).as_bytes(),
-                b"location: ",
-                to.as_bytes(),
-                b"\r\ndate: ",
-                date.as_bytes(),
-            ]);
-            write(&[b"\r\ncontent-length: 0\r\n", connection, b"\r\n"]);
-            return None;
-        }
-        Found::Nothing => {
-            let text = if request.method == "HEAD" { "" } else { "nothing is here\n" };
-            write(&[status_line(404).as_bytes(), b"date: ", date.as_bytes(), b"\r\n", connection]);
-            write(&[
-                b"content-type: text/plain; charset=utf-8\r\ncontent-length: 16\r\n\r\n",
-                text.as_bytes(),
-            ]);
-            return None;
-        }
-    };
-    let answer = if status == 200 { Answer::to(request, &file) } else { Answer::Whole };
-    let is_compressed = answer == Answer::Whole && file.gzip.is_some() && takes_gzip(request);
-    let etag = if is_compressed { compressed(&file.etag) } else { file.etag.clone() };
-    let (status, part) = match (answer, &file.gzip) {
-        (Answer::Whole, Some((gzip, bytes))) if is_compressed => {
-            (status, Some(Part { content: gzip.clone(), from: 0, bytes: *bytes }))
-        }
-        (Answer::Whole, _) => {
-            (status, Some(Part { content: file.content.clone(), from: 0, bytes: file.bytes }))
-        }
-        (Answer::Part { from, bytes }, _) => (206, Some(Part { content: file.content.clone(), from, bytes })),
-        (Answer::Unchanged, _) => (304, None),
-        (Answer::OutOfRange, _) => (416, None),
-    };
-    write(&[
-        status_line(status).as_bytes(),
-        b"date: ",
-        date.as_bytes(),
-        b"\r\netag: ",
-        etag.as_bytes(),
-        b"\r\n",
-        &file.head,
-    ]);
-    write(&[b"accept-ranges: bytes\r\n", connection]);
-    if file.gzip.is_some() {
-        write(&[b"vary: accept-encoding\r\n"]);
-    }
-    if is_compressed {
-        write(&[b"content-encoding: gzip\r\n"]);
-    }
-    match (status, &part) {
-        (206, Some(Part { from, bytes, .. })) => {
-            let last = from + bytes - 1;
-            write(&[format!("content-range: bytes {from}-{last}/{}\r\n", file.bytes).as_bytes()]);
-        }
-        (416, _) => {
-            write(&[format!("content-range: bytes */{}\r\ncontent-length: 0\r\n", file.bytes).as_bytes()])
-        }
-        _ => {}
-    }
-    if let Some(part) = &part {
-        write(&[b"content-length: ", part.bytes.to_string().as_bytes(), b"\r\n"]);
-    }
-    write(&[b"\r\n"]);
-    part
 }

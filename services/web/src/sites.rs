@@ -1,8 +1,11 @@
 //! The sites that are published, as a node serves them.
 
 use crate::blobs::Blobs;
-use crate::rules::Redirect;
-use crate::site::{Content, File, Found, Manifest, find};
+use crate::routing::{Found, Resolved, resolve};
+use crate::rules::Rules;
+use crate::site::{Content, File, Manifest};
+use crate::visitor::Visitor;
+use crate::warnings::Warnings;
 use client::{Client, Error, Record};
 use serde::{Deserialize, Serialize};
 use service_host::Failure;
@@ -33,6 +36,9 @@ pub(crate) struct Published {
     /// earlier version has a later date. Older releases do not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) shown_since: Option<u64>,
+    /// Whether each file's date is later than that of any other content that its URLs have had. Older releases do not write it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_rising_dates: bool,
 }
 
 /// A site that is ready to be served.
@@ -40,7 +46,7 @@ pub(crate) struct Published {
 struct Site {
     published: Published,
     files: HashMap<String, Arc<File>>,
-    redirects: Vec<Redirect>,
+    rules: Rules,
 }
 
 /// See the module.
@@ -106,26 +112,33 @@ impl Sites {
 
     async fn open(&self, published: &Published) -> Result<Option<Site>, Failure> {
         let Some(manifest) = self.blobs.whole(&published.manifest).await? else { return Ok(None) };
-        let Manifest { files, redirects, headers } = serde_json::from_slice(&manifest)?;
+        let Manifest { files, rules } = serde_json::from_slice(&manifest)?;
+        let mut warnings = Warnings::default();
+        let rules = Rules::from_stored(&rules, &mut warnings);
+        if !warnings.is_empty() {
+            tracing::warn!(warnings = ?warnings.to_string(), "this node cannot apply some rules of a site");
+        }
         let file = |(path, entry): (String, crate::site::Entry)| {
-            let more: Vec<(String, String)> =
-                headers.iter().flat_map(|rule| rule.on(&path)).cloned().collect();
             let gzip = entry.gzip.map(|gzip| (Content::Stored(gzip.hash), gzip.bytes));
             let tag = entry.hash.get(..32).unwrap_or(&entry.hash).to_owned();
             let content = (Content::Stored(entry.hash), entry.bytes);
-            let file = File::new(&path, content, gzip, (&tag, entry.modified), &more);
-            let current_since = published.shown_since.unwrap_or(u64::MAX);
-            (path, Arc::new(File { current_since, ..file }))
+            let mut file = File::new(&path, content, gzip, (&tag, entry.modified));
+            if !published.has_rising_dates {
+                file.current_since = published.shown_since.unwrap_or(u64::MAX);
+            }
+            (path, Arc::new(file))
         };
         let files = files.into_iter().map(file).collect();
-        Ok(Some(Site { published: published.clone(), files, redirects }))
+        Ok(Some(Site { published: published.clone(), files, rules }))
     }
 
-    /// What answers for a path at a host.
-    pub(crate) fn find(&self, host: &str, path: &str) -> Found<Arc<File>> {
+    /// What answers a request.
+    pub(crate) fn find(&self, visitor: &Visitor<'_>) -> Resolved {
         let sites = self.sites.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let name = name_of(host);
-        let site = sites.get(name).or_else(|| sites.get(&name.to_lowercase())).or_else(|| sites.get(ANY));
-        site.map_or(Found::Nothing, |site| find(path, &site.redirects, |path| site.files.get(path).cloned()))
+        let named = sites.get(name_of(visitor.request.host)).or_else(|| sites.get(&*visitor.host));
+        match named.or_else(|| sites.get(ANY)) {
+            Some(site) => resolve(&site.rules, visitor, &|path| site.files.get(path).cloned()),
+            None => Found::Nothing(404).into(),
+        }
     }
 }

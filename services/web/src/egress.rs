@@ -1,0 +1,203 @@
+//! Which addresses a proxy rule may reach. The right to publish a site must not open the network that the nodes are in.
+//!
+//! The check runs on resolved addresses, and the proxy connects to exactly those, so a DNS answer cannot get past it.
+
+use client::Client;
+use ipnet::IpNet;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::str::FromStr;
+use std::sync::LazyLock;
+use std::time::Duration;
+use tokio::net::lookup_host;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+/// For how long the addresses of the cluster's nodes are cached.
+const MEMBERS_TTL: Duration = Duration::from_secs(10);
+
+/// How long a request waits for them to be refreshed.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// IANA's special-purpose ranges, multicast, and Azure's metadata address. Of IPv6, only `2000::/3` is public in the first place.
+static NOT_PUBLIC: LazyLock<Vec<IpNet>> = LazyLock::new(|| {
+    let ranges = "0.0.0.0/8 10.0.0.0/8 100.64.0.0/10 127.0.0.0/8 168.63.129.16/32 169.254.0.0/16 172.16.0.0/12 \
+                  192.0.0.0/24 192.0.2.0/24 192.88.99.0/24 192.168.0.0/16 198.18.0.0/15 198.51.100.0/24 203.0.113.0/24 \
+                  224.0.0.0/3 ::/3 2001::/23 2001:db8::/32 2002::/16 3fff::/20 4000::/2 8000::/1";
+    ranges.split(' ').map(|range| range.parse().expect("the list holds CIDR ranges")).collect()
+});
+
+/// The setting `services.web.proxy_allow`: what proxy rules may reach beside public addresses.
+///
+/// It is written as addresses, `address:port` pairs and CIDR ranges, separated by commas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProxyAllow(Vec<(IpNet, Option<u16>)>);
+
+impl ProxyAllow {
+    pub(crate) fn loopback() -> Self {
+        "127.0.0.0/8,::1".parse().expect("these are a range and an address")
+    }
+
+    fn contains(&self, address: SocketAddr) -> bool {
+        let ip = address.ip().to_canonical();
+        self.0
+            .iter()
+            .any(|(range, port)| range.contains(&ip) && port.is_none_or(|port| port == address.port()))
+    }
+}
+
+impl FromStr for ProxyAllow {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parse =
+            |item: &str| match (item.parse::<IpNet>(), item.parse::<IpAddr>(), item.parse::<SocketAddr>()) {
+                (Ok(range), ..) => Ok((range, None)),
+                (_, Ok(ip), _) => Ok((ip.to_canonical().into(), None)),
+                (.., Ok(address)) => Ok((address.ip().to_canonical().into(), Some(address.port()))),
+                _ => {
+                    Err(format!("must list IP addresses, address:port pairs or CIDR ranges, not \"{item}\""))
+                }
+            };
+        let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
+        items.map(parse).collect::<Result<_, _>>().map(Self)
+    }
+}
+
+/// Why an origin has no address to connect to.
+#[derive(Debug)]
+pub(crate) enum EgressError {
+    Forbidden,
+    /// With the cause.
+    Unresolved(String),
+}
+
+/// See the module.
+pub(crate) struct Egress {
+    allow: ProxyAllow,
+    /// `None` without a cluster.
+    client: Option<Client>,
+    /// The addresses of the cluster's nodes, and when they were last asked for.
+    members: Mutex<Option<(BTreeSet<IpAddr>, Instant)>>,
+}
+
+impl Egress {
+    pub(crate) fn new(allow: ProxyAllow, client: Option<Client>) -> Self {
+        Self { allow, client, members: Mutex::default() }
+    }
+
+    /// The addresses of `host` that a rule may connect to; at least one.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub(crate) async fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, EgressError> {
+        let resolved = lookup_host((host.trim_matches(['[', ']']), port)).await;
+        let resolved: Vec<SocketAddr> = resolved.map_err(unresolved)?.collect();
+        let needs_members = resolved.iter().any(|address| is_public(destination(*address)));
+        let members = if needs_members { self.members().await? } else { BTreeSet::new() };
+        let is_own = |ip| members.contains(&ip) || is_of_this_machine(ip);
+        let permitted: Vec<_> =
+            resolved.into_iter().filter(|to| is_permitted(*to, &self.allow, is_own)).collect();
+        if permitted.is_empty() { Err(EgressError::Forbidden) } else { Ok(permitted) }
+    }
+
+    /// While the cluster does not answer, the last list stays in use.
+    async fn members(&self) -> Result<BTreeSet<IpAddr>, EgressError> {
+        let Some(client) = &self.client else { return Ok(BTreeSet::new()) };
+        let mut cached = self.members.lock().await;
+        let members = match cached.as_ref() {
+            Some((members, at)) if at.elapsed() < MEMBERS_TTL => return Ok(members.clone()),
+            Some((last, _)) => match timeout(MEMBERS_TIMEOUT, member_addresses(client)).await {
+                Ok(Ok(members)) => members,
+                Ok(Err(_)) | Err(_) => last.clone(),
+            },
+            None => member_addresses(client).await?,
+        };
+        *cached = Some((members.clone(), Instant::now()));
+        Ok(members)
+    }
+}
+
+async fn member_addresses(client: &Client) -> Result<BTreeSet<IpAddr>, EgressError> {
+    let mut members = BTreeSet::new();
+    for node in client.cluster().await.map_err(unresolved)?.nodes {
+        match lookup_host(&node.http).await {
+            Ok(addresses) => members.extend(addresses.map(destination)),
+            // The name of a node that is down may be gone, and then leads no rule there either.
+            Err(error) => tracing::debug!(%error, address = node.http, "cannot resolve a node's address"),
+        }
+    }
+    Ok(members)
+}
+
+fn unresolved(error: impl fmt::Display) -> EgressError {
+    EgressError::Unresolved(error.to_string())
+}
+
+/// `is_own` says whether a public address belongs to this machine or another node.
+fn is_permitted(address: SocketAddr, allow: &ProxyAllow, is_own: impl Fn(IpAddr) -> bool) -> bool {
+    let ip = destination(address);
+    allow.contains(address) || (is_public(ip) && !is_own(ip))
+}
+
+fn is_public(ip: IpAddr) -> bool {
+    !NOT_PUBLIC.iter().any(|range| range.contains(&ip))
+}
+
+/// The address that packets end at: IPv4-mapped and NAT64 addresses stand for an IPv4 address.
+fn destination(address: SocketAddr) -> IpAddr {
+    match address.ip().to_canonical() {
+        IpAddr::V6(ip) if ip.segments()[..6] == [0x64, 0xff9b, 0, 0, 0, 0] => {
+            let [.., a, b, c, d] = ip.octets();
+            Ipv4Addr::new(a, b, c, d).into()
+        }
+        ip => ip,
+    }
+}
+
+/// The system binds a socket only to its own addresses. Nothing is sent. An error of another kind counts as yes.
+fn is_of_this_machine(ip: IpAddr) -> bool {
+    !UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn permits(allow: &str, address: &str, is_own: bool) -> bool {
+        let (address, allow) = (address.parse().expect("an address"), allow.parse().expect("a setting"));
+        is_permitted(address, &allow, |_| is_own)
+    }
+
+    /// By default only public addresses of other machines pass, however an address is wrapped.
+    #[test]
+    fn only_public_addresses_pass() {
+        let closed = "127.0.0.1 127.9.9.9 0.0.0.0 10.1.2.3 172.31.0.1 192.168.0.1 169.254.169.254 100.100.100.200 224.0.0.1 \
+                      255.255.255.255 [::1] [::] [fe80::1] [fd00:ec2::254] [ff02::1] [::ffff:127.0.0.1] [::10.0.0.1] \
+                      [64:ff9b::a00:1] [64:ff9b:1::1] [2002:7f00:1::] [2001::1]";
+        for ip in closed.split(' ') {
+            assert!(!permits("", &format!("{ip}:80"), false), "{ip}");
+        }
+        for address in ["172.32.0.1:80", "[2a00::1]:443", "[64:ff9b::ac20:1]:80", "[::ffff:172.32.0.1]:80"] {
+            assert!(permits("", address, false) && !permits("", address, true), "{address}");
+        }
+        assert!(is_of_this_machine(Ipv4Addr::LOCALHOST.into()));
+    }
+
+    /// The setting opens ranges, addresses and single ports, and nothing beside them.
+    #[test]
+    fn the_setting_opens_what_it_names() {
+        let allow = "10.0.0.0/8, 127.0.0.1:9000,fd00::1";
+        for (address, expected) in [
+            ("10.9.9.9:1", true),
+            ("127.0.0.1:9000", true),
+            ("[fd00::1]:80", true),
+            ("127.0.0.1:7101", false),
+            ("192.168.0.1:9000", false),
+        ] {
+            assert_eq!(permits(allow, address, true), expected, "{address}");
+        }
+        assert!("localhost".parse::<ProxyAllow>().unwrap_err().contains("\"localhost\""));
+    }
+}

@@ -1,0 +1,174 @@
+//! Writes the heads of responses.
+
+use crate::conditions::{Answer, compressed, takes_gzip};
+use crate::headers::CustomHeaders;
+use crate::routing::{Found, Resolved};
+use crate::site::{Content, File};
+use crate::visitor::Vary;
+use axum::http::StatusCode;
+use service_http1::{Refusal, Request};
+
+/// Unless the site says otherwise, browsers ask each time whether a file has changed.
+const CACHE_CONTROL: &str = "public, max-age=0, must-revalidate";
+
+/// The bytes that are sent behind a head.
+#[derive(Clone, Debug)]
+pub(crate) struct Part {
+    pub(crate) content: Content,
+    pub(crate) from: u64,
+    pub(crate) bytes: u64,
+}
+
+/// A head that is being written. Its callers pass only names and values without line breaks.
+pub(crate) struct Head<'a>(&'a mut Vec<u8>);
+
+impl<'a> Head<'a> {
+    pub(crate) fn new(status: u16, out: &'a mut Vec<u8>) -> Self {
+        let status = StatusCode::from_u16(status).expect("rules and origins have three-digit statuses");
+        for part in ["HTTP/1.1 ", status.as_str(), " ", status.canonical_reason().unwrap_or_default(), "\r\n"]
+        {
+            out.extend_from_slice(part.as_bytes());
+        }
+        Self(out)
+    }
+
+    pub(crate) fn header(&mut self, name: &str, value: impl AsRef<[u8]>) {
+        for part in [name.as_bytes(), b": ", value.as_ref(), b"\r\n"] {
+            self.0.extend_from_slice(part);
+        }
+    }
+
+    pub(crate) fn vary(&mut self, vary: &Vary) {
+        if !vary.0.is_empty() {
+            self.header("vary", vary.0.join(", "));
+        }
+    }
+
+    pub(crate) fn connection(&mut self, keeps_alive: bool, is_modern: bool) {
+        match (keeps_alive, is_modern) {
+            (true, true) => {}
+            (true, false) => self.header("connection", "keep-alive"),
+            (false, _) => self.header("connection", "close"),
+        }
+    }
+
+    pub(crate) fn end(self) {
+        self.0.extend_from_slice(b"\r\n");
+    }
+
+    /// Ends the head, and adds a line of text as the body unless the request is a `HEAD`.
+    pub(crate) fn end_with_text(mut self, text: &str, has_body: bool) {
+        self.header("content-type", "text/plain; charset=utf-8");
+        self.header("content-length", (text.len() + 1).to_string());
+        self.0.extend_from_slice(b"\r\n");
+        if has_body {
+            self.0.extend_from_slice(text.as_bytes());
+            self.0.push(b'\n');
+        }
+    }
+}
+
+/// Writes a whole response that ends the connection.
+pub(crate) fn write_refusal(refusal: Refusal, out: &mut Vec<u8>) {
+    let mut head = Head::new(refusal.status, out);
+    if refusal.status == 405 {
+        head.header("allow", "GET, HEAD");
+    }
+    head.connection(false, true);
+    head.end_with_text(refusal.why, true);
+}
+
+/// Writes the head for anything but a proxied request, and returns the part of a file that follows it.
+pub(crate) fn write_head(
+    request: &Request<'_, '_>,
+    resolved: &Resolved,
+    date: &str,
+    keeps_alive: bool,
+    out: &mut Vec<u8>,
+) -> Option<Part> {
+    let has_body = request.method != "HEAD";
+    let start = move |status| {
+        // Moves the borrow into the head.
+        let out = out;
+        let mut head = Head::new(status, out);
+        head.header("date", date);
+        head.connection(keeps_alive, request.is_modern);
+        head
+    };
+    let (status, location, text) = match &resolved.found {
+        Found::File(file, status, custom) => {
+            return write_file(request, (file, *status, custom), &resolved.vary, start).filter(|_| has_body);
+        }
+        Found::Elsewhere(location, status) => (*status, Some(location), ""),
+        Found::Nothing(status) => (*status, None, "nothing is here"),
+        Found::Refused(refusal) => (refusal.status, None, refusal.why),
+        Found::Proxy(_) => unreachable!("the proxy writes its own heads"),
+    };
+    let mut head = start(status);
+    head.vary(&resolved.vary);
+    match location {
+        Some(location) => {
+            head.header("location", location);
+            head.header("content-length", "0");
+            head.end();
+        }
+        None => head.end_with_text(text, has_body),
+    }
+    None
+}
+
+fn write_file<'a>(
+    request: &Request<'_, '_>,
+    (file, status, custom): (&File, u16, &CustomHeaders),
+    vary: &Vary,
+    start: impl FnOnce(u16) -> Head<'a>,
+) -> Option<Part> {
+    let answer = if status == 200 { Answer::to(request, file) } else { Answer::Whole };
+    let gzip = file
+        .gzip
+        .as_ref()
+        .filter(|_| matches!(answer, Answer::Whole | Answer::Unchanged) && takes_gzip(request));
+    let part = |content: &Content, from, bytes| Some(Part { content: content.clone(), from, bytes });
+    let (status, part) = match (answer, gzip) {
+        (Answer::Whole, Some((gzip, bytes))) => (status, part(gzip, 0, *bytes)),
+        (Answer::Whole, None) => (status, part(&file.content, 0, file.bytes)),
+        (Answer::Part { from, bytes }, _) => (206, part(&file.content, from, bytes)),
+        (Answer::Unchanged, _) => (304, None),
+        (Answer::PreconditionFailed, _) => (412, None),
+        (Answer::OutOfRange, _) => (416, None),
+    };
+    let (mut head, gzip_etag) = (start(status), gzip.map(|_| compressed(&file.etag)));
+    let defaults = [
+        ("etag", gzip_etag.as_deref().unwrap_or(&file.etag)),
+        ("content-type", &file.content_type),
+        ("last-modified", &file.last_modified),
+        ("x-content-type-options", "nosniff"),
+        ("cache-control", CACHE_CONTROL),
+        ("accept-ranges", "bytes"),
+    ];
+    for (name, value) in defaults.into_iter().filter(|(name, _)| !custom.overrides(name)).chain(custom.iter())
+    {
+        head.header(name, value);
+    }
+    match (file.gzip.is_some(), vary.0.is_empty()) {
+        (true, true) => head.header("vary", "accept-encoding"),
+        (true, false) => head.header("vary", format!("accept-encoding, {}", vary.0.join(", "))),
+        (false, _) => head.vary(vary),
+    }
+    // The type of an `.svgz` file is SVG, so only this header says that its bytes are compressed.
+    if part.is_some() && (gzip.is_some() || file.path.ends_with(".svgz")) {
+        head.header("content-encoding", "gzip");
+    }
+    match answer {
+        Answer::Part { from, bytes } => {
+            head.header("content-range", format!("bytes {from}-{}/{}", from + bytes - 1, file.bytes));
+        }
+        Answer::OutOfRange => head.header("content-range", format!("bytes */{}", file.bytes)),
+        _ => {}
+    }
+    if answer != Answer::Unchanged {
+        head.header("content-length", part.as_ref().map_or(0, |part| part.bytes).to_string());
+    }
+    head.end();
+    part
+}

@@ -1,0 +1,141 @@
+//! Decides what answers a request: a file, a redirect, another origin or an error page.
+
+use crate::headers::CustomHeaders;
+use crate::redirects::Redirect;
+use crate::request_path::{RequestPath, escape_url};
+use crate::rules::Rules;
+use crate::site::File;
+use crate::target::Destination;
+use crate::visitor::{Vary, Visitor};
+use service_http1::Refusal;
+use std::sync::Arc;
+
+/// In a site of an older release, a rewrite to a path without a file consults the rules again, at most so often. Netlify and
+/// Cloudflare Pages never do.
+const LEGACY_CHAIN_MAX: usize = 2;
+
+/// What answers a request, and which of its headers that depends on.
+#[derive(Debug)]
+pub(crate) struct Resolved {
+    pub(crate) found: Found,
+    pub(crate) vary: Vary,
+}
+
+/// What answers a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Found {
+    /// A file, with the status and the site's headers.
+    File(Arc<File>, u16, CustomHeaders),
+    /// An encoded `Location`, with the status.
+    Elsewhere(String, u16),
+    /// The encoded URL at another origin.
+    Proxy(String),
+    /// A status for which the site has no page.
+    Nothing(u16),
+    Refused(Refusal),
+}
+
+impl From<Found> for Resolved {
+    fn from(found: Found) -> Self {
+        Self { found, vary: Vary::default() }
+    }
+}
+
+/// Resolves a request in a site with `rules`, whose files `file` finds by their decoded paths.
+pub(crate) fn resolve(
+    rules: &Rules,
+    visitor: &Visitor<'_>,
+    file: &dyn Fn(&str) -> Option<Arc<File>>,
+) -> Resolved {
+    let (router, path) = (Router { rules, visitor, file }, &visitor.path);
+    let page = router.page(&path.decoded);
+    if !rules.redirects.has_forced
+        && let Some(page) = page
+    {
+        return router.show(page, 200).into();
+    }
+    let lookup = rules.redirects.lookup(visitor, path);
+    // The first rule counts, and unless it is forced a file shadows it.
+    if !lookup.rule.as_ref().is_some_and(|(rule, _)| rule.is_forced)
+        && let Some(found) =
+            page.map(|page| router.show(page, 200)).or_else(|| router.folder(lookup.is_canonical))
+    {
+        return Resolved { found, vary: if lookup.may_be_forced { lookup.vary } else { Vary::default() } };
+    }
+    let chain_max = if rules.is_legacy { LEGACY_CHAIN_MAX } else { 0 };
+    Resolved { found: router.apply(lookup.rule, 200, chain_max), vary: lookup.vary }
+}
+
+struct Router<'a> {
+    rules: &'a Rules,
+    visitor: &'a Visitor<'a>,
+    file: &'a dyn Fn(&str) -> Option<Arc<File>>,
+}
+
+impl Router<'_> {
+    /// The file itself, the folder's index, or the page without its ending.
+    fn page(&self, path: &str) -> Option<Arc<File>> {
+        match path.ends_with('/') {
+            true => (self.file)(&format!("{path}index.html")),
+            false => (self.file)(path).or_else(|| (self.file)(&format!("{path}.html"))),
+        }
+    }
+
+    /// The index of a folder that is named without its slash.
+    fn index(&self, path: &str) -> Option<Arc<File>> {
+        if path.ends_with('/') { None } else { (self.file)(&format!("{path}/index.html")) }
+    }
+
+    /// Redirects to the folder with its slash, unless a rule would redirect back from there.
+    fn folder(&self, is_canonical: bool) -> Option<Found> {
+        let path = &self.visitor.path;
+        let index = self.index(&path.decoded)?;
+        if is_canonical {
+            return Some(self.show(index, 200));
+        }
+        let (folder, mark) =
+            (path.encoded(1..path.decoded.len()), if path.query.is_empty() { "" } else { "?" });
+        Some(Found::Elsewhere(format!("/{folder}/{mark}{}", escape_url(path.query)), 301))
+    }
+
+    /// `status` is that of the rules before this one in a chain.
+    fn apply(&self, rule: Option<(&Redirect, Option<Destination>)>, status: u16, chain_max: usize) -> Found {
+        let Some((rule, destination)) = rule else { return self.error_page(404) };
+        let Some(destination) = destination else {
+            return Found::Refused(Refusal {
+                status: 400,
+                why: "the URL does not fit into the target of its rule",
+            });
+        };
+        let url = destination.to_string();
+        if rule.is_redirect() {
+            return Found::Elsewhere(url, rule.status);
+        }
+        if !destination.origin.is_empty() {
+            return Found::Proxy(url);
+        }
+        let status = if rule.status == 200 { status } else { rule.status };
+        let Some(path) = RequestPath::parse(&url) else { return self.error_page(404) };
+        match self.page(&path.decoded).or_else(|| self.index(&path.decoded)) {
+            Some(file) => self.show(file, status),
+            None if chain_max > 0 => {
+                self.apply(self.rules.redirects.lookup(self.visitor, &path).rule, status, chain_max - 1)
+            }
+            None if status >= 400 && !self.rules.is_legacy => self.error_page(status),
+            None => self.error_page(404),
+        }
+    }
+
+    fn error_page(&self, status: u16) -> Found {
+        (self.file)("/404.html").map_or(Found::Nothing(status), |page| self.show(page, status))
+    }
+
+    fn show(&self, file: Arc<File>, status: u16) -> Found {
+        match self.rules.headers.resolve(self.visitor, &file.path, status) {
+            Some(headers) => Found::File(file, status, headers),
+            None => {
+                Found::Refused(Refusal { status: 500, why: "the site's _headers are too long for this path" })
+            }
+        }
+    }
+}

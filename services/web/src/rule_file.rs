@@ -1,0 +1,100 @@
+//! Finds `_redirects` and `_headers` in a folder and turns them into lines, however an editor saved them.
+
+use crate::warnings::Warnings;
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::Path;
+
+pub(crate) const REDIRECTS: &str = "_redirects";
+pub(crate) const HEADERS: &str = "_headers";
+
+/// The most redirects of a site, and the most paths in its `_headers`.
+pub(crate) const RULES_MAX: usize = 20_000;
+
+/// The longest rule file, in bytes.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// The longest line, in bytes.
+const LINE_BYTES_MAX: usize = 32 << 10;
+
+/// Whether a file in the site's root holds rules. Such a file is never served.
+pub(crate) fn is_rule_file(name: &str) -> bool {
+    name.eq_ignore_ascii_case(REDIRECTS) || name.eq_ignore_ascii_case(HEADERS)
+}
+
+/// The text of the rule file `name`; empty if the folder has none.
+///
+/// # Errors
+/// If the file cannot be read.
+pub(crate) fn read(root: &Path, name: &str, warnings: &mut Warnings) -> io::Result<String> {
+    let mut spellings = Vec::new();
+    for entry in fs::read_dir(root)? {
+        let found = entry?.file_name().to_string_lossy().into_owned();
+        if found.eq_ignore_ascii_case(name) {
+            spellings.push(found);
+        } else if found.eq_ignore_ascii_case(&format!("{name}.txt")) {
+            warnings.add(format!("{found} is served as a public file; to apply its rules, name it {name}"));
+        }
+    }
+    // The lowercase spelling sorts last.
+    spellings.sort();
+    let Some(chosen) = spellings.pop() else { return Ok(String::new()) };
+    for other in spellings {
+        warnings.add(format!("{other}: skipped: the rules come from {chosen}"));
+    }
+    // Opening a named pipe would wait for ever.
+    if !fs::metadata(root.join(&chosen))?.is_file() {
+        warnings.add(format!("{chosen}: skipped: it is not a regular file"));
+        return Ok(String::new());
+    }
+    let mut bytes = Vec::new();
+    File::open(root.join(&chosen))?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("it is longer than {FILE_BYTES_MAX} bytes")));
+    }
+    let encoding = encoding_of(&bytes);
+    let text = encoding.decode(&bytes).0.replace("\r\n", "\n").replace('\r', "\n");
+    if encoding == WINDOWS_1252
+        && let Some((number, _)) = lines(&text).find(|(_, line)| !line.is_ascii())
+    {
+        warnings.add(format!("{name}, line {number}: not UTF-8, so it is read as Windows-1252"));
+    }
+    Ok(text)
+}
+
+fn encoding_of(bytes: &[u8]) -> &'static Encoding {
+    match (Encoding::for_bom(bytes), bytes) {
+        (Some((encoding, _)), _) => encoding,
+        (None, [0, ..]) => UTF_16BE,
+        (None, [_, 0, ..]) => UTF_16LE,
+        (None, _) if std::str::from_utf8(bytes).is_ok() => UTF_8,
+        (None, _) => WINDOWS_1252,
+    }
+}
+
+/// The lines that are neither empty nor comments, with their numbers and their indentation.
+pub(crate) fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    // Concatenated files have a byte order mark or an end-of-file mark in the middle.
+    let lines = text.lines().map(|line| line.trim_matches(['\u{feff}', '\u{1a}', '\0']).trim_end());
+    (1..).zip(lines).filter(|(_, line)| !line.is_empty() && !line.trim_start().starts_with('#'))
+}
+
+/// The words of a line up to its comment.
+pub(crate) fn words(line: &str) -> Vec<&str> {
+    line.split_whitespace().take_while(|word| !word.starts_with('#')).collect()
+}
+
+/// Checks what every line must satisfy.
+///
+/// # Errors
+/// The cause, for a warning.
+pub(crate) fn check_line(line: &str) -> Result<(), String> {
+    if line.len() > LINE_BYTES_MAX {
+        return Err(format!("the line is longer than {LINE_BYTES_MAX} bytes"));
+    }
+    match line.contains(|letter: char| letter.is_control() && letter != '\t') {
+        true => Err("the line has a control character".to_owned()),
+        false => Ok(()),
+    }
+}

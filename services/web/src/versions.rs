@@ -1,0 +1,256 @@
+//! The versions of each host: which content is a new one, which one `back` returns to, and the dates of their files.
+//!
+//! A cache may know a file by its date alone, and build tools give different contents the same date, or an earlier one. So a
+//! host's first version keeps the files' own dates, and after that a file is dated by the version in which it changed. Going back
+//! is a change like any other.
+
+use crate::blobs::{Blobs, store, sum};
+use crate::site::Manifest;
+use crate::sites::{ANY, Published, SITES, read};
+use client::{Client, Error, LeaseId, Range, Record, Value};
+use service_host::Failure;
+use sha2::{Digest, Sha256};
+use std::collections::{BTreeSet, HashSet};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Each site that a host has shown, by its number.
+pub(crate) const VERSIONS: &str = "{web}/versions/";
+
+/// So many of them are kept.
+const VERSIONS_KEPT: u64 = 5;
+
+/// The pause before hosts are looked at again that others have changed meanwhile.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// See the module. The caller holds the lock that keeps garbage collection away.
+pub(crate) struct Versions<'a> {
+    client: &'a Client,
+    blobs: Blobs,
+}
+
+/// The version that a host shows after [`Versions::show`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ShownVersion {
+    pub(crate) number: u64,
+    /// False if the host showed this content already.
+    pub(crate) is_new: bool,
+}
+
+impl<'a> Versions<'a> {
+    pub(crate) fn new(client: &'a Client) -> Self {
+        Self { client, blobs: Blobs::new(client.clone()) }
+    }
+
+    /// Has `hosts` show the content of `manifest`, all from one moment on. Returns their versions in the same order.
+    pub(crate) async fn show(
+        &self,
+        hosts: &BTreeSet<String>,
+        manifest: &Manifest,
+        lease: LeaseId,
+    ) -> Result<Vec<ShownVersion>, Failure> {
+        let mut stored = HashSet::new();
+        loop {
+            let (mut write, mut versions) = (self.client.transaction().while_alive(lease), Vec::new());
+            let mut now = self.now().await?;
+            for host in hosts {
+                let key = format!("{SITES}{host}");
+                let found = self.client.get(&key).await?;
+                let before = found.as_ref().map_or(0, |found| found.version.0);
+                write = write.when(&key, Value::unchanged(found.as_ref()));
+                let next = self.next(host, found.as_ref(), manifest, &mut now, &mut stored).await?;
+                versions.push(ShownVersion {
+                    number: before + u64::from(next.is_some()),
+                    is_new: next.is_some(),
+                });
+                let Some(next) = next else { continue };
+                let (version, value) = (before + 1, serde_json::to_vec(&next)?);
+                write = write.put(&key, &value).put(numbered(host, version), &value);
+                if let Some(old) = version.checked_sub(VERSIONS_KEPT).filter(|old| *old > 0) {
+                    write = write.delete(numbered(host, old));
+                }
+            }
+            if versions.iter().all(|version| !version.is_new) {
+                return Ok(versions);
+            }
+            // If a commit of unknown outcome took effect, the next round finds the content shown.
+            match write.commit().await {
+                Ok(written) if written.held => return Ok(versions),
+                Ok(_) | Err(Error::Indeterminate { .. }) => sleep(PAUSE).await,
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    /// The number and manifest of `version`, or else of the latest version that differs from the one shown.
+    pub(crate) async fn earlier(&self, host: &str, version: Option<u64>) -> Result<(u64, Manifest), Failure> {
+        let (current, shown) = self.shown(host).await?.ok_or_else(|| format!("{host} has no site"))?;
+        let shown = self.manifest(&shown).await?;
+        for (number, published) in self.kept(host).await?.into_iter().rev() {
+            if version.map_or(number < current, |version| number == version)
+                && let Some(manifest) = self.manifest(&published).await?
+                && (version.is_some()
+                    || !shown.as_ref().is_some_and(|shown| looks_the_same(shown, &manifest)))
+            {
+                return Ok((number, manifest));
+            }
+        }
+        Err(match version {
+            Some(_) => format!("{host} has no such version any more").into(),
+            None => format!("{host} has no earlier version with other content").into(),
+        })
+    }
+
+    /// The record that replaces `current`, with its manifest stored; `None` if the host shows this content already. `stored`
+    /// has the sums of the manifests that were stored before.
+    async fn next(
+        &self,
+        host: &str,
+        current: Option<&Value>,
+        manifest: &Manifest,
+        now: &mut u64,
+        stored: &mut HashSet<String>,
+    ) -> Result<Option<Published>, Failure> {
+        let current = current.and_then(|current| serde_json::from_slice::<Published>(&current.bytes).ok());
+        let replaced = match &current {
+            Some(current) => self.manifest(current).await?,
+            None => None,
+        };
+        if replaced.as_ref().is_some_and(|old| old.rules == manifest.rules && old.has_same_files(manifest)) {
+            return Ok(None);
+        }
+        let predecessors = match &current {
+            Some(current) => vec![current.clone()],
+            // Caches may hold a site that was removed, or the site for all hosts.
+            None => self
+                .kept(host)
+                .await?
+                .into_iter()
+                .chain(self.shown(ANY).await?)
+                .map(|(_, site)| site)
+                .collect(),
+        };
+        let latest = predecessors.iter().filter_map(|site| site.shown_since).max();
+        // Dates count whole seconds, and one in the future is invalid.
+        while latest == Some(*now) {
+            sleep(PAUSE).await;
+            *now = self.now().await?;
+        }
+        let since = latest.map_or(*now, |latest| latest.saturating_add(1).max(*now));
+        let mut manifest = manifest.clone();
+        if predecessors.is_empty() {
+            manifest.files.values_mut().for_each(|entry| entry.modified = entry.modified.min(since));
+        } else {
+            let has_rising_dates = current.is_some_and(|current| current.has_rising_dates);
+            redate(&mut manifest, replaced.as_ref().filter(|_| has_rising_dates), since);
+        }
+        let bytes = serde_json::to_vec(&manifest)?;
+        let hash = sum(Sha256::new_with_prefix(&bytes));
+        if stored.insert(hash.clone()) {
+            store(self.client, &hash, &bytes).await?;
+        }
+        Ok(Some(Published {
+            manifest: hash,
+            files: manifest.files.len() as u64,
+            bytes: manifest.files.values().map(|entry| entry.bytes).sum(),
+            shown_since: Some(since),
+            has_rising_dates: true,
+        }))
+    }
+
+    /// The agreed wall time, in seconds since 1970.
+    async fn now(&self) -> Result<u64, Error> {
+        Ok(self.client.time().await?.wall_ms() / 1_000)
+    }
+
+    async fn shown(&self, host: &str) -> Result<Option<(u64, Published)>, Error> {
+        let key = format!("{SITES}{host}");
+        let found = self.client.get(&key).await?;
+        Ok(found.and_then(|Value { bytes, version, revision }| {
+            read(&Record { key: key.into(), value: bytes, version, revision })
+        }))
+    }
+
+    /// The versions that are kept of a host, the oldest first.
+    async fn kept(&self, host: &str) -> Result<Vec<(u64, Published)>, Error> {
+        let kept = self.client.scan(Range::prefix(format!("{VERSIONS}{host}/"))).collect(usize::MAX).await?;
+        let number =
+            |record: &Record| std::str::from_utf8(&record.key).ok()?.rsplit('/').next()?.parse().ok();
+        Ok(kept.iter().filter_map(|record| Some((number(record)?, read(record)?.1))).collect())
+    }
+
+    /// `None` if it is missing, which must not keep a host from getting a new site.
+    async fn manifest(&self, published: &Published) -> Result<Option<Manifest>, Failure> {
+        let bytes = self.blobs.whole(&published.manifest).await?;
+        Ok(bytes.map(|bytes| serde_json::from_slice(&bytes)).transpose()?)
+    }
+}
+
+fn numbered(host: &str, version: u64) -> String {
+    format!("{VERSIONS}{host}/{version:010}")
+}
+
+/// Whether two versions come from the same folder but for its dates, also if an older release published one of them.
+fn looks_the_same(one: &Manifest, other: &Manifest) -> bool {
+    let (ours, theirs) = (&one.rules, &other.rules);
+    let has_same_rules = match (&ours.rule_files, &theirs.rule_files) {
+        (Some(ours), Some(theirs)) => ours == theirs,
+        _ if ours.redirects.is_empty() && ours.headers.is_empty() => ours == theirs,
+        _ => ours.redirects == theirs.redirects && ours.headers == theirs.headers,
+    };
+    has_same_rules && one.has_same_files(other)
+}
+
+/// Dates every file `since`, except those that are the same in `replaced`.
+///
+/// A changed rule or a removed file can make a URL show another file that is unchanged and old, so then all files are new.
+fn redate(manifest: &mut Manifest, replaced: Option<&Manifest>, since: u64) {
+    let replaced = replaced.filter(|replaced| {
+        replaced.rules == manifest.rules
+            && replaced.files.keys().all(|path| manifest.files.contains_key(path))
+    });
+    for (path, entry) in &mut manifest.files {
+        let same =
+            replaced.and_then(|replaced| replaced.files.get(path)).filter(|old| old.hash == entry.hash);
+        entry.modified = same.map_or(since, |old| old.modified);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn manifest(files: &[(&str, &str, u64)], to: &str) -> Manifest {
+        let entry = |(path, hash, date): &(&str, &str, u64)| {
+            ((*path).to_owned(), json!({"hash": hash, "bytes": 1, "modified": date}))
+        };
+        let files: serde_json::Map<_, _> = files.iter().map(entry).collect();
+        let redirects = json!([{"from": "/x", "to": to, "status": 200, "is_forced": false}]);
+        serde_json::from_value(json!({"files": files, "redirects": redirects, "headers": []}))
+            .expect("a manifest")
+    }
+
+    /// A file keeps its date only if none of its URLs can have shown other content.
+    #[test]
+    fn changed_urls_get_new_dates() {
+        let replaced = manifest(&[("/a", "1", 10), ("/b", "2", 20)], "/a");
+        for (mut next, expected) in [
+            (manifest(&[("/a", "1", 99), ("/b", "3", 20), ("/c", "4", 5)], "/a"), vec![10, 50, 50]),
+            (manifest(&[("/a", "1", 10), ("/b", "2", 20)], "/b"), vec![50, 50]),
+            (manifest(&[("/a", "1", 10)], "/a"), vec![50]),
+        ] {
+            redate(&mut next, Some(&replaced), 50);
+            assert_eq!(next.files.values().map(|entry| entry.modified).collect::<Vec<_>>(), expected);
+        }
+    }
+
+    /// `back` passes over the versions that an older release stored for builds that differ only in their dates.
+    #[test]
+    fn dates_are_no_content() {
+        let shown = manifest(&[("/a", "1", 10)], "/a");
+        assert!(looks_the_same(&shown, &manifest(&[("/a", "1", 20)], "/a")));
+        assert!(!looks_the_same(&shown, &manifest(&[("/a", "2", 10)], "/a")));
+        assert!(!looks_the_same(&shown, &manifest(&[("/a", "1", 10)], "/b")));
+    }
+}
