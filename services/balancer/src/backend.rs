@@ -2,7 +2,11 @@
 
 use crate::config::Pool;
 use crate::proxy::announcement;
-use crate::senders::Senders;
+use crate::symptom::Symptom;
+use bytes::Bytes;
+use h2::client::SendRequest;
+use rustix::io::Errno;
+use service_host::ConnectionKind;
 use service_http1::Wire;
 use std::io;
 use std::net::SocketAddr;
@@ -11,11 +15,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{Instant, timeout};
 
 /// So many connections to one program wait for their next request at most, and for so long.
 const IDLE_MAX: usize = 256;
 const IDLE_TIME: Duration = Duration::from_secs(20);
+
+/// A request that cannot be resent uses only a connection that has been idle for less than this. Servers close idle connections
+/// after as little as 2 s, and a request that crosses the close is lost.
+const FRESH_IDLE_TIME: Duration = Duration::from_secs(1);
 
 /// So many failures one after the other have a program rest for a while.
 const FAILURES_MAX: u32 = 5;
@@ -31,13 +40,17 @@ pub(crate) struct Backend {
     pub(crate) address: String,
     /// The same, where it is no name.
     place: Option<SocketAddr>,
-    idle: Mutex<Vec<(Wire<TcpStream>, Instant)>>,
-    /// Connections for callers who do not speak as the program does.
-    pub(crate) senders: Senders,
+    idle: Mutex<Vec<(Http1Connection, Instant)>>,
+    /// The connection that carries all HTTP/2 requests.
+    http2: Mutex<Option<SendRequest<Bytes>>>,
     /// Requests and connections that it has at present.
     at_work: AtomicU32,
     /// Whether its last check was good; where none is made, it is.
     is_well: AtomicBool,
+    /// The symptom and the output of the last check, if that failed.
+    check_failure: Mutex<Option<(Symptom, String)>>,
+    /// How a request or connection last failed.
+    last_failure: Mutex<Option<Symptom>>,
     failures_in_a_row: AtomicU32,
     /// How often it had to rest since it last answered.
     rests: AtomicU32,
@@ -46,6 +59,20 @@ pub(crate) struct Backend {
     began: Instant,
     pub(crate) requests: AtomicU64,
     pub(crate) failures: AtomicU64,
+}
+
+/// An HTTP/1 connection to a backend, in halves, since a request and its response can move at the same time.
+#[derive(Debug)]
+pub(crate) struct Http1Connection {
+    pub(crate) reader: Wire<OwnedReadHalf>,
+    pub(crate) writer: OwnedWriteHalf,
+}
+
+impl Http1Connection {
+    pub(crate) fn new(stream: TcpStream) -> Self {
+        let (reader, writer) = stream.into_split();
+        Self { reader: Wire::new(reader), writer }
+    }
 }
 
 /// A request that a program works on. Ends when it is dropped.
@@ -64,7 +91,9 @@ impl Backend {
             place: address.parse().ok(),
             address,
             idle: Mutex::default(),
-            senders: Senders::default(),
+            http2: Mutex::default(),
+            check_failure: Mutex::default(),
+            last_failure: Mutex::default(),
             at_work: AtomicU32::new(0),
             is_well: AtomicBool::new(true),
             failures_in_a_row: AtomicU32::new(0),
@@ -86,8 +115,28 @@ impl Backend {
         self.at_work.load(Relaxed)
     }
 
-    pub(crate) fn checked(&self, is_well: bool) {
+    /// Records the result of a health check, and logs a change.
+    pub(crate) fn checked(&self, failure: Option<(Symptom, String)>) {
+        let is_well = failure.is_none();
+        match (&failure, self.is_well()) {
+            (Some((_, output)), true) => tracing::warn!(backend = self.address, output, "health check fails"),
+            (None, false) => tracing::info!(backend = self.address, "backend is healthy again"),
+            _ => {}
+        }
+        *lock(&self.check_failure) = failure;
         self.is_well.store(is_well, Relaxed);
+    }
+
+    pub(crate) fn check_symptom(&self) -> Option<Symptom> {
+        lock(&self.check_failure).as_ref().map(|(symptom, _)| *symptom)
+    }
+
+    pub(crate) fn check_output(&self) -> Option<String> {
+        lock(&self.check_failure).as_ref().map(|(_, output)| output.clone())
+    }
+
+    pub(crate) fn last_failure(&self) -> Option<Symptom> {
+        *lock(&self.last_failure)
     }
 
     pub(crate) fn is_well(&self) -> bool {
@@ -116,7 +165,8 @@ impl Backend {
 
     /// Counts a failure, and has the program rest after too many, where `may_rest` says that others can do its work. After its
     /// rest a single failure is one too many.
-    pub(crate) fn failed(&self, may_rest: impl FnOnce() -> bool) {
+    pub(crate) fn failed(&self, symptom: Symptom, may_rest: impl FnOnce() -> bool) {
+        *lock(&self.last_failure) = Some(symptom);
         self.failures.fetch_add(1, Relaxed);
         if self.failures_in_a_row.fetch_add(1, Relaxed) + 1 < FAILURES_MAX || self.rests() || !may_rest() {
             return;
@@ -126,26 +176,36 @@ impl Backend {
         tracing::warn!(backend = self.address, "program fails again and again: it rests for {rest:?}");
     }
 
-    fn idle(&self) -> MutexGuard<'_, Vec<(Wire<TcpStream>, Instant)>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn http2(&self) -> MutexGuard<'_, Option<SendRequest<Bytes>>> {
+        lock(&self.http2)
     }
 
-    /// A connection that has waited, on which nothing has come since.
-    pub(crate) fn waiting(&self) -> Option<Wire<TcpStream>> {
+    /// A connection that has waited, on which nothing has come since. `is_safe` says that the request can be resent if the
+    /// backend closes the connection meanwhile.
+    pub(crate) fn waiting(&self, is_safe: bool) -> Option<Http1Connection> {
         loop {
-            let (wire, since) = self.idle().pop()?;
-            let is_quiet = matches!(wire.stream.try_read(&mut [0]), Err(error) if error.kind() == io::ErrorKind::WouldBlock);
-            if is_quiet && since.elapsed() < IDLE_TIME {
-                return Some(wire);
+            let (connection, since) = lock(&self.idle).pop()?;
+            let stream: &TcpStream = connection.writer.as_ref();
+            let is_usable = if is_safe {
+                let read = stream.try_read(&mut [0]);
+                since.elapsed() < IDLE_TIME
+                    && read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+            } else {
+                // `try_read` reports the runtime's last poll, which may predate a close. This asks the kernel.
+                since.elapsed() < FRESH_IDLE_TIME
+                    && rustix::io::read(stream, &mut [0_u8; 1]) == Err(Errno::AGAIN)
+            };
+            if is_usable {
+                return Some(connection);
             }
         }
     }
 
     /// Has a connection wait for the next request.
-    pub(crate) fn keep(&self, wire: Wire<TcpStream>) {
-        let mut idle = self.idle();
+    pub(crate) fn keep(&self, connection: Http1Connection) {
+        let mut idle = lock(&self.idle);
         if idle.len() < IDLE_MAX {
-            idle.push((wire, Instant::now()));
+            idle.push((connection, Instant::now()));
         }
     }
 
@@ -155,6 +215,7 @@ impl Backend {
         pool: &Pool,
         (peer, local): (SocketAddr, SocketAddr),
     ) -> io::Result<TcpStream> {
+        ConnectionKind::Upstream.admit()?;
         let connecting = async {
             let mut stream = match self.place {
                 Some(place) => TcpStream::connect(place).await?,
@@ -172,16 +233,45 @@ impl Backend {
     }
 }
 
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use tokio::time::advance;
 
+    /// A request that cannot be resent gets no connection that has been idle for long, or that the backend has just closed.
+    #[tokio::test]
+    async fn doubtful_connections_are_not_reused() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let backend = Backend::new(listener.local_addr().unwrap().to_string());
+        for (idle_time, is_closed, is_safe, is_reused) in [
+            (FRESH_IDLE_TIME, false, true, true),
+            (FRESH_IDLE_TIME, false, false, false),
+            (Duration::ZERO, false, false, true),
+            (Duration::ZERO, true, false, false),
+        ] {
+            let stream = TcpStream::connect(&backend.address).await.unwrap();
+            let mut accepted = listener.accept().await.unwrap().0;
+            if is_closed {
+                accepted.shutdown().await.unwrap();
+                assert_eq!(stream.peek(&mut [0]).await.unwrap(), 0);
+            }
+            tokio::time::pause();
+            backend.keep(Http1Connection::new(stream));
+            advance(idle_time).await;
+            assert_eq!(backend.waiting(is_safe).is_some(), is_reused, "{idle_time:?} {is_closed} {is_safe}");
+            tokio::time::resume();
+        }
+    }
+
     /// Who fails again and again rests, longer each time, and not where nobody else is there; an answer makes up for it.
     #[tokio::test(start_paused = true)]
     async fn who_fails_rests() {
         let backend = Backend::new("10.0.0.7:80".into());
-        let fail = |times: u32| (0..times).for_each(|_| backend.failed(|| true));
+        let fail = |times: u32| (0..times).for_each(|_| backend.failed(Symptom::Refused, || true));
         fail(FAILURES_MAX - 1);
         backend.succeeded();
         fail(FAILURES_MAX - 1);
@@ -197,7 +287,7 @@ mod tests {
         assert!(!backend.rests());
         backend.succeeded();
         fail(FAILURES_MAX - 1);
-        backend.failed(|| false);
+        backend.failed(Symptom::Refused, || false);
         assert!(!backend.rests());
     }
 }

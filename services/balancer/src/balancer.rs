@@ -1,22 +1,21 @@
 //! What all connections of a node share: the table, which follows the configuration and the registry.
 
-use crate::config::Config;
+use crate::document::Document;
 use crate::limit::Budget;
 use crate::store::{CONFIG, Kept};
 use crate::table::Table;
 use client::Error;
 use service_host::{Failure, Host};
 use service_recipes::Mirror;
-use service_registry::{Catalogue, Check, Prober, Status};
+use service_registry::{Catalogue, Prober};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How often programs by name are checked, and how long that may take.
+/// How often programs by name are checked.
 const CHECK_PACE: Duration = Duration::from_secs(2);
-const CHECK_MS_MAX: u64 = 2_000;
 
 /// Changes come in crowds: so long they are gathered.
 const GATHERING_TIME: Duration = Duration::from_millis(10);
@@ -77,17 +76,20 @@ impl Balancer {
     /// Makes a new table after each change of the configuration, or of who is there.
     pub(crate) async fn keep_table(&self) -> Result<(), Failure> {
         let (mut configs, mut programs) = (self.kept.changes(), self.catalogue.changes());
+        let mut readable = None;
         loop {
             configs.borrow_and_update();
             programs.borrow_and_update();
+            // With a configuration that cannot be read, the previous one still has to follow the registry.
+            readable = self.kept.get(CONFIG).or(readable);
             // Until the registry is known its pools would be empty.
             if self.catalogue.is_known()
-                && let Some(Kept { revision, config }) = self.kept.get(CONFIG)
+                && let Some(Kept { revision, config }) = &readable
             {
                 let before = self.table();
                 let serve = |service: &str| self.catalogue.programs(service).unwrap_or_default();
-                let table = Table::new(revision, &config, &before, serve);
-                if revision != before.revision {
+                let table = Table::new(*revision, config, &before, serve);
+                if *revision != before.revision {
                     tracing::info!(node = %self.host.node(), revision, "balancer follows a new configuration");
                 }
                 *self.table.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(table);
@@ -107,19 +109,10 @@ impl Balancer {
             let table = self.table();
             // Whom nobody asks counts as well, whatever an earlier configuration's check has found.
             let unchecked = table.pools.values().filter(|pool| pool.config.check.is_none());
-            unchecked.flat_map(|pool| &pool.members).for_each(|member| member.backend.checked(true));
-            let checked = table.pools.values().filter_map(|pool| Some((pool, pool.config.check.as_ref()?)));
-            let asking = checked.flat_map(|(pool, path)| {
-                let prober = &prober;
-                pool.members.iter().map(move |member| {
-                    let backend = &member.backend;
-                    async move {
-                        let http = Some(format!("http://{}{path}", backend.address));
-                        let check = Check { http, timeout_ms: CHECK_MS_MAX, ..Check::default() };
-                        let found = prober.ask(&check).await;
-                        backend.checked(found.is_some_and(|found| found.status != Status::Critical));
-                    }
-                })
+            unchecked.flat_map(|pool| &pool.members).for_each(|member| member.backend.checked(None));
+            let prober = &prober;
+            let asking = table.checks.iter().flat_map(|(pool, check)| {
+                table.pools[pool].members.iter().map(move |member| check.probe(prober, &member.backend))
             });
             futures_util::future::join_all(asking).await;
             sleep(CHECK_PACE).await;
@@ -133,7 +126,7 @@ impl Kept {
         if record.key != CONFIG.as_bytes() {
             return None;
         }
-        let read = Config::read(&record.value);
+        let read = Document::read(&record.value);
         let config =
             read.inspect_err(|why| tracing::error!(why, "the balancer's configuration cannot be read"));
         Some(Self { revision: record.version.0, config: Arc::new(config.ok()?) })

@@ -1,5 +1,6 @@
 //! Who is at the other end of a connection, or behind the proxy there.
 
+use crate::trusts::TrustedRange;
 use service_recipes::draw;
 use std::net::{IpAddr, SocketAddr};
 
@@ -23,11 +24,11 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    pub(crate) fn new(peer: SocketAddr, local: SocketAddr, trusts: &[IpAddr]) -> Self {
+    pub(crate) fn new(peer: SocketAddr, local: SocketAddr, trusts: &[TrustedRange]) -> Self {
         let address = peer.ip().to_canonical();
         let peer_text = address.to_string();
         let key = draw(peer_text.as_bytes(), 0);
-        let is_trusted = trusts.contains(&address);
+        let is_trusted = trusts.iter().any(|range| range.contains(address));
         Self { peer, local, peer_text, address, key, is_trusted, is_secure: false }
     }
 

@@ -142,7 +142,7 @@ pub struct Pool {
     pub proxy: Option<ProxyProtocol>,
     /// The most requests, or connections, that one program has at once; 0 for any number.
     pub connections_max: u32,
-    /// How often a request that failed is sent to another program, where that does no harm.
+    /// How many other backends are tried for a request that did not start.
     pub retries: u32,
     /// How long a connection to a program may take to begin, in ms.
     pub connect_ms: u64,
@@ -170,19 +170,11 @@ impl Default for Pool {
 }
 
 impl Config {
-    /// The document that `json` is, or what is wrong with it.
-    ///
-    /// # Errors
-    /// The field, and what it must be.
-    pub fn read(json: &[u8]) -> Result<Self, String> {
-        let config: Self = serde_json::from_slice(json).map_err(|error| error.to_string())?;
-        config.check()?;
-        Ok(config)
-    }
-
-    fn check(&self) -> Result<(), String> {
-        if self.routes.len().max(self.pools.len()) > ENTRIES_MAX {
-            return Err(format!("there are more than {ENTRIES_MAX} routes or pools"));
+    pub(crate) fn check(&self) -> Result<(), String> {
+        for (field, count) in [("routes", self.routes.len()), ("pools", self.pools.len())] {
+            if count > ENTRIES_MAX {
+                return Err(format!("{field}: there are more than {ENTRIES_MAX}"));
+            }
         }
         let known = |pool: &String| match self.pools.contains_key(pool) {
             true => Ok(()),
@@ -243,15 +235,17 @@ impl Pool {
                 return Err(format!("backends must be host:port: {address:?}"));
             }
             if *weight > WEIGHT_MAX {
-                return Err(format!("a weight is at most {WEIGHT_MAX}: {weight}"));
+                return Err(format!("backends.{address}: a weight is at most {WEIGHT_MAX}: {weight}"));
             }
         }
         if self.check.as_ref().is_some_and(|path| !path.starts_with('/') || self.service.is_some()) {
             return Err("check must be a path, for backends: those of a service have checks in the registry"
                 .to_owned());
         }
-        if self.connect_ms == 0 || self.answer_ms == 0 {
-            return Err("connect_ms and answer_ms must be at least 1".to_owned());
+        for (field, ms) in [("connect_ms", self.connect_ms), ("answer_ms", self.answer_ms)] {
+            if ms == 0 {
+                return Err(format!("{field} must be at least 1"));
+            }
         }
         if self.http2 && self.proxy.is_some() {
             return Err("proxy cannot be used with http2: callers share connections there".to_owned());

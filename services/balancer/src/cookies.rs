@@ -1,7 +1,6 @@
 //! What browsers say at every port of a host, to whomever listens there. The token by which the console knows them is among it,
 //! and is for nodes alone: programs would be given all that it allows.
 
-use hyper::header::{self, HeaderMap, HeaderValue};
 use service_host::COOKIE;
 use std::borrow::Cow;
 
@@ -18,19 +17,6 @@ pub(crate) fn handed_on(cookies: &[u8]) -> Option<Cow<'_, [u8]>> {
     let others = all().filter(is_other).collect::<Vec<_>>().join(&b';');
     let others = others.trim_ascii_start();
     (!others.is_empty()).then(|| Cow::Owned(others.to_vec()))
-}
-
-/// The same for all lines of a head.
-pub(crate) fn hand_on(headers: &mut HeaderMap) {
-    let told = |line: &HeaderValue| match handed_on(line.as_bytes())? {
-        Cow::Borrowed(_) => Some(line.clone()),
-        Cow::Owned(others) => HeaderValue::from_bytes(&others).ok(),
-    };
-    let lines: Vec<HeaderValue> = headers.get_all(header::COOKIE).iter().filter_map(told).collect();
-    headers.remove(header::COOKIE);
-    for line in lines {
-        headers.append(header::COOKIE, line);
-    }
 }
 
 #[cfg(test)]
@@ -52,11 +38,5 @@ mod tests {
         ] {
             assert_eq!(handed_on(said.as_bytes()).as_deref(), told.map(str::as_bytes), "{said}");
         }
-        let mut headers = HeaderMap::new();
-        for line in ["a=b", "flotilla_token=fl_a_0", "c=d; flotilla_token=fl_a_0"] {
-            headers.append(header::COOKIE, HeaderValue::from_static(line));
-        }
-        hand_on(&mut headers);
-        assert_eq!(headers.get_all(header::COOKIE).iter().collect::<Vec<_>>(), ["a=b", "c=d"]);
     }
 }

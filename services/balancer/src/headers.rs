@@ -67,7 +67,7 @@ pub(crate) fn needs_own_connection(method: &str, has_body: bool) -> bool {
 }
 
 /// The items of a comma-separated header value.
-fn list_items(value: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn list_items(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
 }
 

@@ -9,7 +9,7 @@ mod tests;
 use crate::caller::Caller;
 use crate::cookies;
 use crate::headers::{FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PROTO, HeaderFilter, needs_own_connection};
-use service_http1::{Framing, Request, Response};
+use service_http1::{Framing, Header, Request, Response};
 use std::borrow::Cow;
 
 /// Upgrades after which the client would send further HTTP requests, past the routes and the header filter.
@@ -36,8 +36,15 @@ pub(crate) struct ClientCapabilities {
 
 /// Appends the head of `request` as the backend receives it.
 pub(crate) fn write_request(request: &Request<'_, '_>, caller: &Caller, out: &mut Vec<u8>) -> ConnectionMode {
-    append(out, &[request.method.as_bytes(), b" ", request.target.as_bytes(), b" HTTP/1.1\r\n"]);
-    header(out, "host", request.host.as_bytes());
+    append(out, &[request.method.as_bytes(), b" ", request.origin_form().as_bytes()]);
+    // HTTP/1.1 requires a host, and many servers refuse an empty one.
+    let lacks_host = !request.is_modern && request.host.is_empty();
+    if lacks_host {
+        out.extend_from_slice(b" HTTP/1.0\r\n");
+    } else {
+        out.extend_from_slice(b" HTTP/1.1\r\n");
+        header(out, "host", request.host.as_bytes());
+    }
     match request.framing {
         Framing::Length(length) => content_length(out, length),
         Framing::Chunked => header(out, "transfer-encoding", b"chunked"),
@@ -49,7 +56,7 @@ pub(crate) fn write_request(request: &Request<'_, '_>, caller: &Caller, out: &mu
         header(out, "connection", b"upgrade");
         header(out, "upgrade", protocols);
         ConnectionMode::Upgrade
-    } else if needs_own_connection(request.method, request.framing != Framing::Empty) {
+    } else if lacks_host || needs_own_connection(request.method, request.framing != Framing::Empty) {
         header(out, "connection", b"close");
         ConnectionMode::Close
     } else {
@@ -76,31 +83,56 @@ pub(crate) fn write_response(response: &Response<'_, '_>, client: ClientCapabili
     let digits = [status / 100, status / 10 % 10, status % 10]
         .map(|digit| b'0' + u8::try_from(digit).unwrap_or_default());
     append(out, &[b"HTTP/1.1 ", &digits, b" ", response.reason.as_bytes(), b"\r\n"]);
-    let is_chunked = response.framing == Framing::Chunked;
-    match (response.framing, response.content_length()) {
-        (Framing::Length(length), _) => content_length(out, length),
-        (Framing::Chunked, _) if client.is_modern => header(out, "transfer-encoding", b"chunked"),
-        // For HEAD and 304 this is the length of the body that was left out.
-        (Framing::Empty, Some(length)) if !matches!(status, 101 | 204) => content_length(out, length),
-        _ => {}
+    if let Some(length) = announced_length(response) {
+        content_length(out, length);
+    } else if response.framing == Framing::Chunked && client.is_modern {
+        header(out, "transfer-encoding", b"chunked");
     }
-    let ends =
-        !client.keeps_alive || response.framing == Framing::UntilClose || (is_chunked && !client.is_modern);
     match status {
         101 => {
             header(out, "connection", b"upgrade");
             header(out, "upgrade", response.header("upgrade").unwrap_or_default());
         }
-        _ if ends => header(out, "connection", b"close"),
+        _ if is_interim(status) => {}
+        _ if ends_connection(response, client) => header(out, "connection", b"close"),
         _ if !client.is_modern => header(out, "connection", b"keep-alive"),
         _ => {}
     }
-    let connection = response.headers.iter().filter(|header| header.name.eq_ignore_ascii_case("connection"));
-    let filter = HeaderFilter::new(connection.map(|header| header.value));
-    for copied in response.headers.iter().filter(|header| filter.is_end_to_end(header.name)) {
+    for copied in end_to_end_headers(response) {
         header(out, copied.name, copied.value);
     }
     out.extend_from_slice(b"\r\n");
+}
+
+/// Whether a response with this status precedes the final one.
+pub(crate) fn is_interim(status: u16) -> bool {
+    matches!(status, 100 | 102..=199)
+}
+
+/// Whether the client's connection ends after `response`.
+pub(crate) fn ends_connection(response: &Response<'_, '_>, client: ClientCapabilities) -> bool {
+    !client.keeps_alive
+        || response.framing == Framing::UntilClose
+        || (response.framing == Framing::Chunked && !client.is_modern)
+}
+
+/// The `Content-Length` that the client receives.
+pub(crate) fn announced_length(response: &Response<'_, '_>) -> Option<u64> {
+    match response.framing {
+        Framing::Length(length) => Some(length),
+        // For HEAD and 304 this is the length of the body that was left out.
+        Framing::Empty if !matches!(response.status, 100..=199 | 204) => response.content_length(),
+        _ => None,
+    }
+}
+
+/// The headers of `response` that are copied to the client.
+pub(crate) fn end_to_end_headers<'h, 'b>(
+    response: &Response<'h, 'b>,
+) -> impl Iterator<Item = &'h Header<'b>> {
+    let connection = response.headers.iter().filter(|header| header.name.eq_ignore_ascii_case("connection"));
+    let filter = HeaderFilter::new(connection.map(|header| header.value));
+    response.headers.iter().filter(move |header| filter.is_end_to_end(header.name))
 }
 
 /// Refuses a status that cannot answer a request that was sent in `mode`.
@@ -157,7 +189,7 @@ fn content_length(out: &mut Vec<u8>, length: u64) {
     header(out, "content-length", length.to_string().as_bytes());
 }
 
-fn header(out: &mut Vec<u8>, name: &str, value: &[u8]) {
+pub(crate) fn header(out: &mut Vec<u8>, name: &str, value: &[u8]) {
     append(out, &[name.as_bytes(), b": ", value, b"\r\n"]);
 }
 

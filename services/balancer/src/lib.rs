@@ -2,23 +2,36 @@
 //! that serve the same, which the registry knows or the configuration names.
 //!
 //! ```text
-//!   config in the store ──┐                          ┌▶ relay      HTTP/1.1 on both sides
-//!   registry ─────────────┴▶ table ──▶ route, pool ──┼▶ translate  HTTP/2 on one side or both
-//!                              ▲           │         └▶ tcp        anything
-//!                              └─ failures ┴ choose: who has room, is well, and did not just fail
+//!   config in the store ──┬▶ table ──▶ route, pool ──▶ choose: a backend that has room, is well, and did not just fail
+//!   registry ─────────────┘
+//!
+//!   relay (HTTP/1) ──┬▶ plan ──▶ forward ──┬▶ http1_backend      upload: the request's body ──▶
+//!   http2_client ────┘                     └▶ http2_backend      ◀── download: the response
+//!   tcp: any protocol, as bytes
 //! ```
 //! All balancers follow one document in the store. A change of it is one change of the store, and takes effect everywhere as soon as
 //! that is heard, without a connection that ends. What a balancer remembers of programs' failures is its own.
 
 mod backend;
 mod balancer;
+mod body;
 mod caller;
 mod choose;
 mod command;
 mod config;
 mod cookies;
+mod document;
+mod download;
+mod exchange;
+mod forward;
 mod headers;
+mod health;
+mod http1_backend;
+mod http1_body;
 mod http1_head;
+mod http2_backend;
+mod http2_body;
+mod http2_client;
 mod http2_head;
 mod limit;
 mod moving;
@@ -27,12 +40,12 @@ mod plan;
 mod proxy;
 mod relay;
 mod routes;
-mod senders;
 mod store;
+mod symptom;
 mod table;
 mod tcp;
-mod translate;
 mod tries;
+mod trusts;
 mod upload;
 
 pub use config::{Choice, Config, Key, Pool, ProxyProtocol, Route};
@@ -135,14 +148,15 @@ async fn serve(balancer: Arc<Balancer>, connection: Connection) -> Result<(), Fa
         }
         if is_announced && !arrived.is_empty() {
             caller.is_secure = client.stream.is_secure();
-            if arrived.starts_with(PREFACE) {
+            let is_http2 = arrived.starts_with(PREFACE);
+            if is_http2 || !PREFACE.starts_with(arrived) {
                 let (mut connection, arrived) = client.into_parts();
                 connection.put_back(&arrived);
-                connection.outlast();
-                return translate::serve(&balancer, connection, caller).await;
-            }
-            if !PREFACE.starts_with(arrived) {
-                return Ok(Relay::new(&balancer, client, caller).run().await?);
+                if is_http2 {
+                    connection.outlast();
+                    return Box::pin(http2_client::serve(&balancer, connection, caller)).await;
+                }
+                return Ok(Relay::new(&balancer, connection, caller).run().await?);
             }
         }
         if !client.read().await? {

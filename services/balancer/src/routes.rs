@@ -1,6 +1,7 @@
 //! `/v1/balancer`: the configuration and its revisions, and how this node's balancer fares.
 
 use crate::balancer::Balancer;
+use crate::document::FORMAT;
 use crate::store::Revisions;
 use crate::table::Pool;
 use axum::Json;
@@ -83,6 +84,8 @@ async fn back(State(host): State<Host>, Path(revision): Path<u64>) -> Result<Jso
 pub(crate) struct Status {
     /// The configuration that it follows.
     pub(crate) revision: u64,
+    /// The newest format of configurations that it reads.
+    format: u64,
     pub(crate) connections: u64,
     /// Answers of its own, by their status.
     pub(crate) refused: BTreeMap<u16, u64>,
@@ -99,6 +102,12 @@ pub(crate) struct Member {
     pub(crate) at_work: u32,
     pub(crate) requests: u64,
     pub(crate) failures: u64,
+    /// The output of its health check, while that fails.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    check: Option<String>,
+    /// How a request or connection last failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_failure: Option<String>,
 }
 
 impl Status {
@@ -106,6 +115,7 @@ impl Status {
         let table = balancer.table();
         Self {
             revision: table.revision,
+            format: FORMAT,
             connections: balancer.connections.load(Relaxed),
             refused: balancer.refusals(),
             pools: table.pools.iter().map(|(name, pool)| (name.clone(), members(pool))).collect(),
@@ -128,6 +138,8 @@ fn members(pool: &Pool) -> Vec<Member> {
             at_work: backend.at_work(),
             requests: backend.requests.load(Relaxed),
             failures: backend.failures.load(Relaxed),
+            check: backend.check_output(),
+            last_failure: backend.last_failure().map(|symptom| symptom.to_string()),
         }
     };
     pool.members.iter().map(member).collect()

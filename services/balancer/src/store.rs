@@ -1,10 +1,11 @@
 //! The configuration in the cluster, with those before it: a change is one transaction, and so is the way back.
 
-use crate::config::Config;
+use crate::document::{Document, FORMAT};
 use client::{Client, Code, Error, Range, Value};
+use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// The configuration that holds. Its version is the revision that people see.
 pub(crate) const CONFIG: &str = "{balancer}/config";
@@ -18,11 +19,14 @@ const REVISIONS_KEPT: u64 = 100;
 /// The pause after a write of which it is not known whether it took effect.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// How long a node may take to say which format its balancer reads.
+const FORMAT_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The configuration that holds.
 #[derive(Clone, Debug)]
 pub(crate) struct Kept {
     pub(crate) revision: u64,
-    pub(crate) config: Arc<Config>,
+    pub(crate) config: Arc<Document>,
 }
 
 /// The way to configurations.
@@ -53,9 +57,17 @@ impl Revisions {
     /// revision before it, and 0 says that there is none.
     ///
     /// # Errors
-    /// [`Error::VersionMismatch`] where another was faster; [`Error::Rejected`] with what is wrong in the document.
+    /// [`Error::VersionMismatch`] where another was faster; [`Error::Rejected`] with what is wrong in the document, or
+    /// with the node whose balancer is too old to read it.
     pub async fn set(&self, json: &[u8], expected: Option<u64>) -> Result<u64, Error> {
-        Config::read(json).map_err(|message| Error::Rejected { code: Code::BadRequest, message })?;
+        let rejected = |message| Error::Rejected { code: Code::BadRequest, message };
+        if let Some(field) = Document::read(json).map_err(rejected)?.format_2_field
+            && let Some(node) = self.outdated_balancer().await?
+        {
+            return Err(rejected(format!(
+                "{field}: the balancer at {node} cannot read this setting; upgrade that node first"
+            )));
+        }
         loop {
             let found = self.client.get(CONFIG).await?;
             let before = found.as_ref().map_or(0, |found| found.version.0);
@@ -80,6 +92,21 @@ impl Revisions {
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// The address of a node whose balancer reads only an older format. It would stop following the registry, and have no routes
+    /// after a restart. A node that runs no balancer or does not answer is no obstacle: a change must be possible during an outage.
+    async fn outdated_balancer(&self) -> Result<Option<String>, Error> {
+        let nodes = self.client.cluster().await?.nodes;
+        let looks = nodes.into_iter().map(|node| async move {
+            let status = timeout(FORMAT_TIMEOUT, self.client.look(&node.http, "/v1/balancer/status"))
+                .await
+                .ok()?
+                .ok()?;
+            let status: serde_json::Value = serde_json::from_slice(&status).ok()?;
+            (status["format"].as_u64().unwrap_or(1) < FORMAT).then_some(node.http)
+        });
+        Ok(join_all(looks).await.into_iter().flatten().next())
     }
 
     /// An earlier configuration, as it was written.

@@ -3,13 +3,16 @@
 
 use crate::backend::{AtWork, Backend};
 use crate::choose::{Chooser, Member};
-use crate::config::{Config, Pool as PoolConfig, Route as RouteConfig, weight_of};
+use crate::config::{Pool as PoolConfig, Route as RouteConfig, weight_of};
+use crate::document::Document;
+use crate::health::HealthCheck;
 use crate::limit::Limit;
+use crate::symptom::{Symptom, summary};
+use crate::trusts::TrustedRange;
 use service_http1::name_of;
 use service_registry::{Program, Status};
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 /// See the module.
@@ -24,7 +27,9 @@ pub(crate) struct Table {
     anywhere: Vec<Arc<Route>>,
     pub(crate) pools: BTreeMap<String, Arc<Pool>>,
     pub(crate) ports: BTreeMap<String, Arc<Pool>>,
-    pub(crate) trusts: Vec<IpAddr>,
+    pub(crate) trusts: Vec<TrustedRange>,
+    /// By the name of their pool.
+    pub(crate) checks: BTreeMap<String, HealthCheck>,
 }
 
 #[derive(Debug)]
@@ -39,6 +44,8 @@ pub(crate) struct Pool {
     pub(crate) name: String,
     pub(crate) config: PoolConfig,
     pub(crate) members: Vec<Member>,
+    /// One for each instance that the registry calls critical. Those are no members.
+    critical: Vec<Symptom>,
     chooser: Chooser,
 }
 
@@ -50,11 +57,14 @@ pub(crate) struct Nobody {
     unwell: usize,
     resting: usize,
     busy: usize,
+    /// Summaries of the failed health checks, and of the failures after which backends rest.
+    checks: String,
+    failures: String,
 }
 
 impl fmt::Display for Nobody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { pool, members, unwell, resting, busy } = self;
+        let Self { pool, members, unwell, resting, busy, checks, failures } = self;
         match members {
             0 => write!(f, "pool {pool} has no programs"),
             _ => write!(
@@ -62,24 +72,28 @@ impl fmt::Display for Nobody {
                 "pool {pool} has nobody left of {members}: {unwell} are not well, {resting} rest after failures, {busy} \
                  have all that they take"
             ),
-        }
+        }?;
+        let summaries = [("health checks", checks), ("last requests", failures)];
+        let mut summaries = summaries.into_iter().filter(|(_, summary)| !summary.is_empty());
+        summaries.try_for_each(|(label, summary)| write!(f, "; {label}: {summary}"))
     }
 }
 
 impl Table {
-    /// The table of `config`, with the programs that `serve` a service. Of `before` it takes over what is known of programs and
+    /// The table of `document`, with the programs that `serve` a service. Of `before` it takes over what is known of programs and
     /// callers.
     pub(crate) fn new(
         revision: u64,
-        config: &Config,
+        document: &Document,
         before: &Self,
         serve: impl Fn(&str) -> Vec<Program>,
     ) -> Self {
-        let mut table = Self { revision, trusts: config.trusts.clone(), ..Self::default() };
+        let Document { config, trusts, checks, .. } = document;
+        let mut table = Self { revision, trusts: trusts.clone(), checks: checks.clone(), ..Self::default() };
         for (name, pool) in &config.pools {
-            let backends = match &pool.service {
+            let (backends, critical) = match &pool.service {
                 Some(service) => registered(serve(service), pool.tag.as_ref()),
-                None => pool.backends.clone(),
+                None => (pool.backends.clone(), Vec::new()),
             };
             let known = before.pools.get(name);
             let known = |address: &str| {
@@ -91,10 +105,13 @@ impl Table {
                 Member { backend, weight }
             };
             let members: Vec<Member> = backends.into_iter().map(member).collect();
-            let same = before.pools.get(name).filter(|known| known.config == *pool && known.has(&members));
+            let same = before
+                .pools
+                .get(name)
+                .filter(|known| known.config == *pool && known.has(&members) && known.critical == critical);
             let pool = same.cloned().unwrap_or_else(|| {
                 let chooser = Chooser::new(pool.choose, &members);
-                Arc::new(Pool { name: name.clone(), config: pool.clone(), members, chooser })
+                Arc::new(Pool { name: name.clone(), config: pool.clone(), members, critical, chooser })
             });
             table.pools.insert(name.clone(), pool);
         }
@@ -107,7 +124,7 @@ impl Table {
                 same.and_then(|known| known.limit.clone()).unwrap_or_else(|| Arc::new(Limit::new(per_second)))
             });
             let route = Arc::new(Route { config: route.clone(), pool: pool(&route.pool), limit });
-            match route.config.host.as_deref().map(str::to_lowercase) {
+            match route.config.host.as_deref().map(canonical_name) {
                 None => table.anywhere.push(route),
                 Some(host) => match host.strip_prefix('*') {
                     Some(domain) => domains.entry(domain.to_owned()).or_default().push(route),
@@ -131,11 +148,12 @@ impl Table {
 
     /// The most particular route for a request: by its host first, then by its path.
     pub(crate) fn route(&self, host: &str, target: &str) -> Option<&Arc<Route>> {
-        let path = target.split('?').next().unwrap_or_default();
+        // `OPTIONS *` asks the server that has the root.
+        let path = if target == "*" { "/" } else { target.split(['?', '#']).next().unwrap_or_default() };
         let of =
             |routes: &'_ Vec<Arc<Route>>| routes.iter().position(|route| is_below(path, &route.config.path));
         if !(self.hosts.is_empty() && self.domains.is_empty()) {
-            let name = name_of(host).to_lowercase();
+            let name = canonical_name(name_of(host));
             let domains = self.domains.iter().filter(|(domain, _)| name.ends_with(domain));
             let lists = self.hosts.get(&name).into_iter().chain(domains.map(|(_, routes)| routes));
             for routes in lists {
@@ -148,24 +166,34 @@ impl Table {
     }
 }
 
+/// Host names are equal whatever their letter case, and with or without a trailing dot.
+fn canonical_name(name: &str) -> String {
+    name.strip_suffix('.').unwrap_or(name).to_lowercase()
+}
+
 /// Whether a path is another, or below it.
 fn is_below(path: &str, above: &str) -> bool {
     path.strip_prefix(above)
         .is_some_and(|rest| rest.is_empty() || above.ends_with('/') || rest.starts_with('/'))
 }
 
-/// The addresses of programs that can be used, with their weights.
-fn registered(programs: Vec<Program>, tag: Option<&String>) -> BTreeMap<String, u16> {
-    let usable = programs.into_iter().filter(|program| {
+/// The addresses of programs that can be used, with their weights, and the symptoms of those that are critical.
+fn registered(programs: Vec<Program>, tag: Option<&String>) -> (BTreeMap<String, u16>, Vec<Symptom>) {
+    let selected = programs.into_iter().filter(|program| {
         let registration = &program.instance.registration;
-        let is_tagged = tag.is_none_or(|tag| registration.tags.contains(tag));
-        is_tagged && registration.port != 0 && program.health != Status::Critical
+        tag.is_none_or(|tag| registration.tags.contains(tag)) && registration.port != 0
     });
-    let placed = usable.map(|program| {
+    let (critical, usable): (Vec<_>, Vec<_>) =
+        selected.partition(|program| program.health == Status::Critical);
+    let symptoms = critical.iter().map(|program| {
+        let failed = program.checks.values().find(|checked| checked.finding.status == Status::Critical);
+        failed.map_or(Symptom::Other, |failed| Symptom::of_check(&failed.check, &failed.finding))
+    });
+    let placed = usable.into_iter().map(|program| {
         let registration = program.instance.registration;
         (registration.endpoint(), weight_of(registration.meta.get("weight")))
     });
-    placed.collect()
+    (placed.collect(), symptoms.collect())
 }
 
 impl Pool {
@@ -191,23 +219,32 @@ impl Pool {
             let count = |is_so: &dyn Fn(&Backend) -> bool| {
                 self.members.iter().filter(|member| is_so(&member.backend)).count()
             };
+            let backends = || self.members.iter().map(|member| &member.backend);
             Nobody {
                 pool: self.name.clone(),
-                members: self.members.len(),
-                unwell: count(&|backend| !backend.is_well()),
+                members: self.members.len() + self.critical.len(),
+                unwell: count(&|backend| !backend.is_well()) + self.critical.len(),
                 resting: count(&Backend::rests),
                 busy: count(&|backend| most != 0 && backend.at_work() >= most),
+                checks: summary(
+                    backends()
+                        .filter_map(|backend| backend.check_symptom())
+                        .chain(self.critical.iter().copied()),
+                ),
+                failures: summary(
+                    backends().filter(|backend| backend.rests()).filter_map(|backend| backend.last_failure()),
+                ),
             }
         })
     }
 
     /// Counts that a program failed. No more than half of a pool rest.
-    pub(crate) fn failed(&self, member: usize) {
+    pub(crate) fn failed(&self, member: usize, symptom: Symptom) {
         let others = || {
             let resting = self.members.iter().filter(|member| member.backend.rests()).count();
             2 * (resting + 1) <= self.members.len()
         };
-        self.members[member].backend.failed(others);
+        self.members[member].backend.failed(symptom, others);
     }
 }
 
@@ -216,7 +253,7 @@ mod tests {
     use super::*;
 
     fn table(json: &str) -> Table {
-        Table::new(1, &Config::read(json.as_bytes()).unwrap(), &Table::default(), |_| Vec::new())
+        Table::new(1, &Document::read(json.as_bytes()).unwrap(), &Table::default(), |_| Vec::new())
     }
 
     #[test]
@@ -227,7 +264,7 @@ mod tests {
         let table = table(&format!(
             r#"{{"routes": [
                 {{"pool": "a"}}, {{"pool": "b", "path": "/api"}}, {{"pool": "c", "host": "Shop.test"}},
-                {{"pool": "d", "host": "*.test"}}, {{"pool": "e", "host": "*.eu.test", "path": "/x/"}}
+                {{"pool": "d", "host": "*.test"}}, {{"pool": "e", "host": "*.eu.test.", "path": "/x/"}}
             ], "pools": {{{pools}}}}}"#
         ));
         let pool = |host: &str, target: &str| table.route(host, target).map(|route| route.pool.name.as_str());
@@ -241,6 +278,10 @@ mod tests {
             ("www.eu.test", "/x/y", "e"),
             ("www.eu.test", "/x", "d"),
             ("test", "/", "a"),
+            ("shop.test.", "/", "c"),
+            ("shop.test.:80", "*", "c"),
+            ("www.eu.test.", "/x/y", "e"),
+            ("other", "/api#x", "b"),
         ] {
             assert_eq!(pool(host, target), Some(wanted), "{host}{target}");
         }
@@ -260,12 +301,14 @@ mod tests {
         assert!(why.contains("of 3") && why.contains("2 have all"), "{why}");
         drop(work);
         assert_eq!(pool.choose(0, &[]).ok().map(|(chosen, _)| chosen), Some(other));
-        (0..20).for_each(|_| pool.failed(one));
-        (0..20).for_each(|_| pool.failed(other));
+        (0..20).for_each(|_| pool.failed(one, Symptom::Status(503)));
+        (0..20).for_each(|_| pool.failed(other, Symptom::Refused));
         let rest: Vec<bool> = pool.members.iter().map(|member| member.backend.rests()).collect();
         assert_eq!(rest.iter().filter(|rests| **rests).count(), 1);
+        let why = pool.choose(0, &[other]).err().unwrap().to_string();
+        assert!(why.ends_with("; last requests: 1 answered 503 Service Unavailable"), "{why}");
         // What is known of programs stays when the configuration changes.
-        let config = Config::read(json.as_bytes()).unwrap();
+        let config = Document::read(json.as_bytes()).unwrap();
         let next = Table::new(2, &config, &table, |_| Vec::new());
         let same = next.pools["web"].members.iter().map(|member| member.backend.rests());
         assert_eq!(same.collect::<Vec<_>>(), rest);

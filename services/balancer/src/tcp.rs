@@ -2,6 +2,7 @@
 
 use crate::balancer::Balancer;
 use crate::caller::Caller;
+use crate::symptom::Symptom;
 use service_host::{Connection, Failure};
 use std::io;
 use tokio::io::copy_bidirectional;
@@ -30,10 +31,12 @@ pub(crate) async fn serve(
                     Err(error) => Err(error.into()),
                 };
             }
+            // The node's own shortage says nothing about the backend.
+            Err(error) if error.kind() == io::ErrorKind::QuotaExceeded => return Err(error.into()),
             // Nothing was handed on yet.
             Err(error) => {
                 tracing::debug!(backend = backend.address, %error, "a program takes no connection");
-                pool.failed(member);
+                pool.failed(member, Symptom::of_error(&error));
                 tried.push(member);
             }
         }

@@ -1,7 +1,9 @@
-//! The programs that a request is sent to, one after the other, as far as that does no harm.
+//! The programs that a request is sent to, one after the other, as long as none has started it.
 
 use crate::backend::AtWork;
 use crate::limit::Budget;
+use crate::plan::Delivery;
+use crate::symptom::Symptom;
 use crate::table::{Nobody, Pool};
 use std::io;
 
@@ -29,7 +31,7 @@ impl<'a> Tries<'a> {
     /// Counts what a program has answered: one that says that it is not there, or not in time, has failed as well.
     pub(crate) fn answered(&self, member: usize, status: u16) {
         match status {
-            502..=504 => self.pool.failed(member),
+            502..=504 => self.pool.failed(member, Symptom::Status(status)),
             _ => self.pool.members[member].backend.succeeded(),
         }
     }
@@ -42,17 +44,26 @@ impl<'a> Tries<'a> {
         &mut self,
         member: usize,
         why: &io::Error,
-        is_harmless: bool,
+        delivery: Delivery,
     ) -> Result<(), (u16, String)> {
-        self.pool.failed(member);
-        self.failed.push(member);
-        let may_retry = is_harmless && self.failed.len() <= self.pool.config.retries as usize;
-        let has_others = self.failed.len() < self.pool.members.len();
-        if may_retry && has_others && self.budget.spend() {
-            return Ok(());
-        }
-        let status = if why.kind() == io::ErrorKind::TimedOut { 504 } else { 502 };
         let address = &self.pool.members[member].backend.address;
-        Err((status, format!("{address} of pool {} did not answer: {why}", self.pool.name)))
+        tracing::debug!(pool = self.pool.name, backend = address, error = %why, ?delivery, "a request failed");
+        // The node's own shortage says nothing about the backend.
+        if why.kind() == io::ErrorKind::QuotaExceeded {
+            return Err((503, "the balancer has too many connections".to_owned()));
+        }
+        let symptom = Symptom::of_error(why);
+        self.pool.failed(member, symptom);
+        self.failed.push(member);
+        let has_others = self.failed.len() <= self.pool.config.retries as usize
+            && self.failed.len() < self.pool.members.len();
+        match delivery {
+            // No backend has worked on it, so a retry adds no load.
+            Delivery::NotStarted if has_others => return Ok(()),
+            Delivery::Discarded if has_others && self.budget.spend() => return Ok(()),
+            _ => {}
+        }
+        let status = if symptom == Symptom::TimedOut { 504 } else { 502 };
+        Err((status, format!("a backend of pool {} {symptom}", self.pool.name)))
     }
 }

@@ -1,102 +1,112 @@
-//! The body of an HTTP/1 request on its way to an HTTP/2 backend.
+//! The body of a request on its way to a backend.
 //!
-//! The backend sees the body end only after the client's last byte; in every other case the stream is reset. Nothing is read from
-//! the client until the backend has the request, so a request that could not be sent is still whole for the next backend.
+//! The backend sees the body end only after the client's last byte. The start of the body is kept, so that a request that a
+//! backend declined can be sent to the next one.
 
-use crate::senders::Body;
+use crate::body::{BodyPart, Sink, Source};
+use crate::moving::{Moving, Party};
+use axum::http::HeaderMap;
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
-use http_body_util::{BodyExt, StreamBody};
-use hyper::body::Frame;
-use service_http1::Wire;
 use std::io;
-use tokio::io::AsyncRead;
-use tokio::sync::{mpsc, oneshot};
 
-/// The most pieces of a body that wait for the backend.
-const PIECES_MAX: usize = 4;
+/// A body is no longer kept once the parts that follow its first one bring it above this many bytes.
+const REPLAY_BYTES_MAX: usize = 64 << 10;
 
-/// The client's end of a body.
-pub(crate) struct Upload {
-    /// `None` marks the end.
-    pieces: mpsc::Sender<Option<Bytes>>,
-    started: oneshot::Receiver<()>,
+/// See the module.
+pub(crate) struct Upload<S> {
+    source: S,
+    /// All data read so far; `None` once that is too much.
+    replay: Option<Vec<u8>>,
+    /// Whether the client has sent the whole body.
+    is_read: bool,
+    trailers: Option<HeaderMap>,
+    /// Whether the latest [`run`](Self::run) sent the whole body.
+    pub(crate) is_sent: bool,
 }
 
-impl Upload {
-    /// Returns the upload and the body to send, which begins with `first`.
-    pub(crate) fn new(first: Bytes) -> (Self, Body) {
-        let (pieces, receiver) = mpsc::channel::<Option<Bytes>>(PIECES_MAX);
-        let (start, started) = oneshot::channel();
-        let first = stream::once(async move {
-            start.send(()).map_err(|()| "the client's body is incomplete")?;
-            Ok(Frame::data(first))
-        });
-        let rest = stream::try_unfold(receiver, async |mut receiver| match receiver.recv().await {
-            Some(piece) => Ok(piece.map(|data| (Frame::data(data), receiver))),
-            None => Err("the client's body is incomplete".into()),
-        });
-        (Self { pieces, started }, StreamBody::new(first.chain(rest)).boxed_unsync())
+impl<S: Source> Upload<S> {
+    /// Takes what has arrived of the body. Fails if that is malformed, before any backend sees the request.
+    pub(crate) fn new(mut source: S) -> io::Result<Self> {
+        let BodyPart { data, is_last, trailers } = source.buffered()?;
+        Ok(Self { source, replay: Some(data.to_vec()), is_read: is_last, trailers, is_sent: false })
     }
 
-    /// Reads the rest of `body` from the client. Ends early if the backend takes no more of it.
-    pub(crate) async fn run<S: AsyncRead + Unpin>(
-        self,
-        client: &mut Wire<S>,
-        body: &mut service_http1::Body,
-    ) -> io::Result<()> {
-        if self.started.await.is_err() {
-            return Ok(());
+    /// Whether the body can be sent from its start.
+    pub(crate) fn is_replayable(&self) -> bool {
+        self.replay.is_some()
+    }
+
+    /// Whether the request is complete without data or trailers.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.is_read && self.trailers.is_none() && self.replay.as_ref().is_some_and(Vec::is_empty)
+    }
+
+    /// Sends the body from its start. An error is the client's. If the backend takes no more, the upload just ends: the
+    /// backend may have answered early, and reading its response tells.
+    pub(crate) async fn run(&mut self, sink: &mut impl Sink, moving: &Moving) -> io::Result<()> {
+        let data =
+            Bytes::from(self.replay.clone().expect("a request is retried only while its body is kept"));
+        let mut part = BodyPart { data, is_last: self.is_read, trailers: self.trailers.clone() };
+        self.is_sent = false;
+        loop {
+            moving.awaits(Party::Backend);
+            if let Err(error) = sink.send(part).await {
+                tracing::debug!(%error, "a backend takes no more of a request");
+                return Ok(());
+            }
+            if self.is_read {
+                self.is_sent = true;
+                moving.awaits(Party::Backend);
+                return Ok(());
+            }
+            moving.awaits(Party::Client);
+            part = self.source.next().await?;
+            self.keep(&part);
         }
-        while let Ok(slot) = self.pieces.reserve().await {
-            if body.is_done() {
-                slot.send(None);
-                break;
-            }
-            if client.arrived().is_empty() && !client.read().await? {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            let mut data = Vec::new();
-            let count = body.take_data(client.arrived(), &mut data).map_err(io::Error::other)?;
-            client.take(count);
-            if !data.is_empty() {
-                slot.send(Some(data.into()));
-            }
+    }
+
+    fn keep(&mut self, part: &BodyPart) {
+        (self.is_read, self.trailers) = (part.is_last, part.trailers.clone());
+        self.replay.take_if(|replay| replay.len() + part.data.len() > REPLAY_BYTES_MAX);
+        if let Some(replay) = &mut self.replay {
+            replay.extend_from_slice(&part.data);
         }
-        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use service_http1::Framing;
+    use crate::http1_body::{Encoding, Http1Sink, Http1Source};
+    use service_http1::{Body, Framing, Wire};
 
-    /// The backend receives a complete body whole, and an error in place of the end of a truncated or broken one.
+    /// The backend receives the last chunk only of a complete and well-formed body, and the same body in a second attempt.
     #[tokio::test]
     async fn only_a_complete_body_ends() {
-        for (wire, expected) in
-            [("2\r\nbc\r\n0\r\n\r\n", Some(&b"abc"[..])), ("2\r\nbc\r\n", None), ("2\r\nbc\r\nx\r\n", None)]
+        for (received, is_valid) in
+            [("2\r\nbc\r\n0\r\n\r\n", true), ("2\r\nbc\r\n", false), ("2\r\nbc\r\n0 x\r\n\r\n", false)]
         {
-            let (upload, sent) = Upload::new(Bytes::from_static(b"a"));
-            let (mut client, mut body) =
-                (Wire::new(wire.as_bytes()), service_http1::Body::new(Framing::Chunked));
-            let (read, received) = tokio::join!(upload.run(&mut client, &mut body), sent.collect());
-            assert_eq!(read.is_ok(), expected.is_some(), "{wire:?}");
-            assert_eq!(received.ok().map(|body| body.to_bytes()).as_deref(), expected, "{wire:?}");
+            let (wire, body) = (&mut Wire::new(received.as_bytes()), &mut Body::new(Framing::Chunked));
+            let mut upload = Upload::new(Http1Source { wire, body }).unwrap();
+            for _attempt in 0..if is_valid { 2 } else { 1 } {
+                let mut sink = Http1Sink::new(Vec::new(), Vec::new(), Encoding::Chunks);
+                assert_eq!(upload.run(&mut sink, &Moving::default()).await.is_ok(), is_valid, "{received:?}");
+                assert_eq!(sink.stream == b"2\r\nbc\r\n0\r\n\r\n", is_valid, "{received:?}");
+                assert_eq!(sink.stream.ends_with(b"0\r\n\r\n"), is_valid, "{received:?}");
+            }
         }
     }
 
-    /// A request that never reached a backend has consumed nothing of the client's body.
+    /// A long body is streamed whole, and not kept.
     #[tokio::test]
-    async fn an_unsent_request_keeps_its_body() {
-        let (upload, sent) = Upload::new(Bytes::new());
-        let (mut client, mut body) = (Wire::new(&b"abc"[..]), service_http1::Body::new(Framing::Length(3)));
-        let refused = async {
-            tokio::task::yield_now().await;
-            drop(sent);
-        };
-        tokio::join!(upload.run(&mut client, &mut body), refused).0.unwrap();
-        assert_eq!((client.stream, body), (&b"abc"[..], service_http1::Body::new(Framing::Length(3))));
+    async fn a_long_body_is_not_kept() {
+        for (length, is_kept) in [(REPLAY_BYTES_MAX, true), (REPLAY_BYTES_MAX + 1, false)] {
+            let data = vec![7; length];
+            let (wire, body) = (&mut Wire::new(&data[..]), &mut Body::new(Framing::Length(length as u64)));
+            let mut upload = Upload::new(Http1Source { wire, body }).unwrap();
+            let mut sink = Http1Sink::new(Vec::new(), Vec::new(), Encoding::Plain);
+            upload.run(&mut sink, &Moving::default()).await.unwrap();
+            assert!(sink.stream == data && upload.is_sent && upload.is_replayable() == is_kept);
+        }
     }
 }

@@ -1,12 +1,12 @@
 //! Where a body ends. It is followed as it stands on the wire, so that it can be handed on without being copied.
 
-use crate::head::{Framing, is_hop_by_hop};
+use crate::head::{Framing, Header, LENGTH_MAX, is_hop_by_hop};
 use std::fmt;
 
 /// What stands around the data of a chunked body is no longer, in bytes: chunks' extensions, and trailers.
 const BESIDE_BYTES_MAX: usize = 16 << 10;
 
-/// The most trailers that [`Body::reframe`] forwards; of more it forwards none.
+/// The most trailers that a [`Body`] keeps; of more it keeps none.
 const TRAILERS_MAX: usize = 32;
 
 /// The bytes are no chunks, or such as others may read differently.
@@ -37,7 +37,8 @@ pub struct Body {
     /// The bytes around the data since the last data.
     beside: usize,
     is_chunked: bool,
-    /// The trailer section so far, if [`Body::reframe`] is to forward it. At most [`BESIDE_BYTES_MAX`].
+    accepts_line_feeds: bool,
+    /// The trailer section so far, if it is kept. At most [`BESIDE_BYTES_MAX`].
     trailers: Option<Vec<u8>>,
 }
 
@@ -45,11 +46,11 @@ pub struct Body {
 enum At {
     Length(u64),
     Open,
+    SizeStart,
     /// In a chunk's length, so far.
-    Size {
-        size: u64,
-        digits: u8,
-    },
+    Size(u64),
+    /// In white space after the length, which only an extension or the line's end may follow.
+    AfterSize(u64),
     Extension(u64),
     SizeEnd(u64),
     Data(u64),
@@ -69,16 +70,34 @@ impl Body {
         let at = match framing {
             Framing::Empty => At::Done,
             Framing::Length(length) => At::Length(length),
-            Framing::Chunked => At::Size { size: 0, digits: 0 },
+            Framing::Chunked => At::SizeStart,
             Framing::UntilClose => At::Open,
         };
-        Self { at, beside: 0, is_chunked: framing == Framing::Chunked, trailers: None }
+        Self {
+            at,
+            beside: 0,
+            is_chunked: framing == Framing::Chunked,
+            accepts_line_feeds: false,
+            trailers: None,
+        }
     }
 
-    /// Makes [`reframe`](Self::reframe) forward well-formed trailers, except those that describe framing or the connection.
+    /// Keeps the trailer section for [`trailers`](Self::trailers).
     #[must_use]
     pub fn keeping_trailers(self) -> Self {
         Self { trailers: Some(Vec::new()), ..self }
+    }
+
+    /// Accepts a line feed without a carriage return after data and in the trailer section, but never after a size. This is for
+    /// responses: a request's end must be where any proxy in front has seen it.
+    #[must_use]
+    pub fn accepting_line_feeds(self) -> Self {
+        Self { accepts_line_feeds: true, ..self }
+    }
+
+    /// The kept trailers of a complete body, except those that describe framing or the connection; none if one is malformed.
+    pub fn trailers(&self) -> Vec<Header<'_>> {
+        kept_fields(self.trailers.as_deref().unwrap_or_default())
     }
 
     /// Whether the body consists of chunks.
@@ -128,45 +147,6 @@ impl Body {
         Ok(taken)
     }
 
-    /// Appends the body's part of `bytes` to `out` for the next hop, and returns the length of that part.
-    ///
-    /// Chunks are encoded anew from their data, without extensions and by default without trailers, so the next hop parses no
-    /// framing that the sender wrote. The last chunk is written only when the whole body has proved valid.
-    ///
-    /// # Errors
-    /// If the chunks are malformed.
-    pub fn reframe(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<usize, Broken> {
-        if !self.is_chunked {
-            return self.take_data(bytes, out);
-        }
-        let mut taken = 0;
-        while taken < bytes.len() && !self.is_done() {
-            let rest = &bytes[taken..];
-            let is_in_trailers =
-                matches!(self.at, At::Trailer | At::InTrailer | At::TrailerEnd | At::LastEnd);
-            // Framing goes byte by byte, so that no piece spans the start of the trailers.
-            let rest = if matches!(self.at, At::Data(_)) { rest } else { &rest[..1] };
-            match self.next(rest)? {
-                Piece::Data(count) => {
-                    out.extend_from_slice(format!("{count:x}\r\n").as_bytes());
-                    out.extend_from_slice(&rest[..count]);
-                    out.extend_from_slice(b"\r\n");
-                    taken += count;
-                }
-                Piece::Beside(count) => {
-                    if let Some(trailers) = self.trailers.as_mut().filter(|_| is_in_trailers) {
-                        trailers.extend_from_slice(rest);
-                    }
-                    taken += count;
-                }
-            }
-            if self.is_done() {
-                write_last_chunk(self.trailers.as_deref().unwrap_or_default(), out);
-            }
-        }
-        Ok(taken)
-    }
-
     /// What the first of the bytes are, of which there is at least one.
     ///
     /// # Errors
@@ -197,49 +177,60 @@ impl Body {
             if matches!(self.at, At::Data(_) | At::Done) {
                 break;
             }
+            if matches!(self.at, At::Trailer | At::InTrailer | At::TrailerEnd | At::LastEnd)
+                && let Some(trailers) = &mut self.trailers
+            {
+                trailers.push(byte);
+            }
             self.at = self.after(byte)?;
             passed += 1;
+            if self.beside + passed > BESIDE_BYTES_MAX {
+                return Err(Broken);
+            }
         }
         self.beside += passed;
-        if self.beside > BESIDE_BYTES_MAX { Err(Broken) } else { Ok(Piece::Beside(passed)) }
+        Ok(Piece::Beside(passed))
     }
 
     /// Where a byte beside the data leads.
     fn after(&self, byte: u8) -> Result<At, Broken> {
         let is_text = byte == b'\t' || (byte >= b' ' && byte != 0x7f);
         Ok(match (self.at, byte) {
-            (At::Size { size, digits: digits @ ..16 }, byte) if byte.is_ascii_hexdigit() => {
-                let digit = char::from(byte).to_digit(16).ok_or(Broken)?;
-                At::Size { size: (size << 4) | u64::from(digit), digits: digits + 1 }
-            }
-            (At::Size { size, digits: 1.. }, b'\r') | (At::Extension(size), b'\r') => At::SizeEnd(size),
-            (At::Size { size, digits: 1.. }, b';' | b' ' | b'\t') => At::Extension(size),
+            (At::SizeStart, _) => At::Size(append_digit(0, byte)?),
+            (At::Size(size) | At::AfterSize(size) | At::Extension(size), b'\r') => At::SizeEnd(size),
+            (At::Size(size) | At::AfterSize(size), b' ' | b'\t') => At::AfterSize(size),
+            (At::Size(size) | At::AfterSize(size), b';') => At::Extension(size),
+            (At::Size(size), _) => At::Size(append_digit(size, byte)?),
             (At::Extension(size), _) if is_text => At::Extension(size),
             (At::SizeEnd(0), b'\n') => At::Trailer,
             (At::SizeEnd(size), b'\n') => At::Data(size),
             (At::DataEnd, b'\r') => At::DataEnded,
-            (At::DataEnded, b'\n') => At::Size { size: 0, digits: 0 },
+            (At::DataEnded, b'\n') => At::SizeStart,
             (At::Trailer, b'\r') => At::LastEnd,
             (At::Trailer | At::InTrailer, _) if is_text => At::InTrailer,
             (At::InTrailer, b'\r') => At::TrailerEnd,
             (At::TrailerEnd, b'\n') => At::Trailer,
             (At::LastEnd, b'\n') => At::Done,
+            (At::DataEnd, b'\n') if self.accepts_line_feeds => At::SizeStart,
+            (At::InTrailer, b'\n') if self.accepts_line_feeds => At::Trailer,
+            (At::Trailer, b'\n') if self.accepts_line_feeds => At::Done,
             _ => return Err(Broken),
         })
     }
 }
 
-/// Appends the last chunk with the fields of the trailer section `trailers` that may be forwarded; with none if it is malformed.
-fn write_last_chunk(trailers: &[u8], out: &mut Vec<u8>) {
-    out.extend_from_slice(b"0\r\n");
+fn append_digit(size: u64, byte: u8) -> Result<u64, Broken> {
+    let digit = char::from(byte).to_digit(16).ok_or(Broken)?;
+    if size > LENGTH_MAX >> 4 { Err(Broken) } else { Ok((size << 4) | u64::from(digit)) }
+}
+
+fn kept_fields(section: &[u8]) -> Vec<Header<'_>> {
     let mut room = [httparse::EMPTY_HEADER; TRAILERS_MAX];
-    if let Ok(httparse::Status::Complete((_, fields))) = httparse::parse_headers(trailers, &mut room) {
-        let is_framing = |name: &str| is_hop_by_hop(name) || name.eq_ignore_ascii_case("content-length");
-        for field in fields.iter().filter(|field| !is_framing(field.name)) {
-            out.extend_from_slice(&[field.name.as_bytes(), b": ", field.value, b"\r\n"].concat());
-        }
-    }
-    out.extend_from_slice(b"\r\n");
+    let Ok(httparse::Status::Complete((_, fields))) = httparse::parse_headers(section, &mut room) else {
+        return Vec::new();
+    };
+    let is_framing = |name: &str| is_hop_by_hop(name) || name.eq_ignore_ascii_case("content-length");
+    fields.iter().filter(|field| !is_framing(field.name)).copied().collect()
 }
 
 #[cfg(test)]
@@ -266,20 +257,19 @@ mod tests {
         assert_eq!((body.take(b"abc"), body.take(b"defg"), body.is_done()), (Ok(3), Ok(2), true));
     }
 
-    /// Reframed chunks have plain sizes and no extensions, and only harmless trailers where those are kept.
+    /// Only well-formed trailers that do not describe the framing are kept, and only on request.
     #[test]
-    fn chunks_are_encoded_anew() {
-        let reframed = |mut body: Body, trailers: &str| {
-            let (wire, mut out) =
-                (format!("00A ;a=\"\r\n0123456789\r\n0;b\r\n{trailers}\r\nGET /"), Vec::new());
-            assert_eq!(body.reframe(wire.as_bytes(), &mut out), Ok(wire.len() - 5));
-            String::from_utf8(out).unwrap()
+    fn harmless_trailers_are_kept() {
+        let kept = |mut body: Body, trailers: &str| {
+            let wire = format!("0000000000000000001 ;a=\"\r\nx\r\n0;b\r\n{trailers}\r\nGET /");
+            assert_eq!(body.take(wire.as_bytes()), Ok(wire.len() - 5));
+            body.trailers().iter().map(|field| field.name).collect::<Vec<_>>().join(",")
         };
-        let (body, bare) = (Body::new(Framing::Chunked), "a\r\n0123456789\r\n0\r\n\r\n");
-        assert_eq!(reframed(body.clone(), "x: y\r\n"), bare);
+        let body = Body::new(Framing::Chunked);
+        assert_eq!(kept(body.clone(), "x: y\r\n"), "");
         let body = body.keeping_trailers();
-        assert_eq!(reframed(body.clone(), "x: y\r\nGET / HTTP/1.1\r\n"), bare);
-        assert_eq!(reframed(body, "Content-Length: 1\r\nx:y\r\n"), "a\r\n0123456789\r\n0\r\nx: y\r\n\r\n");
+        assert_eq!(kept(body.clone(), "x: y\r\nGET / HTTP/1.1\r\n"), "");
+        assert_eq!(kept(body, "Content-Length: 1\r\nx:y\r\n"), "x");
     }
 
     #[test]
@@ -291,7 +281,10 @@ mod tests {
             b"-1\r\n",
             b"0x5\r\n",
             b"5\r\nhello0\r\n\r\n",
-            b"00000000000000001\r\n",
+            b"10000000000000001\r\n",
+            b"8000000000000000\r\n",
+            b"5 5\r\n",
+            b"5\tx\r\n",
             b"1;a\nb",
             b"0\r\na\n\r\n",
             b"0\r\n\n",

@@ -1,6 +1,7 @@
 //! The heads of requests and responses: what they ask, and how long the bodies are that follow.
 
 use httparse::Status;
+use std::borrow::Cow;
 use std::fmt;
 use std::mem::MaybeUninit;
 
@@ -8,7 +9,10 @@ use std::mem::MaybeUninit;
 pub const HEAD_BYTES_MAX: usize = 64 << 10;
 
 /// The most headers of a head.
-const HEADERS_MAX: usize = 128;
+pub(crate) const HEADERS_MAX: usize = 128;
+
+/// The largest length of a chunk or of a forwarded body. Readers with signed lengths would take more for a negative number.
+pub(crate) const LENGTH_MAX: u64 = i64::MAX.unsigned_abs();
 
 /// A header as it was sent.
 pub type Header<'b> = httparse::Header<'b>;
@@ -38,7 +42,7 @@ impl fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
-const fn bad(why: &'static str) -> Refusal {
+pub(crate) const fn bad(why: &'static str) -> Refusal {
     Refusal { status: 400, why }
 }
 
@@ -60,7 +64,8 @@ pub enum Framing {
 pub struct Request<'h, 'b> {
     /// As it was sent: letter case matters.
     pub method: &'b str,
-    /// The path with its query; `*` where the server as a whole is asked.
+    /// The path with its query; `*` where the server as a whole is asked. After [`read_as_proxy`](Self::read_as_proxy) the path
+    /// may be empty: see [`origin_form`](Self::origin_form).
     pub target: &'b str,
     /// Whom it asks, as `host` or `host:port`; empty where an old client does not say.
     pub host: &'b str,
@@ -93,10 +98,18 @@ pub struct Response<'h, 'b> {
     pub keeps_alive: bool,
 }
 
+/// Which headers a reader checks, and how strictly.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rules {
+    Strict,
+    ProxiedRequest,
+    ProxiedResponse,
+}
+
 /// What the headers say of the message's end, and of the connection.
 #[derive(Default)]
-struct Said<'b> {
-    host: Option<&'b str>,
+pub(crate) struct Said<'b> {
+    pub(crate) host: Option<&'b str>,
     length: Option<u64>,
     is_chunked: bool,
     closes: bool,
@@ -107,24 +120,26 @@ struct Said<'b> {
 }
 
 impl<'b> Said<'b> {
-    fn by(headers: &[Header<'b>]) -> Result<Self, Refusal> {
-        let mut said = Self::default();
+    pub(crate) fn by(headers: &[Header<'b>], rules: Rules) -> Result<Self, Refusal> {
+        let (mut said, is_strict) = (Self::default(), rules == Rules::Strict);
+        let is_proxied_response = rules == Rules::ProxiedResponse;
         for Header { name, value } in headers {
             match name.len() {
-                4 if name.eq_ignore_ascii_case("host") => {
+                4 if name.eq_ignore_ascii_case("host") && !is_proxied_response => {
                     let host = std::str::from_utf8(value).map_err(|_| bad("host is not text"))?;
                     if said.host.replace(host).is_some() {
                         return Err(bad("host is given twice"));
                     }
-                    if !is_host(host) {
+                    if !(if is_strict { is_host(host) } else { is_authority(host) }) {
                         return Err(bad("host is none"));
                     }
                 }
                 6 if name.eq_ignore_ascii_case("expect") => {
-                    if !value.eq_ignore_ascii_case(b"100-continue") {
+                    if value.eq_ignore_ascii_case(b"100-continue") {
+                        said.expects_leave = true;
+                    } else if is_strict {
                         return Err(Refusal { status: 417, why: "only 100-continue can be expected" });
                     }
-                    said.expects_leave = true;
                 }
                 7 if name.eq_ignore_ascii_case("upgrade") => said.has_upgrade = true,
                 10 if name.eq_ignore_ascii_case("connection") => {
@@ -135,8 +150,13 @@ impl<'b> Said<'b> {
                     }
                 }
                 14 if name.eq_ignore_ascii_case("content-length") => {
-                    let length = length(value).ok_or(bad("content-length is not a number"))?;
-                    if said.length.replace(length).is_some() {
+                    let length = length(value).filter(|length| is_strict || *length <= LENGTH_MAX);
+                    let length = length.ok_or(bad("content-length is not a number"))?;
+                    if said
+                        .length
+                        .replace(length)
+                        .is_some_and(|first| first != length || !is_proxied_response)
+                    {
                         return Err(bad("content-length is given twice"));
                     }
                 }
@@ -156,7 +176,11 @@ impl<'b> Said<'b> {
             }
         }
         if said.is_chunked && said.length.is_some() {
-            return Err(bad("a body has a length or chunks, not both"));
+            if !is_proxied_response {
+                return Err(bad("a body has a length or chunks, not both"));
+            }
+            // The chunks count (RFC 9112, 6.3), but the sender may see the end elsewhere.
+            said.closes = true;
         }
         Ok(said)
     }
@@ -200,7 +224,7 @@ impl<'h, 'b> Request<'h, 'b> {
         else {
             return Err(bad("this is not HTTP"));
         };
-        let (said, is_modern) = (Said::by(headers)?, version == 1);
+        let (said, is_modern) = (Said::by(headers, Rules::Strict)?, version == 1);
         let (host, target) = match path.split_once("://") {
             _ if path.starts_with('/') || (path == "*" && method == "OPTIONS") => (said.host, path),
             Some((_, rest)) => {
@@ -213,6 +237,16 @@ impl<'h, 'b> Request<'h, 'b> {
             }
             None => return Err(bad("the target must be a path")),
         };
+        Ok(Some((Self::new(method, (host, target), is_modern, headers, &said)?, end)))
+    }
+
+    pub(crate) fn new(
+        method: &'b str,
+        (host, target): (Option<&'b str>, &'b str),
+        is_modern: bool,
+        headers: &'h [Header<'b>],
+        said: &Said<'b>,
+    ) -> Result<Self, Refusal> {
         if is_modern && said.host.is_none() {
             return Err(bad("host is missing"));
         }
@@ -224,7 +258,7 @@ impl<'h, 'b> Request<'h, 'b> {
             None | Some(0) => Framing::Empty,
             Some(length) => Framing::Length(length),
         };
-        let request = Self {
+        Ok(Self {
             method,
             target,
             host: host.unwrap_or_default(),
@@ -234,8 +268,15 @@ impl<'h, 'b> Request<'h, 'b> {
             keeps_alive: said.keeps_alive(is_modern),
             upgrades: said.upgrades && said.has_upgrade,
             expects_leave: said.expects_leave && is_modern && framing != Framing::Empty,
-        };
-        Ok(Some((request, end)))
+        })
+    }
+
+    /// The target to send to a server: an empty path, as in `http://host?query`, becomes `/`.
+    pub fn origin_form(&self) -> Cow<'b, str> {
+        match self.target.starts_with('?') {
+            true => Cow::Owned(format!("/{}", self.target)),
+            false => Cow::Borrowed(self.target),
+        }
     }
 
     /// All values of a header, in the order of its lines.
@@ -273,7 +314,20 @@ impl<'h, 'b> Response<'h, 'b> {
         let httparse::Response { version: Some(version), code: Some(status), reason, headers } = read else {
             return Err(bad("this is not HTTP"));
         };
-        let said = Said::by(headers)?;
+        let said = Said::by(headers, Rules::Strict)?;
+        Ok(Some((
+            Self::new((status, reason.unwrap_or_default()), version == 1, headers, &said, to_head),
+            end,
+        )))
+    }
+
+    pub(crate) fn new(
+        (status, reason): (u16, &'b str),
+        is_modern: bool,
+        headers: &'h [Header<'b>],
+        said: &Said<'b>,
+        to_head: bool,
+    ) -> Self {
         let framing = match said.length {
             _ if to_head || matches!(status, 100..=199 | 204 | 304) => Framing::Empty,
             _ if said.is_chunked => Framing::Chunked,
@@ -282,9 +336,9 @@ impl<'h, 'b> Response<'h, 'b> {
             None => Framing::UntilClose,
         };
         // HTTP/1.0 has no chunks, so its sender may see the end elsewhere (RFC 9112, 6.1).
-        let is_end_certain = framing != Framing::UntilClose && (version == 1 || !said.is_chunked);
-        let keeps_alive = said.keeps_alive(version == 1) && is_end_certain;
-        Ok(Some((Self { status, reason: reason.unwrap_or_default(), headers, framing, keeps_alive }, end)))
+        let is_end_certain = framing != Framing::UntilClose && (is_modern || !said.is_chunked);
+        let keeps_alive = said.keeps_alive(is_modern) && is_end_certain;
+        Self { status, reason, headers, framing, keeps_alive }
     }
 
     /// A header's value; the first, where there are several.
@@ -305,6 +359,11 @@ fn value<'b>(headers: &[Header<'b>], name: &str) -> Option<&'b [u8]> {
 /// Whether `host` has only the characters of a name or an address with a port.
 pub fn is_host(host: &str) -> bool {
     host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~:[]%".contains(&byte))
+}
+
+/// Whether `host` has only the characters that RFC 3986 allows in a host with a port.
+pub(crate) fn is_authority(host: &str) -> bool {
+    host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~:[]%!$&'()*+,;=".contains(&byte))
 }
 
 /// A `host` without its port.

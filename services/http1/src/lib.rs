@@ -7,10 +7,12 @@
 //! ```text
 //!   bytes ──▶ Wire ──▶ Request or Response, with the Framing of what follows ──▶ Body: which bytes still belong to it
 //! ```
-//! Nothing is copied out of the buffer until somebody wants to keep it.
+//! Nothing is copied out of the buffer until somebody wants to keep it. A proxy, which writes every head anew, may use the more
+//! tolerant [`Request::read_as_proxy`] and [`Response::read_as_proxy`].
 
 mod body;
 mod head;
+mod proxied;
 mod wire;
 
 pub use body::{Body, Broken, Piece};

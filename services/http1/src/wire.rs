@@ -1,6 +1,6 @@
 //! A connection with what has arrived on it and was not looked at yet.
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -34,6 +34,12 @@ impl<S: AsyncRead + Unpin> Wire<S> {
     /// Lets go of so many bytes.
     pub fn take(&mut self, count: usize) {
         self.arrived.advance(count);
+    }
+
+    /// Removes the first `count` bytes that have arrived and returns them, without a copy.
+    pub fn split(&mut self, count: usize) -> Bytes {
+        // Even an empty share of the buffer would make the next read allocate a new one.
+        if count == 0 { Bytes::new() } else { self.arrived.split_to(count).freeze() }
     }
 
     /// Waits for more; false where the peer has said all.

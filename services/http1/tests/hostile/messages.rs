@@ -14,10 +14,47 @@ pub fn read(input: &[u8]) {
         _ => Framing::Chunked,
     };
     follow(framing, input);
+    read_as_proxy(input);
     for to_head in [false, true] {
         if let Ok(Some((response, end))) = Response::read(input, &mut slots(), to_head) {
             follow(response.framing, &input[end..]);
         }
+    }
+}
+
+/// A proxy's readers find no head before its end, and return no field that could end a line when it is written again.
+fn read_as_proxy(input: &[u8]) {
+    let is_one_line = |bytes: &[u8]| !bytes.iter().any(|byte| b"\r\n\0".contains(byte));
+    if let Ok(Some((request, end))) = Request::read_as_proxy(input, &mut Vec::new()) {
+        assert!(
+            (0..end).all(|cut| matches!(Request::read_as_proxy(&input[..cut], &mut Vec::new()), Ok(None)))
+        );
+        let target = request.origin_form();
+        assert!(target.starts_with('/') || target == "*");
+        assert!(
+            [request.method, &target, request.host].iter().all(|word| word.bytes().all(|byte| byte > b' '))
+        );
+        assert!(
+            request
+                .headers
+                .iter()
+                .all(|field| is_one_line(field.name.as_bytes()) && is_one_line(field.value))
+        );
+    }
+    if let Ok(Some((response, end))) = Response::read_as_proxy(input, &mut Vec::new(), false) {
+        assert!(
+            (0..end).all(|cut| matches!(
+                Response::read_as_proxy(&input[..cut], &mut Vec::new(), false),
+                Ok(None)
+            ))
+        );
+        assert!(is_one_line(response.reason.as_bytes()));
+        assert!(
+            response
+                .headers
+                .iter()
+                .all(|field| is_one_line(field.name.as_bytes()) && is_one_line(field.value))
+        );
     }
 }
 

@@ -1,0 +1,209 @@
+//! The configuration as it is stored: a [`Config`], and the settings for which that public struct has no fields.
+//!
+//! Format 1 is what `Config` holds. Format 2 adds ranges in `trusts` and objects in `check`. A balancer that knows only format 1
+//! cannot read a document that uses either.
+
+use crate::config::{Choice, Config, Key, Pool, ProxyProtocol, Route};
+use crate::health::{CheckField, HealthCheck};
+use crate::trusts::TrustedRange;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+
+/// The newest format that this build reads.
+pub(crate) const FORMAT: u64 = 2;
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Document {
+    /// Has the path of each check, and the single addresses of `trusts`.
+    pub(crate) config: Config,
+    pub(crate) trusts: Vec<TrustedRange>,
+    /// By the name of their pool.
+    pub(crate) checks: BTreeMap<String, HealthCheck>,
+    /// A field that needs format 2, if there is one.
+    pub(crate) format_2_field: Option<String>,
+}
+
+impl Document {
+    /// Parses and validates `json`. The error begins with the path of the field that is wrong.
+    pub(crate) fn read(json: &[u8]) -> Result<Self, String> {
+        let mut parser = serde_json::Deserializer::from_slice(json);
+        let fields = serde_path_to_error::deserialize(&mut parser).map_err(|error| error.to_string())?;
+        parser.end().map_err(|error| error.to_string())?;
+        let DocumentFields { routes, pools, ports, trusts } = fields;
+        let range = trusts.iter().position(|range| range.single.is_none());
+        let mut format_2_field = range.map(|index| format!("trusts[{index}]"));
+        let singles = trusts.iter().filter_map(|range| range.single).collect();
+        let mut config = Config { routes, pools: BTreeMap::new(), ports, trusts: singles };
+        let mut checks = BTreeMap::new();
+        for (name, fields) in pools {
+            if matches!(fields.check, Some(CheckField::Object(_))) {
+                format_2_field.get_or_insert_with(|| format!("pools.{name}.check"));
+            }
+            let (pool, check) = fields.into_parts();
+            if let Some(check) = check {
+                check.validate().map_err(|why| format!("pools.{name}.check.{why}"))?;
+                checks.insert(name.clone(), check);
+            }
+            config.pools.insert(name, pool);
+        }
+        config.check()?;
+        Ok(Self { config, trusts, checks, format_2_field })
+    }
+}
+
+impl Config {
+    /// The document that `json` is, or what is wrong with it.
+    ///
+    /// # Errors
+    /// The field, and what it must be. A range in `trusts` and an object in `check` are errors here, because this struct would lose
+    /// them; [`Revisions::set`](crate::Revisions::set) accepts both.
+    pub fn read(json: &[u8]) -> Result<Self, String> {
+        let Document { config, format_2_field, .. } = Document::read(json)?;
+        format_2_field
+            .map_or(Ok(config), |field| Err(format!("{field}: the struct Config cannot hold this setting")))
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default, expecting = "an object")]
+struct DocumentFields {
+    routes: Vec<Route>,
+    pools: BTreeMap<String, PoolFields>,
+    ports: BTreeMap<String, String>,
+    trusts: Vec<TrustedRange>,
+}
+
+/// The fields of [`Pool`], with a wider `check`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, default, expecting = "an object")]
+struct PoolFields {
+    service: Option<String>,
+    tag: Option<String>,
+    backends: BTreeMap<String, u16>,
+    check: Option<CheckField>,
+    choose: Choice,
+    key: Key,
+    http2: bool,
+    proxy: Option<ProxyProtocol>,
+    connections_max: u32,
+    retries: u32,
+    connect_ms: u64,
+    answer_ms: u64,
+}
+
+impl Default for PoolFields {
+    fn default() -> Self {
+        let pool = Pool::default();
+        Self {
+            service: pool.service,
+            tag: pool.tag,
+            backends: pool.backends,
+            check: pool.check.map(CheckField::Path),
+            choose: pool.choose,
+            key: pool.key,
+            http2: pool.http2,
+            proxy: pool.proxy,
+            connections_max: pool.connections_max,
+            retries: pool.retries,
+            connect_ms: pool.connect_ms,
+            answer_ms: pool.answer_ms,
+        }
+    }
+}
+
+impl PoolFields {
+    fn into_parts(self) -> (Pool, Option<HealthCheck>) {
+        let check = self.check.map(HealthCheck::from);
+        let pool = Pool {
+            service: self.service,
+            tag: self.tag,
+            backends: self.backends,
+            check: check.as_ref().map(|check| check.path.clone()),
+            choose: self.choose,
+            key: self.key,
+            http2: self.http2,
+            proxy: self.proxy,
+            connections_max: self.connections_max,
+            retries: self.retries,
+            connect_ms: self.connect_ms,
+            answer_ms: self.answer_ms,
+        };
+        (pool, check)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    /// A document of format 1 with every field means what the public struct's own parser makes of it.
+    #[test]
+    fn format_1_is_read_unchanged() {
+        let json = br#"{
+            "routes": [{"host": "a.test", "path": "/a", "pool": "a", "per_second": 5, "log": true},
+                {"host": "a.test.", "path": "/a", "pool": "b"}],
+            "pools": {
+                "a": {"service": "a", "tag": "t", "check": null, "choose": "ring", "key": "header:x", "http2": true},
+                "b": {"backends": {"b.test.:80": 2}, "check": "/", "proxy": "v1", "connections_max": 3, "retries": 4,
+                    "connect_ms": 5, "answer_ms": 6}
+            },
+            "ports": {"tcp1": "b"}, "trusts": ["10.0.0.1", "::ffff:10.0.0.2", "::1"]
+        }"#;
+        assert_eq!(Config::read(json), Ok(serde_json::from_slice(json).unwrap()));
+    }
+
+    /// The settings of format 2 are recognised as such, and `Config::read` never drops them silently.
+    #[test]
+    fn format_2_is_recognised() {
+        let check = json!({"path": "/", "host": "a.test.", "headers": {"X-A": "b"}});
+        for (json, field) in [
+            (json!({"trusts": ["::1", "10.0.0.0/8"]}), "trusts[1]"),
+            (json!({"pools": {"p": {"backends": {"a:1": 1}, "check": check}}}), "pools.p.check"),
+        ] {
+            let json = json.to_string().into_bytes();
+            assert_eq!(Document::read(&json).unwrap().format_2_field.as_deref(), Some(field));
+            assert!(Config::read(&json).unwrap_err().starts_with(field));
+        }
+    }
+
+    /// Every error begins with the path of its field, whether the type or the value is wrong.
+    #[test]
+    fn errors_name_their_field() {
+        let pool = |field: &str, value| {
+            let mut json = json!({"pools": {"p": {"backends": {"a:1": 1}}}});
+            json["pools"]["p"][field] = value;
+            json
+        };
+        let header = |name: &str, value: &str| {
+            pool("check", json!({"path": "/", "host": "a", "headers": {name: value}}))
+        };
+        for (json, start) in [
+            (json!({"trusts": ["10.0.0.1", "10.0.0.0/33"]}), "trusts[1]: must be"),
+            (json!({"trusts": "10.0.0.1"}), "trusts: invalid type"),
+            (json!({"routes": [{"pool": "p", "per_second": -1}]}), "routes[0].per_second: "),
+            (json!({"routes": [{}]}), "routes[0]: missing field `pool`"),
+            (json!({"ports": {"tcp1": 1}}), "ports.tcp1: "),
+            (pool("choose", json!("best")), "pools.p.choose: "),
+            (pool("timeout", json!(1)), "pools.p.timeout: unknown field"),
+            (pool("answer_ms", json!("1s")), "pools.p.answer_ms: "),
+            (pool("answer_ms", json!(0)), "pools.p: answer_ms must"),
+            (pool("connect_ms", json!(0)), "pools.p: connect_ms must"),
+            (pool("backends", json!({"a:1": -1})), "pools.p.backends.a:1: "),
+            (pool("backends", json!({"a:1": 257})), "pools.p: backends.a:1: "),
+            (pool("check", json!(1)), "pools.p.check: "),
+            (pool("check", json!({"host": "a"})), "pools.p.check: missing field `path`"),
+            (pool("check", json!({"path": "a"})), "pools.p: check must be a path"),
+            (pool("check", json!({"path": "/", "port": 1})), "pools.p.check.port: unknown field"),
+            (pool("check", json!({"path": "/", "host": "a b"})), "pools.p.check.host: "),
+            (header("a b", "c"), "pools.p.check.headers.a b: "),
+            (header("a", "b\r\nc: d"), "pools.p.check.headers.a: "),
+            (header("Content-Length", "1"), "pools.p.check.headers.Content-Length: "),
+            (header("Host", "b"), "pools.p.check.headers.Host: "),
+        ] {
+            let why = Document::read(json.to_string().as_bytes()).unwrap_err();
+            assert!(why.starts_with(start), "{json}: {why}");
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Sends a request to a backend by HTTP/2. All requests of a node share one connection to each backend.
+
+use crate::backend::Backend;
+use crate::body::{Responder, Source, malformed};
+use crate::download::{Download, in_both_directions};
+use crate::exchange::Exchange;
+use crate::http2_body::{Http2Sink, Http2Source};
+use crate::http2_head::{self, HEADER_LIST_BYTES_MAX};
+use crate::plan::Trouble;
+use axum::http::Request;
+use bytes::Bytes;
+use h2::Reason;
+use h2::client::{Builder, ResponseFuture, SendRequest};
+use std::future::poll_fn;
+use std::io;
+use tokio::net::TcpStream;
+
+/// How many bytes of one response, and of all responses on a connection, may wait for their clients.
+const STREAM_WINDOW_BYTES: u32 = 2 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = 5 << 20;
+
+/// How many streams are opened before the backend has stated its own limit.
+const INITIAL_STREAMS_MAX: usize = 100;
+
+/// Sends the request on the shared connection, or on a new one if that takes no more. Returns the status.
+pub(crate) async fn send<S: Source, R: Responder>(
+    exchange: &mut Exchange<'_, S, R>,
+    backend: &Backend,
+) -> Result<u16, Trouble> {
+    let mut shared = backend.http2().clone();
+    loop {
+        let request =
+            http2_head::backend_request(exchange.plan, &backend.address).map_err(Trouble::Caller)?;
+        let is_reused = shared.is_some();
+        let sender = match shared.take() {
+            Some(sender) => sender,
+            None => handshake(exchange.connect(backend).await?, backend).await?,
+        };
+        match attempt(exchange, sender, request).await {
+            // A backend that retires a connection has not failed.
+            Err(Trouble::Program { delivery, .. }) if is_reused && exchange.may_resend(delivery) => {}
+            ended => return ended,
+        }
+    }
+}
+
+async fn handshake(stream: TcpStream, backend: &Backend) -> Result<SendRequest<Bytes>, Trouble> {
+    let handshake = Builder::new()
+        .enable_push(false)
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_max_send_streams(INITIAL_STREAMS_MAX)
+        .max_header_list_size(HEADER_LIST_BYTES_MAX)
+        .handshake(stream);
+    let (sender, connection) = handshake.await.map_err(not_started)?;
+    let address = backend.address.clone();
+    // The task ends when the last sender and the last stream have been dropped.
+    tokio::spawn(async move {
+        if let Err(error) = connection.await {
+            tracing::debug!(backend = address, %error, "an HTTP/2 connection to a backend broke");
+        }
+    });
+    *backend.http2() = Some(sender.clone());
+    Ok(sender)
+}
+
+async fn attempt<S: Source, R: Responder>(
+    exchange: &mut Exchange<'_, S, R>,
+    sender: SendRequest<Bytes>,
+    request: Request<()>,
+) -> Result<u16, Trouble> {
+    let Exchange { plan, moving, upload, download, .. } = exchange;
+    let has_ended = upload.is_empty();
+    let mut sender = sender.ready().await.map_err(not_started)?;
+    let (response, stream) = sender.send_request(request, has_ended).map_err(not_started)?;
+    let mut sink = Http2Sink { stream, has_ended };
+    let ended = in_both_directions(upload.run(&mut sink, moving), receive(response, plan.to_head, download));
+    Ok(ended.await?.0)
+}
+
+/// Forwards interim responses and the final one.
+async fn receive<R: Responder>(
+    mut response: ResponseFuture,
+    to_head: bool,
+    download: &mut Download<'_, R>,
+) -> Result<(u16, ()), Trouble> {
+    let invalid = |why| Trouble::delivered(malformed(why));
+    while let Some(interim) =
+        download.wait(async { Ok(poll_fn(|context| response.poll_informational(context)).await) }).await?
+    {
+        let (head, mut headers) = (interim.map_err(stream_failure)?.into_parts().0, Vec::new());
+        download
+            .interim(&http2_head::read_response(&head, &mut headers, to_head, false).map_err(invalid)?)
+            .await?;
+    }
+    let response = download.wait(async { Ok(response.await) }).await?;
+    let ((head, stream), mut headers) = (response.map_err(stream_failure)?.into_parts(), Vec::new());
+    let response = http2_head::read_response(&head, &mut headers, to_head, stream.is_end_stream());
+    download.stage(&response.map_err(invalid)?)?;
+    download.body(Http2Source { stream, is_request: false }).await?;
+    Ok((head.status.as_u16(), ()))
+}
+
+/// A backend has not processed a stream that it refuses, or that lies beyond the last one of its GOAWAY (RFC 9113, 8.7). The
+/// library reports a GOAWAY only to such streams.
+fn stream_failure(error: h2::Error) -> Trouble {
+    match error.is_remote() && (error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM)) {
+        true => not_started(error),
+        false => Trouble::delivered(io::Error::other(error)),
+    }
+}
+
+fn not_started(error: h2::Error) -> Trouble {
+    Trouble::not_started(io::Error::other(error))
+}

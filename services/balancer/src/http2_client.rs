@@ -1,0 +1,166 @@
+//! Serves a client that speaks HTTP/2, with one task for each stream.
+//!
+//! This uses the `h2` library directly, because hyper's server cannot send interim responses.
+
+use crate::balancer::Balancer;
+use crate::body::{BodyPart, Responder, Sink};
+use crate::caller::Caller;
+use crate::forward::{ForwardOutcome, forward, refuse};
+use crate::http2_body::{Http2Sink, Http2Source};
+use crate::http2_head::{self, HEADER_LIST_BYTES_MAX};
+use crate::plan::Plan;
+use axum::http::{Method, Request, Response, request};
+use bytes::Bytes;
+use h2::server::{Builder, SendResponse};
+use h2::{Ping, PingPong, Reason, RecvStream};
+use service_host::{Connection, Failure};
+use service_http1::Refusal;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+/// The most requests that one connection has in flight.
+const STREAMS_MAX: u32 = 200;
+
+/// How many bytes of a connection's request bodies may wait for their backends.
+const WINDOW_BYTES: u32 = 1 << 20;
+
+/// A client is pinged this often, and its connection ends if it does not answer within the timeout.
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+const PING_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Serves the connection until it ends. When the service stops, the client receives GOAWAY and open streams complete.
+pub(crate) async fn serve(
+    balancer: &Arc<Balancer>,
+    connection: Connection,
+    caller: Caller,
+) -> Result<(), Failure> {
+    let handshake = Builder::new()
+        .max_concurrent_streams(STREAMS_MAX)
+        .initial_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES)
+        .max_header_list_size(HEADER_LIST_BYTES_MAX)
+        .handshake::<_, Bytes>(connection);
+    let mut connection = handshake.await?;
+    let mut silence = pin!(await_silence(connection.ping_pong().expect("the first call returns the handle")));
+    let (caller, mut streams) = (Arc::new(caller), JoinSet::new());
+    let (mut stopping, mut is_stopping) = (balancer.host.stopping(), false);
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut stopping, if !is_stopping => {
+                is_stopping = true;
+                connection.graceful_shutdown();
+            }
+            Some(ended) = streams.join_next() => {
+                if let Err(error) = ended {
+                    tracing::error!(%error, "the task of an HTTP/2 request panicked");
+                }
+            }
+            accepted = connection.accept() => {
+                let Some((request, stream)) = accepted.transpose()? else { return Ok(()) };
+                streams.spawn(serve_stream(balancer.clone(), caller.clone(), request, stream));
+            }
+            () = &mut silence => return Err("the client does not answer pings".into()),
+        }
+    }
+}
+
+async fn await_silence(mut pings: PingPong) {
+    loop {
+        sleep(PING_INTERVAL).await;
+        if !matches!(timeout(PING_TIMEOUT, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
+            return;
+        }
+    }
+}
+
+async fn serve_stream(
+    balancer: Arc<Balancer>,
+    caller: Arc<Caller>,
+    request: Request<RecvStream>,
+    stream: SendResponse<Bytes>,
+) {
+    let mut responder = Http2Responder { stream, head: None, body: None };
+    if let Err(error) = answer(&balancer, &caller, request, &mut responder).await {
+        tracing::debug!(%error, "an HTTP/2 request was aborted");
+        responder.stream.send_reset(Reason::INTERNAL_ERROR);
+    }
+}
+
+async fn answer(
+    balancer: &Balancer,
+    caller: &Caller,
+    request: Request<RecvStream>,
+    responder: &mut Http2Responder,
+) -> io::Result<()> {
+    let (head, mut stream) = request.into_parts();
+    let to_head = head.method == Method::HEAD;
+    let mut plan = match plan(balancer, caller, &head, stream.is_end_stream()) {
+        Ok(plan) => plan,
+        Err(Refusal { status, why }) => return refuse(balancer, responder, (status, why), to_head).await,
+    };
+    // A client that has begun its body waits for no 100.
+    plan.expects_leave &= stream.flow_control().used_capacity() == 0;
+    let (source, timer) = (Http2Source { stream, is_request: true }, pin!(sleep(Duration::ZERO)));
+    match forward((balancer, caller, &plan), source, responder, timer).await? {
+        ForwardOutcome::Answered(_) => Ok(()),
+        ForwardOutcome::Upgraded(..) => unreachable!("an HTTP/2 request offers no upgrade"),
+        ForwardOutcome::Refused(status, why) => refuse(balancer, responder, (status, &why), to_head).await,
+    }
+}
+
+/// Plans the request from its HTTP/1 form, so that both versions pass the same checks and filters.
+fn plan(
+    balancer: &Balancer,
+    caller: &Caller,
+    head: &request::Parts,
+    has_ended: bool,
+) -> Result<Plan, Refusal> {
+    let (text, mut headers) = (http2_head::to_http1(head, has_ended)?, Vec::new());
+    let read = service_http1::Request::read_as_proxy(&text, &mut headers)?;
+    let (request, _) = read.expect("the head was written to its end");
+    Plan::new(&balancer.table(), caller, &request)
+}
+
+struct Http2Responder {
+    stream: SendResponse<Bytes>,
+    /// The staged head.
+    head: Option<Response<()>>,
+    /// Set once the final head has been sent.
+    body: Option<Http2Sink>,
+}
+
+impl Sink for Http2Responder {
+    async fn send(&mut self, part: BodyPart) -> io::Result<()> {
+        if let Some(head) = self.head.take() {
+            if head.status().is_informational() {
+                return self.stream.send_informational(head).map_err(io::Error::other);
+            }
+            // gRPC reports an error by a head that ends the stream.
+            let has_ended = part.is_last && part.data.is_empty() && part.trailers.is_none();
+            let stream = self.stream.send_response(head, has_ended).map_err(io::Error::other)?;
+            self.body = Some(Http2Sink { stream, has_ended });
+        }
+        self.body.as_mut().expect("a head is staged before the first part").send(part).await
+    }
+}
+
+impl Responder for Http2Responder {
+    fn stage(&mut self, response: &service_http1::Response<'_, '_>) -> io::Result<()> {
+        self.head = Some(http2_head::client_response(response)?);
+        Ok(())
+    }
+
+    fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
+        let reset = match &mut self.body {
+            Some(body) => body.stream.poll_reset(context),
+            None => self.stream.poll_reset(context),
+        };
+        reset.map(|reset| io::Error::other(reset.map_or_else(|error| error, h2::Error::from)))
+    }
+}

@@ -1,0 +1,95 @@
+//! How a backend has failed, in words that any client may read.
+//!
+//! A symptom holds a status code at most. Addresses, URLs, bodies and error texts stay in the log and in `/v1/balancer/status`.
+
+use axum::http::StatusCode;
+use service_registry::{Check, Finding};
+use std::collections::BTreeMap;
+use std::{fmt, io};
+
+/// A summary names at most this many different symptoms.
+const SYMPTOMS_MAX: usize = 5;
+
+/// See the module.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Symptom {
+    Status(u16),
+    Refused,
+    TimedOut,
+    Closed,
+    Malformed,
+    Other,
+}
+
+impl Symptom {
+    pub(crate) fn of_error(error: &io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::ConnectionRefused => Self::Refused,
+            io::ErrorKind::TimedOut => Self::TimedOut,
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
+                Self::Closed
+            }
+            io::ErrorKind::InvalidData => Self::Malformed,
+            _ => Self::Other,
+        }
+    }
+
+    /// The symptom in the output of a failed probe, which has its result after the URL or address.
+    pub(crate) fn of_check(check: &Check, finding: &Finding) -> Self {
+        let target = check.http.as_ref().or(check.tcp.as_ref());
+        let Some((_, result)) = target.and_then(|target| finding.output.split_once(&format!("{target}: ")))
+        else {
+            return Self::Other;
+        };
+        match result.get(..3).map(str::parse) {
+            Some(Ok(status)) => Self::Status(status),
+            _ if result.starts_with("no answer") => Self::TimedOut,
+            _ if result.contains("refused") => Self::Refused,
+            _ if result.contains("closed") || result.contains("reset") => Self::Closed,
+            _ => Self::Other,
+        }
+    }
+}
+
+impl fmt::Display for Symptom {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match *self {
+            Self::Status(code) => {
+                return match StatusCode::from_u16(code).ok().and_then(|status| status.canonical_reason()) {
+                    Some(reason) => write!(f, "answered {code} {reason}"),
+                    None => write!(f, "answered {code}"),
+                };
+            }
+            Self::Refused => "refused the connection",
+            Self::TimedOut => "did not answer in time",
+            Self::Closed => "closed the connection",
+            Self::Malformed => "sent a malformed response",
+            Self::Other => "failed",
+        })
+    }
+}
+
+/// Counts equal symptoms, the most frequent first: `2 answered 404 Not Found, 1 refused the connection`.
+pub(crate) fn summary(symptoms: impl Iterator<Item = Symptom>) -> String {
+    let mut counts = BTreeMap::<Symptom, usize>::new();
+    symptoms.for_each(|symptom| *counts.entry(symptom).or_default() += 1);
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    let others: usize = counts.iter().skip(SYMPTOMS_MAX).map(|(_, count)| count).sum();
+    let named = counts.iter().take(SYMPTOMS_MAX).map(|(symptom, count)| format!("{count} {symptom}"));
+    named.chain((others > 0).then(|| format!("{others} more"))).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A summary stays short however many backends fail in however many ways.
+    #[test]
+    fn summaries_are_bounded() {
+        let symptoms = (400..1_000).map(Symptom::Status).chain([Symptom::Refused; 9_000]);
+        let text = summary(symptoms);
+        assert!(text.starts_with("9000 refused the connection, 1 answered 400 Bad Request, "), "{text}");
+        assert!(text.ends_with(", 596 more") && text.len() < 200, "{text}");
+    }
+}
