@@ -18,30 +18,31 @@ const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact")
 #[derive(Debug)]
 pub(crate) struct Indexed {
     pub(crate) index: u64,
-    pub(crate) status: StatusCode,
     pub(crate) value: Value,
 }
 
 impl Indexed {
     pub(crate) fn new(index: u64, value: Value) -> Self {
-        Self { index, status: StatusCode::OK, value }
+        Self { index, value }
     }
 }
 
 impl IntoResponse for Indexed {
     fn into_response(self) -> Response {
-        let body = match self.status {
-            StatusCode::NOT_FOUND => ().into_response(),
-            _ => Json(self.value).into_response(),
-        };
-        (self.status, indexed(self.index), body).into_response()
+        (indexed(self.index, true), Json(self.value)).into_response()
     }
 }
 
 /// The headers of an answer that clients can wait for changes of.
-pub(crate) fn indexed(index: u64) -> [(HeaderName, String); 3] {
+pub(crate) fn indexed(index: u64, has_leader: bool) -> [(HeaderName, String); 3] {
+    let [known_leader, last_contact] = read_headers(has_leader);
     // Clients take 0 for an error.
-    [(INDEX, index.max(1).to_string()), (KNOWN_LEADER, "true".into()), (LAST_CONTACT, "0".into())]
+    [(INDEX, index.max(1).to_string()), known_leader, last_contact]
+}
+
+/// The headers of every read; Go's client fails without them.
+pub(crate) fn read_headers(has_leader: bool) -> [(HeaderName, String); 2] {
+    [(KNOWN_LEADER, has_leader.to_string()), (LAST_CONTACT, "0".into())]
 }
 
 /// Why nothing was done, as people and Consul's clients read it.
@@ -69,8 +70,13 @@ impl Refusal {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, why)
     }
 
-    pub(crate) fn unknown_path() -> Self {
-        Self::not_found("flotilla does not answer this path of Consul's")
+    /// Names a parameter, header or field of Consul's that cannot be honoured; `kind` says which of these it is.
+    pub(crate) fn unsupported(kind: &str, name: &str) -> Self {
+        Self::bad_request(format!("flotilla does not support the {kind} {name:?}"))
+    }
+
+    pub(crate) fn unknown_path(path: &str) -> Self {
+        Self::not_found(format!("flotilla does not answer this path of Consul's: {path}"))
     }
 }
 

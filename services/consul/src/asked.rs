@@ -55,9 +55,28 @@ impl Asked {
         self.get(name).is_some_and(|value| !matches!(value, "false" | "0"))
     }
 
+    /// Refuses those of Consul's parameters that a route cannot honour. Clients send empty and default values unasked, so those pass.
+    pub(crate) fn refuse(&self, names: &[&str]) -> Result<(), Refusal> {
+        let is_set = |name: &&&str| self.all(name).any(|value| !matches!(value, "" | "false" | "0"));
+        names.iter().find(is_set).map_or(Ok(()), |name| Err(Refusal::unsupported("parameter", name)))
+    }
+
     pub(crate) fn number(&self, name: &str) -> Result<Option<u64>, Refusal> {
         let number = self.get(name).map(str::parse).transpose();
         number.map_err(|_| Refusal::bad_request(format!("Invalid {name}: must be a number")))
+    }
+
+    /// A number for which a missing or empty parameter means 0.
+    pub(crate) fn number_or_zero(&self, name: &str) -> Result<u64, Refusal> {
+        if self.get(name) == Some("") { Ok(0) } else { Ok(self.number(name)?.unwrap_or_default()) }
+    }
+
+    /// The most lag that a stale read accepts; `None` for any.
+    pub(crate) fn max_stale(&self) -> Result<Option<Duration>, Refusal> {
+        let Some(text) = self.get("max_stale").filter(|text| !text.is_empty()) else { return Ok(None) };
+        let lag =
+            time(text).ok_or_else(|| Refusal::bad_request(format!("Invalid max_stale value {text:?}")))?;
+        Ok(Some(lag).filter(|lag| !lag.is_zero()))
     }
 
     /// Whether rows are wanted, by the filter and the node's meta data.
@@ -70,14 +89,21 @@ impl Asked {
         self.get("filter").filter(|text| !text.is_empty()).map(read).transpose()
     }
 
-    /// What the caller knows, and until when it waits for news; `None` where the answer is wanted at once.
-    pub(crate) fn waits(&self) -> Result<Option<Waiting>, Refusal> {
+    /// How long a blocking query may wait.
+    pub(crate) fn wait(&self) -> Result<Duration, Refusal> {
         let wait = match self.get("wait").filter(|wait| !wait.is_empty()) {
             None => WAIT,
             Some(wait) => time(wait).ok_or_else(|| Refusal::bad_request("Invalid wait time"))?,
         };
-        let index = self.number("index")?.filter(|index| *index > 0);
-        Ok(index.map(|index| Waiting { index, until: Instant::now() + wait.min(WAIT_MAX) }))
+        // Consul reads a wait of zero as the default.
+        Ok(if wait.is_zero() { WAIT } else { wait.min(WAIT_MAX) })
+    }
+
+    /// What the caller knows, and until when it waits for news; `None` where the answer is wanted at once.
+    pub(crate) fn waits(&self) -> Result<Option<Waiting>, Refusal> {
+        let wait = self.wait()?;
+        let index = self.number_or_zero("index").map(|index| Some(index).filter(|index| *index > 0))?;
+        Ok(index.map(|index| Waiting { index, until: Instant::now() + wait }))
     }
 }
 
@@ -100,6 +126,12 @@ impl Waiting {
 /// caller knows it. What stands before that rises with the number of changes.
 pub(crate) fn index_of(value: &Value, changes: u64) -> u64 {
     ((changes & COUNT_MASK) << OWN_BITS) | sum(value)
+}
+
+/// The count of changes for an answer to a blocking query. Each node counts for itself, and clients take a falling index for a
+/// restored cluster, so the count is above the one in the caller's index.
+pub(crate) fn count_after(waiting: Option<Waiting>, changes: u64) -> u64 {
+    waiting.map_or(changes, |waiting| changes.max((waiting.index >> OWN_BITS) + 1))
 }
 
 fn sum(value: &Value) -> u64 {
@@ -127,6 +159,7 @@ mod tests {
         let waiting = asked(&[("index", &index.to_string()), ("wait", "3s")]).waits().unwrap().unwrap();
         assert!(waiting.knows(&old) && !waiting.knows(&new));
         assert_eq!(waiting.until, Instant::now() + Duration::from_secs(3));
+        assert!(index_of(&new, count_after(Some(waiting), 2)) > index);
         let long =
             asked(&[("index", &index_of(&old, 1).to_string()), ("wait", "2h")]).waits().unwrap().unwrap();
         assert!(long.knows(&old) && long.until == Instant::now() + WAIT_MAX);

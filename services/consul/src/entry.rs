@@ -4,12 +4,12 @@ use crate::answer::Refusal;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use client::{Client, Error, Expect, Revision, Transacted, Transaction, Version};
+use client::{Client, Error, Expect, Range, Record, Revision, Transacted, Transaction, Version};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// All of Consul's keys begin so, which puts them into one shard.
-pub(crate) const KEYS: &str = "{consul}/kv/";
+const KEYS: &str = "{consul}/kv/";
 
 /// This changes with every removal: its revision is that of the last one.
 pub(crate) const REMOVALS: &str = "{consul}/removals";
@@ -44,6 +44,15 @@ impl Entry {
             Some((end, about)) => Ok(Self { about, value: bytes.slice(end + 1..), version, revision }),
             None => Err(Refusal::failed("this key was not written by way of Consul's paths")),
         }
+    }
+
+    /// An entry that a transaction is about to store. It has no revision yet.
+    pub(crate) fn unstored(about: About, value: Bytes) -> Self {
+        Self { about, value, version: Version(0), revision: Revision(0) }
+    }
+
+    pub(crate) fn is_unstored(&self) -> bool {
+        self.revision == Revision(0)
     }
 
     /// The revision that created it.
@@ -92,6 +101,16 @@ pub(crate) fn key_of(key: &str) -> String {
 pub(crate) async fn entry(keys: &Client, key: &str) -> Result<Option<Entry>, Refusal> {
     let found = keys.get(key_of(key)).await?;
     found.map(|found| Entry::read(&found.bytes, found.version, found.revision)).transpose()
+}
+
+/// The first `limit` keys that start with `prefix`.
+pub(crate) async fn list(keys: &Client, prefix: &str, limit: usize) -> Result<Vec<(String, Entry)>, Refusal> {
+    let records = keys.scan(Range::prefix(key_of(prefix))).collect(limit).await?;
+    let entry = |Record { key, value, version, revision }: Record| {
+        let name = String::from_utf8_lossy(&key[KEYS.len()..]).into_owned();
+        Ok((name, Entry::read(&value, version, revision)?))
+    };
+    records.into_iter().map(entry).collect()
 }
 
 /// Whether a transaction has taken effect. Where that is not known the caller tries again, if it `may_repeat`; else it fails, as

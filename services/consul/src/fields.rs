@@ -5,9 +5,10 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// An object's fields, by their names in lower case and without underscores. Each can be taken once.
+/// An object's fields, by their names in lower case and without underscores. Each can be taken once, by any spelling of
+/// its name, and keeps the client's spelling for errors.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Fields(BTreeMap<String, Value>);
+pub(crate) struct Fields(BTreeMap<String, (String, Value)>);
 
 impl Fields {
     /// What a body says; nothing, where it is empty.
@@ -22,14 +23,19 @@ impl Fields {
 
     pub(crate) fn of(name: &str, value: Value) -> Result<Self, Refusal> {
         let Value::Object(fields) = value else { return Err(wrong(name, "an object")) };
-        let plain =
-            |name: String| name.chars().filter(|letter| *letter != '_').collect::<String>().to_lowercase();
-        Ok(Self(fields.into_iter().map(|(name, value)| (plain(name), value)).collect()))
+        let mut by_plain_name = BTreeMap::new();
+        // An empty value must not hide another spelling of the same field.
+        for (name, value) in fields {
+            if !(is_empty(&value) && by_plain_name.contains_key(&plain(&name))) {
+                by_plain_name.insert(plain(&name), (name, value));
+            }
+        }
+        Ok(Self(by_plain_name))
     }
 
     /// A field's value as it is. Clients write `null` for what they do not say.
     pub(crate) fn any(&mut self, name: &str) -> Option<Value> {
-        self.0.remove(name).filter(|value| !value.is_null())
+        self.0.remove(&plain(name)).map(|(_, value)| value).filter(|value| !value.is_null())
     }
 
     pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, Refusal> {
@@ -51,6 +57,12 @@ impl Fields {
     pub(crate) fn port(&mut self, name: &str) -> Result<u16, Refusal> {
         let port = self.any(name).map_or(Some(0), |port| port.as_u64());
         port.and_then(|port| u16::try_from(port).ok()).ok_or_else(|| wrong(name, "a port"))
+    }
+
+    /// A whole number; 0 if the field is missing.
+    pub(crate) fn count(&mut self, name: &str) -> Result<u32, Refusal> {
+        let count = self.any(name).map_or(Some(0), |count| count.as_u64());
+        count.and_then(|count| u32::try_from(count).ok()).ok_or_else(|| wrong(name, "a whole number"))
     }
 
     pub(crate) fn texts(&mut self, name: &str) -> Result<Vec<String>, Refusal> {
@@ -85,16 +97,48 @@ impl Fields {
         }
     }
 
+    /// Takes fields that have no effect in Consul either.
+    pub(crate) fn skip(&mut self, names: &[&str]) {
+        names.iter().for_each(|name| drop(self.any(name)));
+    }
+
+    /// Whether all fields that were not taken are [empty](is_empty).
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.values().all(|(_, value)| is_empty(value))
+    }
+
+    /// Refuses the first field that was not taken, unless its value is [empty](is_empty).
+    pub(crate) fn refuse_rest(self) -> Result<(), Refusal> {
+        let set = self.0.values().find(|(_, value)| !is_empty(value));
+        set.map_or(Ok(()), |(name, _)| Err(Refusal::unsupported("field", name)))
+    }
+
     /// A time as `10s`, or a number of nanoseconds.
     pub(crate) fn time(&mut self, name: &str) -> Result<Option<Duration>, Refusal> {
         let time = match self.any(name) {
             None => return Ok(None),
             Some(Value::String(text)) if text.is_empty() => return Ok(None),
             Some(Value::String(text)) => time(&text),
-            Some(value) => value.as_u64().map(Duration::from_nanos),
+            Some(value) => value.as_f64().filter(|ns| *ns >= 0.0).map(|ns| Duration::from_nanos(ns as u64)),
         };
         time.map(Some).ok_or_else(|| wrong(name, "a time, as in 10s"))
     }
+}
+
+/// Whether a value is one that typed clients send for a field that is not set.
+pub(crate) fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(flag) => !flag,
+        Value::Number(number) => number.as_f64() == Some(0.0),
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(fields) => fields.values().all(is_empty),
+    }
+}
+
+fn plain(name: &str) -> String {
+    name.replace('_', "").to_lowercase()
 }
 
 fn wrong(name: &str, what: &str) -> Refusal {
@@ -103,7 +147,10 @@ fn wrong(name: &str, what: &str) -> Refusal {
 
 /// A time as Go writes it: `10s`, `1h30m`, `1.5s`, `100ms`.
 pub(crate) fn time(text: &str) -> Option<Duration> {
-    let (mut rest, mut total) = (text, 0.0);
+    let (mut rest, mut total) = (text.strip_prefix('+').unwrap_or(text), 0.0);
+    if rest == "0" {
+        return Some(Duration::ZERO);
+    }
     if rest.is_empty() {
         return None;
     }
@@ -127,6 +174,18 @@ pub(crate) fn time(text: &str) -> Option<Duration> {
     Duration::try_from_secs_f64(total).ok()
 }
 
+/// A time as Go prints it: `500ms`, `1.5s`, `1m30s`, `2h0m0s`.
+pub(crate) fn format_time(time_ms: u64) -> String {
+    let (hours, minutes, seconds) =
+        (time_ms / 3_600_000, time_ms / 60_000 % 60, (time_ms % 60_000) as f64 / 1e3);
+    match time_ms {
+        1..1_000 => format!("{time_ms}ms"),
+        0 | 1_000..60_000 => format!("{seconds}s"),
+        60_000..3_600_000 => format!("{minutes}m{seconds}s"),
+        _ => format!("{hours}h{minutes}m{seconds}s"),
+    }
+}
+
 /// A time in whole milliseconds.
 pub(crate) fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
@@ -146,6 +205,11 @@ mod tests {
         for bad in ["", "10", "s", "10x", "1.2.3s", "-1s", "10 s"] {
             assert_eq!(time(bad), None, "{bad}");
         }
+    }
+
+    #[test]
+    fn times_are_printed_as_go_prints_them() {
+        assert_eq!([500, 1_500, 60_000, 7_200_000].map(format_time), ["500ms", "1.5s", "1m0s", "2h0m0s"]);
     }
 
     /// Clients write names as they like; what is of the wrong kind is said by its name.

@@ -1,9 +1,10 @@
 //! `/v1/kv`: keys with flags, conditions and locks.
 
-use crate::answer::{Indexed, Refusal, indexed};
+use crate::answer::{Refusal, indexed};
 use crate::asked::Asked;
-use crate::entry::{About, Entry, KEYS, REMOVALS, done, entry, key_of, removing};
-use crate::sessions::{self, Lock};
+use crate::entry::{Entry, REMOVALS, entry, key_of, list};
+use crate::fields::ms;
+use crate::kv_ops::{OpError, Operation, Verb, execute};
 use crate::state::State;
 use crate::waiters::Scope;
 use axum::Json;
@@ -11,13 +12,12 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Path, State as Given};
 use axum::http::StatusCode;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use client::{Client, Range, Record};
-use serde_json::{Value, json};
+use client::{Client, Consistency};
 use std::time::Duration;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{timeout, timeout_at};
 
 /// No value is longer, in bytes.
 const VALUE_BYTES_MAX: usize = 512 << 10;
@@ -25,11 +25,11 @@ const VALUE_BYTES_MAX: usize = 512 << 10;
 /// So many keys are removed in one transaction.
 const REMOVED_AT_ONCE: usize = 500;
 
-/// The pause after a write of which it is not known whether it took effect.
-const PAUSE: Duration = Duration::from_millis(100);
+/// A read that may be stale waits so long for the leader before it asks any replica.
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) fn routes() -> Router<State> {
-    let all = || get(read_all).delete(remove_all);
+    let all = || get(read_all).put(async || missing_key()).delete(remove_all);
     Router::new()
         .route("/v1/kv", all())
         .route("/v1/kv/", all())
@@ -42,30 +42,40 @@ async fn removed(keys: &Client) -> Result<u64, Refusal> {
     Ok(keys.get(REMOVALS).await?.map_or(1, |found| found.revision.0))
 }
 
-async fn list(keys: &Client, prefix: &str) -> Result<Vec<(String, Entry)>, Refusal> {
-    let records = keys.scan(Range::prefix(format!("{KEYS}{prefix}"))).collect(usize::MAX).await?;
-    let entry = |Record { key, value, version, revision }: Record| {
-        let name = String::from_utf8_lossy(&key[KEYS.len()..]).into_owned();
-        Ok((name, Entry::read(&value, version, revision)?))
-    };
-    records.into_iter().map(entry).collect()
-}
-
 /// What is found at or below a key, and the revision of its last change.
 struct Found {
     index: u64,
     entries: Vec<(String, Entry)>,
+    /// False if a replica answered without its leader.
+    has_leader: bool,
 }
 
 async fn find(keys: &Client, key: &str, below: bool) -> Result<Found, Refusal> {
     if !below && let Some(entry) = entry(keys, key).await? {
-        return Ok(Found { index: entry.revision.0, entries: vec![(key.to_owned(), entry)] });
+        return Ok(Found {
+            index: entry.revision.0,
+            entries: vec![(key.to_owned(), entry)],
+            has_leader: true,
+        });
     }
     // Removals that come after this are news.
     let removed = removed(keys).await?;
-    let entries = if below { list(keys, key).await? } else { Vec::new() };
+    let entries = if below { list(keys, key, usize::MAX).await? } else { Vec::new() };
     let index = entries.iter().map(|(_, entry)| entry.revision.0).fold(removed, u64::max);
-    Ok(Found { index, entries })
+    Ok(Found { index, entries, has_leader: true })
+}
+
+/// Finds keys by a linearizable read. If that fails or is slow, `stale` and `max_stale` allow a replica's copy.
+async fn find_as_asked(keys: &Client, key: &str, below: bool, asked: &Asked) -> Result<Found, Refusal> {
+    let lag_ms_max = asked.max_stale()?.map(ms);
+    if asked.says("consistent") || !(asked.says("stale") || lag_ms_max.is_some()) {
+        return find(keys, key, below).await;
+    }
+    if let Ok(Ok(found)) = timeout(LEADER_WAIT_MAX, find(keys, key, below)).await {
+        return Ok(found);
+    }
+    let found = find(&keys.with_consistency(Consistency::Stale { lag_ms_max }), key, below).await?;
+    Ok(Found { has_leader: false, ..found })
 }
 
 async fn read_all(state: Given<State>, asked: Asked) -> Result<Response, Refusal> {
@@ -77,46 +87,48 @@ async fn read(
     Path(key): Path<String>,
     asked: Asked,
 ) -> Result<Response, Refusal> {
-    let keys = state.keys();
+    asked.refuse(&["filter", "peer"])?;
     let below = asked.says("recurse") || asked.get("keys").is_some();
     if key.is_empty() && !below {
-        return Err(Refusal::bad_request("Missing key name"));
+        return Err(missing_key());
     }
+    let (keys, scope) = (state.keys(), if below { Scope::Prefix } else { Scope::Key });
     let found = match asked.waits()? {
-        None => find(&keys, &key, below).await?,
+        None => find_as_asked(&keys, &key, below, &asked).await?,
         Some(waiting) => {
-            let scope = if below { Scope::Prefix } else { Scope::Key };
             let mut subscription = state.waiters.subscribe(scope, &key_of(&key));
             loop {
-                let found = find(&keys, &key, below).await?;
-                if found.index > waiting.index {
+                let found = find_as_asked(&keys, &key, below, &asked).await?;
+                if found.index > waiting.index
+                    || timeout_at(waiting.until, subscription.changed()).await.is_err()
+                {
                     break found;
-                }
-                if timeout_at(waiting.until, subscription.changed()).await.is_err() {
-                    break Found { index: waiting.index, ..found };
                 }
             }
         }
     };
-    let Found { index, entries } = found;
-    if entries.is_empty() {
-        return Ok(Indexed { index, status: StatusCode::NOT_FOUND, value: Value::Null }.into_response());
+    Ok((indexed(found.index, found.has_leader), body(found.entries, &key, &asked)).into_response())
+}
+
+fn body(entries: Vec<(String, Entry)>, key: &str, asked: &Asked) -> Response {
+    if asked.get("keys").is_some() && (key.is_empty() || !entries.is_empty()) {
+        // Consul also reads the parameter as it was once misspelled.
+        let separator = asked.get("separator").or(asked.get("seperator")).unwrap_or_default();
+        return Json(folded(entries.iter().map(|(name, _)| name.as_str()), key, separator)).into_response();
     }
-    if asked.get("keys").is_some() {
-        let names = entries.iter().map(|(name, _)| name.as_str());
-        return Ok(Indexed::new(
-            index,
-            json!(folded(names, &key, asked.get("separator").unwrap_or_default())),
-        )
-        .into_response());
+    match entries.first() {
+        None => StatusCode::NOT_FOUND.into_response(),
+        Some((_, entry)) if asked.says("raw") && !asked.says("recurse") => {
+            // Never as a page that a browser would run.
+            let headers = [
+                (CONTENT_TYPE, "text/plain; charset=utf-8"),
+                (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+                (CONTENT_SECURITY_POLICY, "sandbox"),
+            ];
+            (headers, entry.value.clone()).into_response()
+        }
+        Some(_) => Json(Vec::from_iter(entries.iter().map(|(name, entry)| entry.row(name)))).into_response(),
     }
-    if asked.says("raw") && !below {
-        let value = entries.into_iter().next().map(|(_, entry)| entry.value).unwrap_or_default();
-        // Never as a page that a browser would run.
-        return Ok((indexed(index), [(CONTENT_TYPE, "text/plain; charset=utf-8")], value).into_response());
-    }
-    let rows: Vec<Value> = entries.iter().map(|(name, entry)| entry.row(name)).collect();
-    Ok(Indexed::new(index, json!(rows)).into_response())
 }
 
 /// Names, those with the separator behind the prefix up to there, and each once.
@@ -136,34 +148,29 @@ async fn write(
     asked: Asked,
     value: Bytes,
 ) -> Result<Json<bool>, Refusal> {
-    let keys = state.keys();
-    let flags = asked.number("flags")?.unwrap_or_default();
-    if let Some(session) = asked.get("acquire") {
-        return Ok(Json(sessions::lock(&keys, &key, session, Lock::Acquire, (flags, &value)).await?));
-    }
-    if let Some(session) = asked.get("release") {
-        return Ok(Json(sessions::lock(&keys, &key, session, Lock::Release, (flags, &value)).await?));
-    }
     let cas = asked.number("cas")?;
-    let at = key_of(&key);
-    loop {
-        let found = entry(&keys, &key).await?;
-        if cas.is_some_and(|cas| cas != found.as_ref().map_or(0, |entry| entry.revision.0)) {
-            return Ok(Json(false));
-        }
-        let about = match &found {
-            None => About { flags, ..About::default() },
-            Some(entry) => About { flags, created: entry.created(), ..entry.about.clone() },
-        };
-        if found.as_ref().is_some_and(|entry| entry.about.flags == flags && entry.value == value) {
-            // What says the same is no change.
-            return Ok(Json(true));
-        }
-        let write = keys.transaction().when(&at, Entry::unchanged(found.as_ref()));
-        if done(write.put(&at, about.with(&value)).commit().await, cas.is_none())? {
-            return Ok(Json(true));
-        }
+    let (verb, session) = match (cas, asked.get("acquire"), asked.get("release")) {
+        (None, None, None) => (Verb::Set, ""),
+        (Some(_), None, None) => (Verb::Cas, ""),
+        (None, Some(session), None) => (Verb::Lock, session),
+        (None, None, Some(session)) => (Verb::Unlock, session),
+        _ => return Err(Refusal::bad_request("Conflicting flags: use one of cas, acquire and release")),
+    };
+    let (flags, index) = (asked.number_or_zero("flags")?, cas.unwrap_or_default());
+    apply(&state, Operation { verb, key, value, flags, index, session: session.to_owned() }).await
+}
+
+/// False if the operation's condition does not hold.
+async fn apply(state: &State, operation: Operation) -> Result<Json<bool>, Refusal> {
+    match execute(&state.keys(), &state.retries, &[operation]).await?.errors.pop() {
+        None => Ok(Json(true)),
+        Some((_, OpError::Conflict(_))) => Ok(Json(false)),
+        Some((_, OpError::Invalid(why))) => Err(Refusal::failed(why)),
     }
+}
+
+fn missing_key() -> Refusal {
+    Refusal::bad_request("Missing key name")
 }
 
 async fn remove_all(state: Given<State>, asked: Asked) -> Result<Json<bool>, Refusal> {
@@ -175,9 +182,14 @@ async fn remove(
     Path(key): Path<String>,
     asked: Asked,
 ) -> Result<Json<bool>, Refusal> {
-    let keys = state.keys();
+    asked.refuse(&["filter"])?;
+    let (keys, cas) = (state.keys(), asked.number("cas")?);
     if asked.says("recurse") {
-        let names: Vec<String> = list(&keys, &key).await?.into_iter().map(|(name, _)| name).collect();
+        if cas.is_some() {
+            return Err(Refusal::bad_request("Conflicting flags: use one of cas and recurse"));
+        }
+        let names: Vec<String> =
+            list(&keys, &key, usize::MAX).await?.into_iter().map(|(name, _)| name).collect();
         for names in names.chunks(REMOVED_AT_ONCE) {
             let removal = keys.transaction().put(REMOVALS, "");
             names.iter().fold(removal, |removal, name| removal.delete(key_of(name))).commit().await?;
@@ -185,21 +197,10 @@ async fn remove(
         return Ok(Json(true));
     }
     if key.is_empty() {
-        return Err(Refusal::bad_request("Missing key name"));
+        return Err(missing_key());
     }
-    let cas = asked.number("cas")?;
-    loop {
-        let Some(found) = entry(&keys, &key).await? else { return Ok(Json(true)) };
-        if cas.is_some_and(|cas| cas != found.revision.0) {
-            return Ok(Json(false));
-        }
-        let at = key_of(&key);
-        let removal = keys.transaction().when(&at, Entry::unchanged(Some(&found)));
-        if done(removing(removal, &key).commit().await, cas.is_none())? {
-            return Ok(Json(true));
-        }
-        sleep(PAUSE).await;
-    }
+    let verb = if cas.is_some() { Verb::DeleteCas } else { Verb::Delete };
+    apply(&state, Operation { verb, key, index: cas.unwrap_or_default(), ..Operation::default() }).await
 }
 
 #[cfg(test)]

@@ -2,32 +2,48 @@
 //!
 //! ```text
 //!   /v1/agent  /v1/catalog  /v1/health ──▶ the registry, the same that /v1/registry and the DNS show
-//!   /v1/kv  /v1/session                ──▶ keys in the space consul, all in one shard: they have one order, as there
+//!   /v1/kv  /v1/txn  /v1/session       ──▶ keys in the space consul, all in one shard: they have one order, as there
 //! ```
 //! There is no agent beside each program: every node answers for one agent called `flotilla`, which lives as long as the cluster.
 //! What is asked and answered follows Consul's API documentation, version 1.21; ACLs, several datacenters and the service mesh
 //! are not there, and say so.
 
 mod agent;
+mod agent_checks;
+mod agent_lookup;
+mod agent_services;
 mod answer;
 mod asked;
+mod caller;
 mod catalog;
+mod catalog_writes;
+mod check_definition;
+mod common_params;
 mod entry;
 mod fields;
 mod filter;
 mod health;
 mod kv;
+mod kv_draft;
+mod kv_ops;
+mod locks;
 mod place;
+mod retry_queues;
 mod rows;
+mod service_definition;
 mod session_checks;
+mod session_record;
+mod session_request;
 mod sessions;
 mod state;
 mod status;
 mod sweeper;
+mod txn;
 mod waiters;
 
 use axum::Router;
-use axum::response::IntoResponse;
+use axum::http::Uri;
+use axum::middleware::from_fn;
 use axum::routing::any;
 use service_host::{Door, Host, Parts, Right, Service, Settings, Task};
 use state::State;
@@ -85,14 +101,19 @@ impl Service for Consul {
 }
 
 fn router(state: State) -> Router {
-    let unknown = any(async || answer::Refusal::unknown_path().into_response());
+    let unknown = any(async |uri: Uri| answer::Refusal::unknown_path(uri.path()));
     Router::new()
         .merge(agent::routes())
+        .merge(agent_checks::routes())
+        .merge(agent_services::routes())
         .merge(catalog::routes())
+        .merge(catalog_writes::routes())
         .merge(health::routes())
         .merge(kv::routes())
         .merge(sessions::routes())
         .merge(status::routes())
+        .merge(txn::routes())
+        .layer(from_fn(common_params::apply))
         .fallback_service(unknown)
         .with_state(state)
 }

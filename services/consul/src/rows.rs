@@ -1,7 +1,11 @@
 //! The registry's programs and checks as rows of Consul's.
 
+use crate::fields::format_time;
 use serde_json::{Map, Value, json};
-use service_registry::{Check, Checked, Instance, Machine, Program, Registration, Snapshot, Status};
+use service_registry::{
+    Check, Checked, Instance, Machine, Program, Registration, Snapshot, Status, machine_host,
+};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// The only datacenter.
@@ -21,9 +25,34 @@ pub(crate) const NODE_MAINTENANCE: &str = "_node_maintenance";
 pub(crate) const AT_NODE: &str = "Node";
 pub(crate) const ID: &str = "ID";
 
+/// The tags as the client sent them, where the registry's sorted set differs.
+pub(crate) const TAGS: &str = "Tags";
+
+/// The TTL of a check that keeps the status that it was given, in ms: a year.
+pub(crate) const STATIC_TTL_MS: u64 = 365 * 24 * 3_600 * 1_000;
+
 /// The fields of a service that are shown as they were given.
-pub(crate) const GIVEN: [&str; 8] =
-    ["Kind", "TaggedAddresses", "Weights", "EnableTagOverride", "Proxy", "Connect", "Locality", "SocketPath"];
+const GIVEN: [&str; 7] =
+    ["Kind", "TaggedAddresses", "Weights", "EnableTagOverride", "Proxy", "Locality", "SocketPath"];
+
+pub(crate) fn is_maintenance(check_id: &str) -> bool {
+    check_id == NODE_MAINTENANCE || check_id.starts_with(MAINTENANCE)
+}
+
+/// Whether a node stands for the agent: the cluster, or the machine of one of its callers.
+pub(crate) fn is_agent(node: &str) -> bool {
+    node == NODE || machine_host(node).is_some()
+}
+
+/// The name in the registry of an instance that has a node of its own.
+pub(crate) fn instance_at(node: &str, id: &str) -> String {
+    format!("{id}@{node}")
+}
+
+/// Whether the fields beside an instance are those of `id` at `node`. Another pair can have the same [`instance_at`].
+pub(crate) fn is_at(fields: &Map<String, Value>, node: &str, id: &str) -> bool {
+    fields.get(AT_NODE).is_some_and(|own| own == node) && fields.get(ID).is_some_and(|own| own == id)
+}
 
 /// The node that a program is at.
 pub(crate) fn node_of(program: &Program) -> &str {
@@ -40,6 +69,8 @@ fn given(program: &Program) -> Map<String, Value> {
     let mut fields: Map<String, Value> = [
         ("Kind", json!("")),
         ("TaggedAddresses", json!({})),
+        ("Proxy", json!({})),
+        ("Connect", json!({})),
         ("Weights", json!({"Passing": 1, "Warning": 1})),
         ("EnableTagOverride", json!(false)),
     ]
@@ -51,13 +82,17 @@ fn given(program: &Program) -> Map<String, Value> {
     fields
 }
 
+fn tags(program: &Program) -> Value {
+    program.more.get(TAGS).cloned().unwrap_or_else(|| json!(program.instance.registration.tags))
+}
+
 /// A service as agents show it.
 pub(crate) fn agent_service(program: &Program) -> Value {
     let Instance { service, registration, .. } = &program.instance;
-    let Registration { address, port, tags, meta, .. } = registration;
+    let Registration { address, port, meta, .. } = registration;
     let mut row = given(program);
     row.extend(fields(json!({
-        "ID": id_of(program), "Service": service, "Tags": tags, "Meta": meta, "Port": port, "Address": address,
+        "ID": id_of(program), "Service": service, "Tags": tags(program), "Meta": meta, "Port": port, "Address": address,
         "Datacenter": DATACENTER, "CreateIndex": program.revision.0, "ModifyIndex": program.revision.0,
     })));
     Value::Object(row)
@@ -66,7 +101,7 @@ pub(crate) fn agent_service(program: &Program) -> Value {
 /// A service beside its node, as the catalogue shows it.
 pub(crate) fn catalog_service(program: &Program, known: &Snapshot, here: IpAddr) -> Value {
     let Instance { service, registration, .. } = &program.instance;
-    let Registration { address, port, tags, meta, .. } = registration;
+    let Registration { address, port, meta, .. } = registration;
     let mut row = fields(node(node_of(program), known, here));
     let meta_of_node = row.remove("Meta");
     row.insert("NodeMeta".to_owned(), meta_of_node.unwrap_or_default());
@@ -74,7 +109,7 @@ pub(crate) fn catalog_service(program: &Program, known: &Snapshot, here: IpAddr)
         row.insert(format!("Service{name}"), value);
     }
     row.extend(fields(json!({
-        "ServiceID": id_of(program), "ServiceName": service, "ServiceTags": tags, "ServiceMeta": meta,
+        "ServiceID": id_of(program), "ServiceName": service, "ServiceTags": tags(program), "ServiceMeta": meta,
         "ServiceAddress": address, "ServicePort": port,
         "CreateIndex": program.revision.0, "ModifyIndex": program.revision.0,
     })));
@@ -87,25 +122,37 @@ pub(crate) fn node(name: &str, known: &Snapshot, here: IpAddr) -> Value {
     let said = |field: &str| more.and_then(|more| more.get(field)).cloned();
     let address = match name {
         NODE => json!(here),
-        _ => said("Address").unwrap_or_default(),
+        _ => said("Address").unwrap_or_else(|| json!(machine_host(name).unwrap_or_default())),
     };
     let tagged = said("TaggedAddresses").unwrap_or_else(|| json!({"lan": address, "wan": address}));
     json!({
         "ID": said("ID").unwrap_or_else(|| json!(uuid_of(name))), "Node": name, "Address": address,
         "Datacenter": DATACENTER, "TaggedAddresses": tagged, "Meta": said("Meta").unwrap_or_else(|| json!({})),
-        "CreateIndex": 1, "ModifyIndex": 1,
+        "Locality": said("Locality"), "CreateIndex": 1, "ModifyIndex": 1,
     })
 }
 
-/// All nodes' names: the cluster, those that somebody has told of, and none of which only checks are left.
+/// All nodes' names: the cluster, those registered in the catalog, and callers' machines with checks or instances of their own.
 pub(crate) fn nodes(known: &Snapshot) -> impl Iterator<Item = &str> {
-    let told = known.machines.iter().filter(|(name, machine)| *name != NODE && !machine.more.is_empty());
-    [NODE].into_iter().chain(told.map(|(name, _)| name.as_str()))
+    let machines = known.machines.iter().filter(|(name, machine)| is_agent(name) || !machine.more.is_empty());
+    let callers = known.programs.iter().map(node_of).filter(|node| is_agent(node));
+    let others: BTreeSet<&str> = machines.map(|(name, _)| name.as_str()).chain(callers).collect();
+    [NODE].into_iter().chain(others.into_iter().filter(|name| *name != NODE))
+}
+
+/// The node called `name`, or else so in another letter case.
+pub(crate) fn node_named<'a>(known: &'a Snapshot, name: &str) -> Option<&'a str> {
+    nodes(known).filter(|node| node.eq_ignore_ascii_case(name)).min_by_key(|node| *node != name)
 }
 
 /// A check of a program, or of its node.
 pub(crate) fn check(node: &str, id: &str, program: Option<&Program>, checked: &Checked) -> Value {
     let said = |field: &str| checked.more.get(field).cloned();
+    let time = |field: &str, time_ms: u64| {
+        said(field).unwrap_or_else(|| {
+            json!(checked.check.ttl_ms.map_or_else(|| format_time(time_ms), |_| String::new()))
+        })
+    };
     let service = program.map(|program| (id_of(program), &program.instance));
     json!({
         "Node": node, "CheckID": id, "Name": said("Name").unwrap_or_else(|| json!(id)),
@@ -113,8 +160,10 @@ pub(crate) fn check(node: &str, id: &str, program: Option<&Program>, checked: &C
         "Output": checked.finding.output,
         "ServiceID": service.map_or("", |(id, _)| id),
         "ServiceName": service.map_or("", |(_, instance)| &instance.service),
-        "ServiceTags": service.map_or_else(|| json!([]), |(_, instance)| json!(instance.registration.tags)),
-        "Type": kind(&checked.check), "Interval": "", "Timeout": "", "ExposedPort": 0, "Definition": {},
+        "ServiceTags": program.map_or_else(|| json!([]), tags),
+        "Type": said("Type").unwrap_or_else(|| json!(kind(&checked.check))),
+        "Interval": time("Interval", checked.check.interval_ms), "Timeout": time("Timeout", checked.check.timeout_ms),
+        "ExposedPort": 0, "Definition": said("Definition").unwrap_or_else(|| json!({})),
         "CreateIndex": 1, "ModifyIndex": 1,
     })
 }
@@ -123,22 +172,27 @@ fn kind(check: &Check) -> &'static str {
     match check {
         Check { http: Some(_), .. } => "http",
         Check { tcp: Some(_), .. } => "tcp",
+        Check { ttl_ms: Some(STATIC_TTL_MS), .. } => "",
         _ => "ttl",
     }
 }
 
-/// The checks of a node itself.
-pub(crate) fn node_checks(name: &str, known: &Snapshot) -> Vec<Value> {
-    let own = known.machines.get(name).into_iter().flat_map(|Machine { checks, .. }| checks);
-    let own = own.map(|(id, checked)| check(name, id, None, checked));
-    let alive = (name == NODE).then(|| {
+/// The registered checks of `machine`, shown as those of the node `name`.
+pub(crate) fn machine_checks(name: &str, machine: &str, known: &Snapshot) -> Vec<Value> {
+    let own = known.machines.get(machine).into_iter().flat_map(|Machine { checks, .. }| checks);
+    own.map(|(id, checked)| check(name, id, None, checked)).collect()
+}
+
+/// The same, after the check that each agent has.
+pub(crate) fn node_checks(name: &str, machine: &str, known: &Snapshot) -> Vec<Value> {
+    let alive = is_agent(name).then(|| {
         json!({
             "Node": name, "CheckID": ALIVE, "Name": "Serf Health Status", "Status": Status::Passing, "Notes": "",
             "Output": "Agent alive and reachable", "ServiceID": "", "ServiceName": "", "ServiceTags": [], "Type": "",
             "Interval": "", "Timeout": "", "ExposedPort": 0, "Definition": {}, "CreateIndex": 1, "ModifyIndex": 1,
         })
     });
-    alive.into_iter().chain(own).collect()
+    alive.into_iter().chain(machine_checks(name, machine, known)).collect()
 }
 
 /// The checks of a program.

@@ -36,13 +36,13 @@ impl SessionCheck {
         found.map(|checked| checked.finding.status)
     }
 
-    /// Whether a new session may depend on this check.
-    pub(crate) async fn is_healthy(&self, state: &State) -> Result<bool, Error> {
+    /// The current status, for a new session; `None` if the check does not exist.
+    pub(crate) async fn status(&self, state: &State) -> Result<Option<Status>, Error> {
         if self.always_passes() {
-            return Ok(true);
+            return Ok(Some(Status::Passing));
         }
         state.await_cached(|catalogue| self.cached_status(catalogue)).await;
-        Ok(is_healthy(self.read(state, None, &mut None).await?.status))
+        Ok(self.read(state, None, &mut None).await?.status)
     }
 
     /// Reads the check where the catalogue has it and at `last_seen`. Only if it is not there does this list the whole registry,

@@ -1,15 +1,15 @@
 //! What every request needs: the registry, the keys, and whose turn it is to ask which.
 
 use crate::answer::{Indexed, Refusal};
-use crate::asked::{Asked, index_of};
+use crate::asked::{Asked, count_after, index_of};
 use crate::place::Place;
+use crate::retry_queues::RetryQueues;
 use crate::waiters::Waiters;
 use client::{Client, Error};
 use serde_json::Value;
 use service_host::Host;
 use service_registry::{Catalogue, MirrorCursor, Program, Registry, SPACE, Snapshot};
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -21,12 +21,8 @@ pub(crate) struct State {
     /// What this node has heard of the registry.
     pub(crate) catalogue: Arc<Catalogue>,
     pub(crate) waiters: Arc<Waiters>,
-    /// Where checks were that somebody reported lately: most report again and again.
-    places: Arc<Mutex<HashMap<String, Place>>>,
+    pub(crate) retries: Arc<RetryQueues>,
 }
-
-/// So many places are remembered; then all are looked for anew.
-const PLACES_MAX: usize = 100_000;
 
 /// How long a lookup waits for the catalogue to show a new registration before it lists the whole registry.
 const CATALOGUE_WAIT_MAX: Duration = Duration::from_millis(200);
@@ -46,24 +42,7 @@ impl State {
             registry,
             catalogue: Arc::default(),
             waiters: Arc::default(),
-            places: Arc::default(),
-        }
-    }
-
-    /// Where a check was when it was reported last.
-    pub(crate) fn place(&self, check: &str) -> Option<Place> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner).get(check).cloned()
-    }
-
-    /// Remembers where a check is, or that it is not known any more.
-    pub(crate) fn found(&self, check: &str, place: Option<Place>) {
-        let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
-        if places.len() >= PLACES_MAX {
-            places.clear();
-        }
-        match place {
-            Some(place) => drop(places.insert(check.to_owned(), place)),
-            None => drop(places.remove(check)),
+            retries: Arc::default(),
         }
     }
 
@@ -81,7 +60,7 @@ impl State {
     pub(crate) async fn known(&self, of: Of<'_>) -> Result<Snapshot, Error> {
         match of {
             Of::All => self.registry.snapshot().await,
-            Of::Service(service) => Ok(self.beside_machines(self.registry.programs(service).await?)),
+            Of::Service(service) => self.registry.service_snapshot(service).await,
         }
     }
 
@@ -131,14 +110,15 @@ impl State {
         tell: impl Fn(&Snapshot) -> Result<Value, Refusal>,
     ) -> Result<Indexed, Refusal> {
         let waits = asked.waits()?;
-        let is_stale = asked.says("stale") && self.catalogue.is_known();
+        // The catalogue does not know its lag, so a bound on it needs the cluster.
+        let is_stale = asked.says("stale") && asked.max_stale()?.is_none() && self.catalogue.is_known();
         let (mut changes, mut cursor) = (self.catalogue.changes(), MirrorCursor::default());
         loop {
             let count = *changes.borrow_and_update();
             let known = if is_stale { self.heard(of)? } else { self.known(of).await? };
             let value = tell(&known)?;
             let Some(waiting) = waits.filter(|waiting| waiting.knows(&value)) else {
-                return Ok(Indexed::new(index_of(&value, count), value));
+                return Ok(Indexed::new(index_of(&value, count_after(waits, count)), value));
             };
             loop {
                 match timeout_at(waiting.until, changes.changed()).await {

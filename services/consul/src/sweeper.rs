@@ -5,8 +5,9 @@
 //! linearizable reads of its check.
 
 use crate::answer::Refusal;
+use crate::locks::{EndedSession, release_orphans};
 use crate::session_checks::{SessionCheck, is_healthy};
-use crate::sessions::{self, SESSIONS, Session};
+use crate::session_record::{self, SESSIONS, Session};
 use crate::state::State;
 use client::{Change, ChangeKind, Client, Watched};
 use service_registry::{CheckId, MirrorCursor};
@@ -67,7 +68,7 @@ async fn sweep_from_listing(state: &State, keys: &Client) -> Result<(), Refusal>
             let id = String::from_utf8_lossy(&key[SESSIONS.len()..]);
             if kind == ChangeKind::Delete {
                 dependents.remove(&id);
-                sessions::release_all(keys, &id).await?;
+                EndedSession::new(keys, &id).release_all().await?;
             } else if let Some(session) = value.and_then(|value| serde_json::from_slice(&value).ok()) {
                 suspects.extend(dependents.insert(&id, &session).into_iter().map(|check| (check, None)));
             }
@@ -78,11 +79,11 @@ async fn sweep_from_listing(state: &State, keys: &Client) -> Result<(), Refusal>
 /// Lists and counts the sessions, and releases the keys of those that have ended.
 async fn list(keys: &Client) -> Result<(Dependents, u32), Refusal> {
     let (mut dependents, mut alive) = (Dependents::default(), BTreeSet::new());
-    for (id, session, _) in sessions::all(keys).await? {
+    for (id, session, _) in session_record::all(keys).await? {
         dependents.insert(&id, &session);
         alive.insert(id);
     }
-    sessions::release_orphans(keys, &alive).await?;
+    release_orphans(keys, &alive).await?;
     Ok((dependents, u32::try_from(alive.len()).unwrap_or(u32::MAX)))
 }
 
@@ -108,7 +109,7 @@ async fn end_failed(
             if !reading.guard(keys.transaction().delete(format!("{SESSIONS}{id}"))).commit().await?.held {
                 break;
             }
-            sessions::release_all(keys, id).await?;
+            EndedSession::new(keys, id).release_all().await?;
         }
     }
     Ok(())

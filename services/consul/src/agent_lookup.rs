@@ -1,0 +1,151 @@
+//! Finds the service or check that a caller of the agent means by an ID.
+//!
+//! Several machines may use the same ID. The first one's instance has that name in the registry; a further one's is
+//! `ID@flotilla@ADDRESS`, and all are marked as shared. An ID means the caller's own entry or, unless it is shared, that of
+//! another machine.
+
+use crate::caller::Caller;
+use crate::place::Place;
+use crate::rows::{NODE, id_of, instance_at, is_maintenance, node_of};
+use crate::state::{Of, State};
+use client::Error;
+use service_registry::{Catalogue, CheckId, Checked, Program, Snapshot};
+use std::collections::BTreeSet;
+
+/// The field that marks an instance whose ID several machines have registered.
+pub(crate) const SHARED: &str = "Shared";
+
+/// Where a check is.
+#[derive(Clone, Debug)]
+pub(crate) struct FoundCheck {
+    pub(crate) place: Place,
+    /// The node that a session names for it.
+    pub(crate) node: String,
+    pub(crate) is_own: bool,
+    /// Whether clients report its status.
+    pub(crate) has_ttl: bool,
+    /// `None` for a node check.
+    service_id: Option<String>,
+}
+
+/// The instances that the agent shows to `caller`. Of those with the same ID, the one that the caller means is last.
+pub(crate) fn visible<'a>(programs: &'a [Program], caller: &Caller) -> Vec<&'a Program> {
+    let is_visible = |program: &&Program| [NODE, &caller.node].contains(&node_of(program));
+    let mut visible: Vec<&Program> = programs.iter().filter(is_visible).collect();
+    visible.sort_by_key(|program| (caller.owns(&program.more), program.instance.instance != id_of(program)));
+    visible
+}
+
+/// The instances with this ID that the agent shows to `caller`, from a catalogue that may be old.
+pub(crate) fn cached_services(catalogue: &Catalogue, caller: &Caller, id: &str) -> Vec<Program> {
+    let named = names(caller, id).map(|name| catalogue.instances_named(&name).programs).concat();
+    visible(&named, caller).into_iter().filter(|program| id_of(program) == id).cloned().collect()
+}
+
+/// The service with this ID, as the cluster has it.
+pub(crate) async fn find_service(state: &State, caller: &Caller, id: &str) -> Result<Option<Program>, Error> {
+    let choose = |programs: &[Program]| meant(programs, caller, |program| id_of(program) == id).cloned();
+    if let Some(cached) =
+        state.await_cached(|catalogue| choose(&cached_services(catalogue, caller, id))).await
+        && let Some(found) = choose(&read_instances(state, caller, &cached.instance.service, id).await?)
+    {
+        return Ok(Some(found));
+    }
+    Ok(choose(&state.known(Of::All).await?.programs))
+}
+
+/// The check with this ID in a catalogue that may be old.
+pub(crate) fn cached_check(catalogue: &Catalogue, caller: &Caller, id: &str) -> Option<FoundCheck> {
+    choose_check(&catalogue.with_check_named(id), caller, id)
+}
+
+/// The check with this ID, as the cluster has it.
+pub(crate) async fn find_check(
+    state: &State,
+    caller: &Caller,
+    id: &str,
+) -> Result<Option<FoundCheck>, Error> {
+    if let Some(cached) = state.await_cached(|catalogue| cached_check(catalogue, caller, id)).await
+        && let Some(found) = confirm(state, caller, id, cached).await?
+    {
+        return Ok(Some(found));
+    }
+    Ok(choose_check(&state.known(Of::All).await?, caller, id))
+}
+
+/// Reads from the cluster a check that the catalogue has. The caller may have registered its own instance since.
+async fn confirm(
+    state: &State,
+    caller: &Caller,
+    id: &str,
+    cached: FoundCheck,
+) -> Result<Option<FoundCheck>, Error> {
+    if let (Some(service), Some(service_id)) = (&cached.place.service, &cached.service_id) {
+        let programs = read_instances(state, caller, service, service_id).await?;
+        return Ok(choose_check(&Snapshot { programs, ..Snapshot::default() }, caller, id));
+    }
+    let found = state.registry.check_state(&CheckId::new(cached.place.subject(), id)).await?;
+    Ok(found
+        .check()
+        .map(|check| FoundCheck { has_ttl: check.ttl_ms.is_some() && !is_maintenance(id), ..cached }))
+}
+
+/// The names that an instance with this ID may have in the registry.
+fn names(caller: &Caller, id: &str) -> [String; 2] {
+    [id.to_owned(), instance_at(&caller.node, id)]
+}
+
+async fn read_instances(
+    state: &State,
+    caller: &Caller,
+    service: &str,
+    id: &str,
+) -> Result<Vec<Program>, Error> {
+    let mut programs = Vec::new();
+    for name in names(caller, id) {
+        programs.extend(state.registry.program(service, &name).await?);
+    }
+    Ok(programs)
+}
+
+/// The instance that the caller means among those that `matches` accepts.
+fn meant<'a>(
+    programs: &'a [Program],
+    caller: &Caller,
+    matches: impl Fn(&Program) -> bool,
+) -> Option<&'a Program> {
+    let is_addressable = |program: &Program| caller.owns(&program.more) || !program.more.contains_key(SHARED);
+    visible(programs, caller).into_iter().rfind(|program| matches(program) && is_addressable(program))
+}
+
+/// The machines whose checks the agent shows to `caller`: its own, and the one that earlier releases used for all.
+pub(crate) fn node_checks_of<'a>(
+    known: &'a Snapshot,
+    caller: &Caller,
+) -> Vec<(&'a str, &'a str, &'a Checked)> {
+    let machines = BTreeSet::from([NODE, &caller.node])
+        .into_iter()
+        .filter_map(|name| known.machines.get_key_value(name));
+    let checks = machines.flat_map(|(name, machine)| {
+        machine.checks.iter().map(move |(id, checked)| (&**name, &**id, checked))
+    });
+    checks.filter(|(_, _, checked)| caller.owns(&checked.more)).collect()
+}
+
+fn choose_check(known: &Snapshot, caller: &Caller, id: &str) -> Option<FoundCheck> {
+    let has_ttl = |checked: &Checked| checked.check.ttl_ms.is_some() && !is_maintenance(id);
+    if let Some((machine, _, checked)) =
+        node_checks_of(known, caller).into_iter().rfind(|check| check.1 == id)
+    {
+        let (place, node) = (Place { service: None, of: machine.to_owned() }, machine.to_owned());
+        return Some(FoundCheck { place, node, is_own: true, has_ttl: has_ttl(checked), service_id: None });
+    }
+    let program = meant(&known.programs, caller, |program| program.checks.contains_key(id))?;
+    Some(FoundCheck {
+        place: Place::of(program),
+        node: node_of(program).to_owned(),
+        is_own: caller.owns(&program.more),
+        has_ttl: has_ttl(&program.checks[id]),
+        service_id: Some(id_of(program).to_owned()),
+    })
+}

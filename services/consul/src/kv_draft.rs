@@ -1,0 +1,173 @@
+//! The keys as a transaction of Consul's sees them: what it has read from the cluster, with its own changes on top.
+
+use crate::answer::Refusal;
+use crate::entry::{About, Entry, REMOVALS, entry, key_of, list};
+use crate::locks::{delay_key, held_key, is_delay_over};
+use crate::session_record::{Terms, find, session_key};
+use axum::http::StatusCode;
+use bytes::Bytes;
+use client::{Client, Expect, Transaction, Value};
+use std::collections::BTreeMap;
+
+/// Every new key changes this one. The store has no conditions on ranges, so a transaction that lists a tree depends on it instead.
+const CREATIONS: &str = "{consul}/creations";
+
+/// The most keys that one transaction may read or write, which keeps it within the store's 1,024 conditions and actions.
+const KEYS_MAX: usize = 500;
+
+/// See the module.
+pub(crate) struct Draft<'a> {
+    keys: &'a Client,
+    slots: BTreeMap<String, Slot>,
+    /// The terms of the live sessions that were read.
+    sessions: BTreeMap<String, Terms>,
+    /// Conditions on what was read beside `slots`, by the store's keys.
+    conditions: BTreeMap<String, Expect>,
+}
+
+struct Slot {
+    stored: Option<Entry>,
+    /// Equal to `stored` until an operation changes it; then `None` or [unstored](Entry::unstored).
+    current: Option<Entry>,
+}
+
+impl<'a> Draft<'a> {
+    pub(crate) fn new(keys: &'a Client) -> Self {
+        Self { keys, slots: BTreeMap::new(), sessions: BTreeMap::new(), conditions: BTreeMap::new() }
+    }
+
+    pub(crate) fn keys(&self) -> &'a Client {
+        self.keys
+    }
+
+    pub(crate) async fn get(&mut self, key: &str) -> Result<Option<Entry>, Refusal> {
+        if !self.slots.contains_key(key) {
+            self.add(key.to_owned(), entry(self.keys, key).await?)?;
+        }
+        Ok(self.slots[key].current.clone())
+    }
+
+    /// All keys that start with `prefix`.
+    pub(crate) async fn tree(&mut self, prefix: &str) -> Result<Vec<(String, Entry)>, Refusal> {
+        self.read_guarded(CREATIONS.to_owned()).await?;
+        for (key, entry) in list(self.keys, prefix, KEYS_MAX + 1).await? {
+            self.add(key, Some(entry))?;
+        }
+        let below = self.slots.iter().filter(|(key, _)| key.starts_with(prefix));
+        Ok(below.filter_map(|(key, slot)| Some((key.clone(), slot.current.clone()?))).collect())
+    }
+
+    fn add(&mut self, key: String, stored: Option<Entry>) -> Result<(), Refusal> {
+        self.slots.entry(key).or_insert_with(|| Slot { current: stored.clone(), stored });
+        if self.slots.len() > KEYS_MAX {
+            let why = format!("a transaction reads or writes at most {KEYS_MAX} keys, its trees included");
+            return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, why));
+        }
+        Ok(())
+    }
+
+    /// Sets a key that was read. As in Consul, a write that changes nothing keeps the key's index.
+    pub(crate) fn put(&mut self, key: &str, about: About, value: Bytes) -> Entry {
+        let current = &mut self.slot(key).current;
+        let is_same = |old: &Entry| {
+            old.value == value && About { created: old.created(), ..old.about.clone() } == about
+        };
+        let kept = current.take().filter(is_same);
+        current.insert(kept.unwrap_or_else(|| Entry::unstored(about, value))).clone()
+    }
+
+    /// Deletes a key that was read.
+    pub(crate) fn delete(&mut self, key: &str) {
+        self.slot(key).current = None;
+    }
+
+    fn slot(&mut self, key: &str) -> &mut Slot {
+        self.slots.get_mut(key).expect("an operation reads a key before it changes it")
+    }
+
+    /// Whether a session is alive. If so, the commit depends on that.
+    pub(crate) async fn has_session(&mut self, id: &str) -> Result<bool, Refusal> {
+        if !self.sessions.contains_key(id) {
+            let Some((session, _)) = find(self.keys, id).await? else { return Ok(false) };
+            self.sessions.insert(id.to_owned(), session.terms);
+            self.conditions.insert(session_key(id), Expect::Present);
+        }
+        Ok(true)
+    }
+
+    /// Whether a key is in its lock delay.
+    pub(crate) async fn is_delayed(&mut self, key: &str) -> Result<bool, Refusal> {
+        let Some(delay) = self.read_guarded(delay_key(key)).await? else { return Ok(false) };
+        Ok(!is_delay_over(self.keys, &delay.bytes).await?)
+    }
+
+    async fn read_guarded(&mut self, at: String) -> Result<Option<Value>, Refusal> {
+        let found = self.keys.get(&at).await?;
+        self.conditions.entry(at).or_insert_with(|| Value::unchanged(found.as_ref()));
+        Ok(found)
+    }
+
+    /// The transaction that confirms that all reads are true of one moment; `None` for a single read.
+    pub(crate) fn validation(&self) -> Option<Transaction> {
+        (self.slots.len() + self.conditions.len() > 1).then(|| self.guarded())
+    }
+
+    fn guarded(&self) -> Transaction {
+        let slots =
+            self.slots.iter().map(|(key, slot)| (key_of(key), Entry::unchanged(slot.stored.as_ref())));
+        let conditions = slots.chain(self.conditions.clone());
+        conditions.fold(self.keys.transaction(), |transaction, (at, expect)| transaction.when(at, expect))
+    }
+
+    /// The transaction that stores the changes, or the [validation](Self::validation) if there are none.
+    pub(crate) fn commit(&self) -> Option<Transaction> {
+        let changed: Vec<_> = self.slots.iter().filter(|(_, slot)| slot.current != slot.stored).collect();
+        if changed.is_empty() {
+            return self.validation();
+        }
+        let mut write =
+            changed.iter().fold(self.guarded(), |write, (key, slot)| self.store(write, key, slot));
+        if changed.iter().any(|(_, slot)| slot.stored.is_none()) {
+            write = write.put(CREATIONS, "");
+        }
+        if changed.iter().any(|(_, slot)| slot.current.is_none()) {
+            write = write.put(REMOVALS, "");
+        }
+        Some(write)
+    }
+
+    fn store(&self, mut write: Transaction, key: &str, Slot { stored, current }: &Slot) -> Transaction {
+        let [before, after] = [stored, current].map(|entry| entry.as_ref()?.about.session.as_deref());
+        if let Some(id) = before.filter(|_| before != after) {
+            write = write.delete(held_key(id, key));
+        }
+        if let Some(id) = after.filter(|_| before != after) {
+            let terms = serde_json::to_vec(&self.sessions[id]).expect("numbers are always JSON");
+            write = write.put(held_key(id, key), terms);
+        }
+        match current {
+            Some(entry) => write.put(key_of(key), entry.about.with(&entry.value)),
+            None => write.delete(key_of(key)),
+        }
+    }
+
+    /// The index that the commit gave to `key`; 0 if it did not change the key.
+    ///
+    /// The store does not report it, so this reads the key again. If another write was faster, the result is a lower bound. It is
+    /// stale like the true index, so a `cas` with it fails as it must.
+    pub(crate) async fn committed_index(&self, key: &str) -> u64 {
+        let Some(slot) = self.slots.get(key).filter(|slot| slot.current != slot.stored) else { return 0 };
+        let (version, revision) = slot.stored.as_ref().map_or((0, 0), |old| (old.version.0, old.revision.0));
+        let is_ours = |found: &Entry| {
+            let is_equal = |ours: &Entry| ours.about == found.about && ours.value == found.value;
+            found.version.0 == version + 1 && slot.current.as_ref().is_some_and(is_equal)
+        };
+        match entry(self.keys, key).await {
+            Ok(found) => found.filter(is_ours).map_or(revision + 1, |found| found.revision.0),
+            Err(refusal) => {
+                tracing::debug!(key, %refusal, "a committed transaction reports a lower bound for this key's index");
+                revision + 1
+            }
+        }
+    }
+}

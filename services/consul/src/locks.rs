@@ -1,0 +1,112 @@
+//! What happens to the keys of a session that has ended: their release, and the lock delay that follows.
+//!
+//! Each locked key names its session and is listed under the session's id. The sweeper releases them all once the session has
+//! ended; a request that needs one of them earlier releases it by itself.
+
+use crate::answer::Refusal;
+use crate::entry::{About, Entry, done, entry, key_of, removing};
+use crate::session_record::{Terms, find};
+use client::{Client, Range};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// A key for each that a session holds, below its id, with the session's [`Terms`].
+const HELD: &str = "{consul}/held/";
+
+/// A key for each that is in its lock delay. The value is the delay's end in cluster time, in decimal ms. The key's own TTL only
+/// cleans up, as it can be a second late.
+const DELAYS: &str = "{consul}/delays/";
+
+pub(crate) fn held_key(id: &str, key: &str) -> String {
+    format!("{HELD}{id}/{key}")
+}
+
+pub(crate) fn delay_key(key: &str) -> String {
+    format!("{DELAYS}{key}")
+}
+
+/// Whether the lock delay with this stored value is over.
+pub(crate) async fn is_delay_over(keys: &Client, stored: &[u8]) -> Result<bool, Refusal> {
+    // Older releases store no end: their delays last as long as the key.
+    let Some(end_ms) = str::from_utf8(stored).ok().and_then(|text| text.parse::<u64>().ok()) else {
+        return Ok(false);
+    };
+    let now = keys.time().await?;
+    let left_ms = end_ms.saturating_sub(now.earliest_ms());
+    // Both readings of the clock have an error. A delay that may be over within it is waited out, so that one of 1 ms refuses no
+    // request.
+    let error_ms = 2 * (now.latest_ms() - now.earliest_ms()) + 1;
+    if (1..=error_ms).contains(&left_ms) {
+        sleep(Duration::from_millis(left_ms + 1)).await;
+        return Ok(keys.time().await?.has_passed(end_ms));
+    }
+    Ok(now.has_passed(end_ms))
+}
+
+/// A session that is known to have ended.
+pub(crate) struct EndedSession<'a> {
+    keys: &'a Client,
+    id: &'a str,
+    /// A cluster time after the end, from which all of the session's lock delays count; read when the first needs it.
+    ended_ms: Option<u64>,
+}
+
+impl<'a> EndedSession<'a> {
+    pub(crate) fn new(keys: &'a Client, id: &'a str) -> Self {
+        Self { keys, id, ended_ms: None }
+    }
+
+    /// Releases all of its keys.
+    pub(crate) async fn release_all(mut self) -> Result<(), Refusal> {
+        let prefix = held_key(self.id, "");
+        for record in self.keys.scan(Range::prefix(&prefix)).collect(usize::MAX).await? {
+            self.release(&String::from_utf8_lossy(&record.key[prefix.len()..])).await?;
+        }
+        Ok(())
+    }
+
+    /// Releases or deletes `key` if the session still holds it, and starts the lock delay.
+    pub(crate) async fn release(&mut self, key: &str) -> Result<(), Refusal> {
+        let (keys, at, held) = (self.keys, key_of(key), held_key(self.id, key));
+        loop {
+            let Some(record) = keys.get(&held).await? else { return Ok(()) };
+            let Terms { deletes, delay_ms } = serde_json::from_slice(&record.bytes)
+                .map_err(|error| Refusal::failed(format!("what becomes of {key} is not known: {error}")))?;
+            let found = entry(keys, key).await?;
+            let mut write = keys.transaction().when(&at, Entry::unchanged(found.as_ref())).delete(&held);
+            if let Some(entry) = found.filter(|entry| entry.about.session.as_deref() == Some(self.id)) {
+                let about = About { session: None, created: entry.created(), ..entry.about.clone() };
+                write = if deletes { removing(write, key) } else { write.put(&at, about.with(&entry.value)) };
+                if delay_ms > 0 {
+                    let end_ms = self.ended_ms().await? + delay_ms;
+                    write =
+                        write.put_for(delay_key(key), end_ms.to_string(), Duration::from_millis(delay_ms));
+                }
+            }
+            if done(write.commit().await, true)? {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn ended_ms(&mut self) -> Result<u64, Refusal> {
+        match self.ended_ms {
+            Some(ended_ms) => Ok(ended_ms),
+            None => Ok(*self.ended_ms.insert(self.keys.fresh_time().await?.latest_ms())),
+        }
+    }
+}
+
+/// Releases the keys of all sessions that have ended. Those in `alive` were just listed and are not read again.
+pub(crate) async fn release_orphans(keys: &Client, alive: &BTreeSet<String>) -> Result<(), Refusal> {
+    for record in keys.scan(Range::prefix(HELD)).collect(usize::MAX).await? {
+        let name = String::from_utf8_lossy(&record.key[HELD.len()..]).into_owned();
+        let Some((id, key)) = name.split_once('/') else { continue };
+        // One that began since the list was made is not on it.
+        if !alive.contains(id) && find(keys, id).await?.is_none() {
+            EndedSession::new(keys, id).release(key).await?;
+        }
+    }
+    Ok(())
+}

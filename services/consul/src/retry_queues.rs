@@ -1,0 +1,29 @@
+//! Queues for writes that have lost a race for a key.
+//!
+//! Every write of a key reads it first and commits if it is unchanged. If all that lose tried again at once, a busy key would cost
+//! attempts in proportion to the square of its writers, and some would starve. So each node retries one at a time, in FIFO order.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use tokio::sync::{Mutex, MutexGuard};
+
+/// Keys share this many queues. The endpoint's `connections_max` bounds their length.
+const QUEUES: usize = 64;
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct RetryQueues([Mutex<()>; QUEUES]);
+
+impl Default for RetryQueues {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| Mutex::new(())))
+    }
+}
+
+impl RetryQueues {
+    /// Waits for the turn to write `key`, which lasts until the guard is dropped.
+    pub(crate) async fn turn(&self, key: &str) -> MutexGuard<'_, ()> {
+        let mut hasher = DefaultHasher::new();
+        key.hash(&mut hasher);
+        self.0[hasher.finish() as usize % QUEUES].lock().await
+    }
+}

@@ -1,0 +1,130 @@
+//! A service as the agent's and the catalog's requests describe it.
+
+use crate::answer::Refusal;
+use crate::common_params::take_tenancy;
+use crate::fields::{Fields, is_empty};
+use crate::rows::TAGS;
+use serde_json::{Map, Value, json};
+use service_registry::{Registration, without_brackets};
+
+/// Consul's limit of a weight, which an SRV record must hold.
+const WEIGHT_MAX: u32 = u16::MAX as u32;
+
+/// The registration in `fields`, and what is stored beside it. The caller has taken the name, the ID and the checks; any field
+/// that is left over is refused. A service without an address gets `default_address`.
+pub(crate) fn registration_of(
+    mut fields: Fields,
+    default_address: &str,
+) -> Result<(Registration, Map<String, Value>), Refusal> {
+    let (address, tags) = (fields.text("Address")?, fields.texts("Tags")?);
+    let registration = Registration {
+        address: without_brackets(address.as_deref().unwrap_or(default_address)).to_owned(),
+        port: fields.port("Port")?,
+        tags: tags.iter().filter(|tag| !tag.is_empty()).cloned().collect(),
+        meta: fields.meta("Meta")?,
+        ttl_ms: 0,
+    };
+    let mut more: Map<String, Value> = [
+        ("Kind", json!(fields.text("Kind")?)),
+        ("SocketPath", json!(fields.text("SocketPath")?)),
+        ("EnableTagOverride", json!(fields.flag("EnableTagOverride")?)),
+        ("Proxy", json!(fields.map("Proxy")?)),
+        ("Locality", locality(&mut fields)?),
+        ("TaggedAddresses", tagged_addresses(&mut fields)?),
+        ("Weights", weights(&mut fields)?),
+    ]
+    .into_iter()
+    .filter(|(_, value)| !is_empty(value))
+    .map(|(name, value)| (name.to_owned(), value))
+    .collect();
+    if !tags.iter().eq(&registration.tags) {
+        more.insert(TAGS.to_owned(), json!(tags));
+    }
+    if let Some(mut connect) = fields.fields("Connect")? {
+        // An empty `SidecarService` asks for a sidecar with defaults.
+        if connect.any("SidecarService").is_some() || !connect.is_empty() {
+            return Err(Refusal::bad_request("flotilla has no service mesh: Connect cannot be used"));
+        }
+    }
+    take_tenancy(&mut fields)?;
+    fields.refuse_rest()?;
+    Ok((registration, more))
+}
+
+/// The `Locality` of a service or a node.
+pub(crate) fn locality(fields: &mut Fields) -> Result<Value, Refusal> {
+    let mut locality = fields.fields("Locality")?.unwrap_or_default();
+    let (region, zone) = (locality.text("Region")?, locality.text("Zone")?);
+    locality.refuse_rest()?;
+    Ok(json!({"Region": region.unwrap_or_default(), "Zone": zone.unwrap_or_default()}))
+}
+
+fn tagged_addresses(fields: &mut Fields) -> Result<Value, Refusal> {
+    let mut tagged = Map::new();
+    for (name, value) in fields.map("TaggedAddresses")? {
+        let mut entry = Fields::of(&name, value)?;
+        let (address, port) = (entry.text("Address")?.unwrap_or_default(), entry.port("Port")?);
+        entry.refuse_rest()?;
+        tagged.insert(name, json!({"Address": without_brackets(&address), "Port": port}));
+    }
+    Ok(tagged.into())
+}
+
+/// Go's client sends two zeros where a catalog entry has no weights; they count as empty.
+fn weights(fields: &mut Fields) -> Result<Value, Refusal> {
+    let mut weights = fields.fields("Weights")?.unwrap_or_default();
+    let (passing, warning) = (weights.count("Passing")?, weights.count("Warning")?);
+    weights.refuse_rest()?;
+    if (passing == 0 && warning > 0) || passing.max(warning) > WEIGHT_MAX {
+        let rule = format!("Passing must be 1 to {WEIGHT_MAX}, and Warning at most {WEIGHT_MAX}");
+        return Err(Refusal::bad_request(format!("Invalid Weights: {rule}")));
+    }
+    Ok(json!({"Passing": passing, "Warning": warning}))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(body: Value) -> Result<(Registration, Map<String, Value>), Refusal> {
+        registration_of(Fields::of("body", body)?, "10.0.0.1")
+    }
+
+    /// The zero values that Go's and Java's clients send for unused fields store nothing.
+    #[test]
+    fn default_values_are_accepted() {
+        let (registration, more) = parse(json!({
+            "Kind": "", "Tags": null, "Address": "", "Weights": {"Passing": 0, "Warning": 0}, "Ports": [],
+            "EnableTagOverride": false, "Proxy": {"Mode": "", "MeshGateway": {}}, "Connect": {"Native": false},
+            "Namespace": "default", "PeerName": "", "Locality": null,
+        }))
+        .unwrap();
+        assert_eq!((&*registration.address, more), ("10.0.0.1", Map::new()));
+    }
+
+    /// Tags keep their order and their spaces, and nested fields get Consul's spelling.
+    #[test]
+    fn fields_are_stored_as_consul_returns_them() {
+        let tags = json!(["z", "rule=Host(`a`) && Path(`/b`)", "z"]);
+        let (registration, more) =
+            parse(json!({"tags": tags, "address": "[fd00::1]", "weights": {"passing": 3}})).unwrap();
+        assert_eq!((&*registration.address, registration.tags.len()), ("fd00::1", 2));
+        assert_eq!(json!(more), json!({"Tags": tags, "Weights": {"Passing": 3, "Warning": 0}}));
+    }
+
+    /// A field that cannot be honoured is refused by its name.
+    #[test]
+    fn other_fields_are_refused() {
+        for (body, name) in [
+            (json!({"Connect": {"SidecarService": {}}}), "Connect"),
+            (json!({"Connect": {"Native": true}}), "Connect"),
+            (json!({"Namespace": "team"}), "Namespace"),
+            (json!({"Ports": [{"Name": "a", "Port": 1}]}), "Ports"),
+            (json!({"Weights": {"Warning": 1}}), "Weights"),
+            (json!({"TaggedAddresses": {"lan": {"Adress": "a"}}}), "Adress"),
+        ] {
+            let refusal = parse(body).unwrap_err().to_string();
+            assert!(refusal.contains(name), "{refusal}");
+        }
+    }
+}

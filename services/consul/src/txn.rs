@@ -1,0 +1,110 @@
+//! `/v1/txn`: several operations on keys, all or none. Operations on nodes, services and checks are refused.
+
+use crate::answer::{Refusal, read_headers};
+use crate::common_params::take_tenancy;
+use crate::fields::Fields;
+use crate::kv_ops::{OpError, OpResult, Operation, TxnOutcome, Verb, execute};
+use crate::state::State;
+use axum::body::Bytes;
+use axum::extract::{DefaultBodyLimit, State as Given};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::put;
+use axum::{Json, Router};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use client::Revision;
+use serde_json::{Value, json};
+
+/// Consul's limits for one transaction.
+const OPERATIONS_MAX: usize = 128;
+const BODY_BYTES_MAX: usize = 512 << 10;
+
+pub(crate) fn routes() -> Router<State> {
+    Router::new().route("/v1/txn", put(apply)).layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+}
+
+async fn apply(Given(state): Given<State>, body: Bytes) -> Result<Response, Refusal> {
+    let (operations, keys) = (parse(&body)?, state.keys());
+    let TxnOutcome { results, errors, draft } = execute(&keys, &state.retries, &operations).await?;
+    if !errors.is_empty() {
+        let errors = errors.into_iter().map(|(position, OpError::Conflict(why) | OpError::Invalid(why))| {
+            json!({"OpIndex": position, "What": why})
+        });
+        let reply = json!({"Results": null, "Errors": Vec::from_iter(errors)});
+        return Ok((StatusCode::CONFLICT, read_headers(true), Json(reply)).into_response());
+    }
+    let mut rows = Vec::with_capacity(results.len());
+    for OpResult { key, mut entry } in results {
+        if entry.is_unstored() {
+            entry.revision = Revision(draft.committed_index(&key).await);
+        }
+        rows.push(json!({"KV": entry.row(&key)}));
+    }
+    Ok((read_headers(true), Json(json!({"Results": rows, "Errors": null}))).into_response())
+}
+
+fn parse(body: &[u8]) -> Result<Vec<Operation>, Refusal> {
+    let operations: Vec<Value> = serde_json::from_slice(body).map_err(malformed)?;
+    if operations.len() > OPERATIONS_MAX {
+        let why =
+            format!("Transaction contains too many operations ({} > {OPERATIONS_MAX})", operations.len());
+        return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, why));
+    }
+    operations.into_iter().map(operation).collect()
+}
+
+fn operation(value: Value) -> Result<Operation, Refusal> {
+    let mut outer = Fields::of("an operation", value)?;
+    let fields = outer.fields("kv")?;
+    outer.refuse_rest()?;
+    let mut fields = fields.ok_or_else(|| malformed("an operation needs the field KV"))?;
+    let verb: Verb = serde_json::from_value(json!(fields.text("verb")?.unwrap_or_default()))
+        .map_err(|error| malformed(format!("Verb: {error}")))?;
+    let value = STANDARD.decode(fields.text("value")?.unwrap_or_default());
+    let operation = Operation {
+        verb,
+        key: fields.text("key")?.unwrap_or_default(),
+        value: value.map_err(|error| malformed(format!("Value must be base64: {error}")))?.into(),
+        flags: number(&mut fields, "flags")?,
+        index: number(&mut fields, "index")?,
+        session: fields.text("session")?.unwrap_or_default(),
+    };
+    take_tenancy(&mut fields)?;
+    fields.refuse_rest()?;
+    Ok(operation)
+}
+
+fn number(fields: &mut Fields, name: &str) -> Result<u64, Refusal> {
+    let number = fields.any(name).map_or(Some(0), |value| value.as_u64());
+    number.ok_or_else(|| malformed(format!("{name} must be an unsigned integer")))
+}
+
+fn malformed(why: impl std::fmt::Display) -> Refusal {
+    Refusal::bad_request(format!("Failed to parse body: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An operation as Go's client sends it, with every field, is accepted; what cannot be applied is refused by name.
+    #[test]
+    fn operations_are_read_or_refused_by_name() {
+        let parse = |body: Value| parse(body.to_string().as_bytes());
+        let kv =
+            json!({"Verb": "delete-cas", "Key": "k", "Value": null, "Flags": 0, "Index": 7, "Session": ""});
+        let read = parse(json!([{"KV": kv, "Node": null, "Service": null, "Check": null}])).unwrap();
+        assert_eq!((read[0].verb, read[0].index), (Verb::DeleteCas, 7));
+        for (name, body) in [
+            ("node", json!([{"Node": {"Verb": "set"}}])),
+            ("verb", json!([{"KV": {"Verb": "append", "Key": "k"}}])),
+            ("value", json!([{"KV": {"Verb": "set", "Key": "k", "Value": "!"}}])),
+            ("index", json!([{"KV": {"Verb": "cas", "Key": "k", "Index": "7"}}])),
+            ("partition", json!([{"KV": {"Verb": "get", "Key": "k", "Partition": "p"}}])),
+            ("too many", json!(vec![json!({"KV": kv}); OPERATIONS_MAX + 1])),
+        ] {
+            assert!(parse(body).unwrap_err().to_string().to_lowercase().contains(name), "{name}");
+        }
+    }
+}
