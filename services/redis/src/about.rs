@@ -1,20 +1,26 @@
 //! What callers ask of the server, and say of themselves.
 
 use crate::caller::Caller;
+use crate::client_command::{self, set_name};
 use crate::keys::DATABASES;
+use crate::listening;
+use crate::node::Node;
 use crate::reply::Reply;
 use crate::request::{integer, is};
 use crate::scan::check_pattern;
+use crate::script::REDIS_VERSION as VERSION;
+use crate::script_host::ScriptHost;
 use crate::stop::{Done, Stop, refused, syntax};
 use crate::store::error_text;
-use crate::table::{COMMANDS, Effect, Entry, find};
+use crate::table::{COMMANDS, Effect, Entry, find, takes};
 use bytes::Bytes;
+use futures_util::FutureExt;
 use service_bus::matches;
 use std::fmt::Write;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The version of Redis' that this answers like: callers decide by it what they may ask.
-const VERSION: &str = "7.0.15";
+const DEFAULT_USER: &[u8] = b"default";
 
 /// What this module answers, and the caller: commands that are not about one key's data.
 const OTHERS: &[&str] = &[
@@ -27,6 +33,8 @@ const OTHERS: &[&str] = &[
     "dbsize",
     "discard",
     "echo",
+    "evalsha",
+    "evalsha_ro",
     "exec",
     "flushall",
     "flushdb",
@@ -77,8 +85,26 @@ const SETTINGS: [(&str, &str); 12] = [
     ("timeout", "0"),
 ];
 
+const SETTINGS_ARE_FIXED: &str =
+    "ERR settings are those of flotilla's nodes: see `flotilla server --sample-config`";
+
 pub(crate) fn is_known(name: &[u8]) -> bool {
     OTHERS.iter().any(|known| is(name, known))
+}
+
+/// Whether one of [`OTHERS`], in lower case, takes so many words, its name among them.
+pub(crate) fn takes_count(name: &str, count: usize) -> bool {
+    let arity = match name {
+        "bgrewriteaof" | "dbsize" | "discard" | "exec" | "lastsave" | "multi" | "randomkey" | "reset"
+        | "role" | "save" | "time" | "unwatch" => 1,
+        "echo" | "keys" | "select" => 2,
+        "publish" | "spublish" | "wait" => 3,
+        "auth" | "client" | "config" | "psubscribe" | "pubsub" | "scan" | "script" | "slowlog"
+        | "ssubscribe" | "subscribe" | "watch" => -2,
+        "evalsha" | "evalsha_ro" => -3,
+        _ => -1,
+    };
+    takes(arity, count)
 }
 
 pub(crate) fn unknown(command: &[Bytes]) -> Reply {
@@ -104,33 +130,20 @@ fn word(text: &'static str) -> Reply {
 }
 
 pub(crate) async fn answer(caller: &mut Caller, name: &str, command: &[Bytes]) -> Done {
+    if let Some(reply) = answer_for_node(&caller.node, name, command).await {
+        return reply;
+    }
     let arguments = &command[1..];
     match (name, arguments) {
-        ("ping", []) => Ok(Reply::Simple("PONG".into())),
-        ("ping" | "echo", [text]) => Ok(Reply::Bulk(text.clone())),
         ("hello", _) => hello(caller, arguments),
-        ("auth", [token] | [_, token]) if caller.pass.is_asked() => {
-            authenticate(caller, token)?;
-            Ok(Reply::OK)
-        }
-        ("auth", [_] | [_, _]) => refused(
+        ("auth", [_]) if !caller.pass.is_asked() => refused(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
              configuration is correct?",
         ),
-        ("client", [_, ..]) => client(caller, arguments),
-        ("command", _) => commands(arguments),
+        ("auth", [token]) => authenticate(caller, DEFAULT_USER, token).map(|()| Reply::OK),
+        ("auth", [user, token]) => authenticate(caller, user, token).map(|()| Reply::OK),
+        ("client", [subcommand, rest @ ..]) => client_command::execute(caller, subcommand, rest).await,
         ("config", [_, ..]) => config(caller, arguments),
-        ("info", _) => Ok(Reply::Text(info(caller, arguments).await)),
-        ("time", []) => {
-            let now = wall_ms(caller).await?;
-            Ok(Reply::Array(vec![
-                Reply::text((now / 1_000).to_string()),
-                Reply::text((now % 1_000 * 1_000).to_string()),
-            ]))
-        }
-        ("lastsave", []) => {
-            Ok(Reply::Integer(i64::try_from(wall_ms(caller).await? / 1_000).unwrap_or(i64::MAX)))
-        }
         // What was answered is on the disks of a majority already.
         ("save", []) => Ok(Reply::OK),
         ("bgsave", _) => Ok(Reply::Simple("Background saving started".into())),
@@ -142,27 +155,64 @@ pub(crate) async fn answer(caller: &mut Caller, name: &str, command: &[Bytes]) -
             Ok(Reply::Integer(majority.min(integer(count)?.max(majority))))
         }
         ("role", []) => Ok(Reply::Array(vec![word("master"), Reply::Integer(0), Reply::Array(Vec::new())])),
-        ("slowlog", [get, ..]) if is(get, "GET") => Ok(Reply::Array(Vec::new())),
-        ("slowlog", [length]) if is(length, "LEN") => Ok(Reply::Integer(0)),
-        ("slowlog", [reset]) if is(reset, "RESET") => Ok(Reply::OK),
-        ("lolwut", _) => Ok(Reply::Text(format!("flotilla, for callers of Redis ver. {VERSION}\n"))),
         _ if is_known(name.as_bytes()) => Ok(wrong_count(name.as_bytes())),
         _ => Ok(unknown(command)),
     }
 }
 
+/// Answers a command that needs no connection; `None` for any other, and for a wrong number of arguments.
+pub(crate) async fn answer_for_node(node: &Node, name: &str, command: &[Bytes]) -> Option<Done> {
+    let arguments = &command[1..];
+    Some(match (name, arguments) {
+        ("ping", []) => Ok(Reply::Simple("PONG".into())),
+        ("ping" | "echo", [text]) => Ok(Reply::Bulk(text.clone())),
+        ("command", _) => commands(arguments),
+        ("info", _) => Ok(Reply::Text(info(node, arguments).await)),
+        ("pubsub", _) => listening::about(&node.bus, arguments),
+        ("time", []) => wall_ms(node).await.map(|now| {
+            Reply::Array([now / 1_000, now % 1_000 * 1_000].map(|part| Reply::text(part.to_string())).into())
+        }),
+        ("lastsave", []) => {
+            wall_ms(node).await.map(|now| Reply::Integer(i64::try_from(now / 1_000).unwrap_or(i64::MAX)))
+        }
+        ("slowlog", [get, ..]) if is(get, "GET") => Ok(Reply::Array(Vec::new())),
+        ("slowlog", [length]) if is(length, "LEN") => Ok(Reply::Integer(0)),
+        ("slowlog", [reset]) if is(reset, "RESET") => Ok(Reply::OK),
+        ("lolwut", _) => Ok(Reply::Text(format!("flotilla, for callers of Redis ver. {VERSION}\n"))),
+        _ => return None,
+    })
+}
+
+/// Lets the node's scripts call the commands of [`answer_for_node`].
+pub(crate) fn serve_scripts(node: &Arc<Node>) {
+    let answer = async |node: Option<Arc<Node>>, command: Vec<Bytes>| {
+        let Some(node) = node else { return Reply::Error("CLUSTERDOWN this node is about to stop".into()) };
+        match answer_for_node(&node, &String::from_utf8_lossy(&command[0]).to_lowercase(), &command).await {
+            Some(Ok(reply)) => reply,
+            Some(Err(Stop::Refused(why))) => Reply::Error(why),
+            Some(Err(Stop::Missing)) | None => wrong_count(&command[0]),
+        }
+    };
+    // The node holds the host, which holds this.
+    let weak = Arc::downgrade(node);
+    ScriptHost::of(&node.host)
+        .set_node_commands(Arc::new(move |command| answer(weak.upgrade(), command).boxed()));
+}
+
 /// The time of day that the cluster agrees on.
-async fn wall_ms(caller: &Caller) -> Result<u64, Stop> {
-    match caller.node.host.time().await {
+async fn wall_ms(node: &Node) -> Result<u64, Stop> {
+    match node.host.time().await {
         Ok(time) => Ok(time.wall_ms()),
         Err(error) => refused(error_text(&error)),
     }
 }
 
-/// Takes a token where Redis takes a password; users have no names here.
-fn authenticate(caller: &Caller, token: &[u8]) -> Result<(), Stop> {
-    let is_right = caller.pass.is_asked()
-        && std::str::from_utf8(token).is_ok_and(|token| caller.pass.show(token).is_ok());
+/// Takes a token as the password of any user. Without tokens the default user has any password, as in a Redis that sets none.
+fn authenticate(caller: &Caller, user: &[u8], token: &[u8]) -> Result<(), Stop> {
+    let is_right = match caller.pass.is_asked() {
+        true => std::str::from_utf8(token).is_ok_and(|token| caller.pass.show(token).is_ok()),
+        false => user == DEFAULT_USER,
+    };
     match is_right {
         true => Ok(()),
         false => refused("WRONGPASS invalid username-password pair or user is disabled."),
@@ -184,8 +234,8 @@ fn hello(caller: &mut Caller, arguments: &[Bytes]) -> Done {
     loop {
         rest = match rest {
             [] => break,
-            [word, _, token, rest @ ..] if is(word, "AUTH") => {
-                authenticate(caller, token)?;
+            [word, user, token, rest @ ..] if is(word, "AUTH") => {
+                authenticate(caller, user, token)?;
                 rest
             }
             [word, given, rest @ ..] if is(word, "SETNAME") => {
@@ -217,118 +267,6 @@ fn hello(caller: &mut Caller, arguments: &[Bytes]) -> Done {
     ]))
 }
 
-fn set_name(caller: &Caller, name: &[u8]) -> Done {
-    let text = plain(name, "Client names")?;
-    caller.registered.client.known().name = text;
-    Ok(Reply::OK)
-}
-
-/// Text that can stand in a list of connections.
-fn plain(text: &[u8], what: &str) -> Result<String, crate::stop::Stop> {
-    match text.iter().all(|byte| (b'!'..=b'~').contains(byte)) {
-        true => Ok(String::from_utf8_lossy(text).into_owned()),
-        false => refused(format!("ERR {what} cannot contain spaces, newlines or special characters.")),
-    }
-}
-
-fn client(caller: &mut Caller, arguments: &[Bytes]) -> Done {
-    let own = caller.registered.client.clone();
-    let (what, rest) = (&arguments[0], &arguments[1..]);
-    match rest {
-        [] if is(what, "ID") => Ok(Reply::Integer(i64::try_from(own.id).unwrap_or(i64::MAX))),
-        [] if is(what, "GETNAME") => {
-            let name = own.known().name.clone();
-            Ok(if name.is_empty() { Reply::Nothing } else { Reply::text(name) })
-        }
-        [name] if is(what, "SETNAME") => set_name(caller, name),
-        [what, value] if is(&arguments[0], "SETINFO") => {
-            match () {
-                () if is(what, "LIB-NAME") => own.known().library = plain(value, "lib-name")?,
-                () if is(what, "LIB-VER") => own.known().library_version = plain(value, "lib-ver")?,
-                () => {
-                    let what = String::from_utf8_lossy(what);
-                    return refused(format!("ERR Unrecognized option '{what}'"));
-                }
-            }
-            Ok(Reply::OK)
-        }
-        [] if is(what, "INFO") => Ok(Reply::Text(own.line() + "\n")),
-        _ if is(what, "LIST") => {
-            let wanted = |client: &crate::clients::Client| match rest {
-                [word, ids @ ..] if is(word, "ID") => {
-                    ids.iter().any(|id| &**id == client.id.to_string().as_bytes())
-                }
-                [word, kind] if is(word, "TYPE") => {
-                    let is_subscriber = client.known().channels != (0, 0);
-                    is(kind, if is_subscriber { "pubsub" } else { "normal" })
-                }
-                _ => true,
-            };
-            let kinds = ["normal", "master", "replica", "pubsub"];
-            if let [word, kind] = rest
-                && is(word, "TYPE")
-                && !kinds.iter().any(|known| is(kind, known))
-            {
-                return refused(format!("ERR Unknown client type '{}'", String::from_utf8_lossy(kind)));
-            }
-            let all = caller.node.clients.all();
-            let lines = all.iter().filter(|client| wanted(client)).map(|client| client.line() + "\n");
-            Ok(Reply::Text(lines.collect()))
-        }
-        _ if is(what, "KILL") => kill(caller, rest),
-        [state]
-            if (is(what, "NO-EVICT") || is(what, "NO-TOUCH")) && (is(state, "ON") || is(state, "OFF")) =>
-        {
-            Ok(Reply::OK)
-        }
-        _ => {
-            let what = String::from_utf8_lossy(what);
-            refused(format!("ERR unknown subcommand '{what}'. Try CLIENT HELP."))
-        }
-    }
-}
-
-fn kill(caller: &Caller, arguments: &[Bytes]) -> Done {
-    let all = caller.node.clients.all();
-    if let [address] = arguments {
-        return match all.iter().find(|client| client.peer.to_string().as_bytes() == &**address) {
-            Some(client) => {
-                client.ending.notify_one();
-                Ok(Reply::OK)
-            }
-            None => refused("ERR No such client"),
-        };
-    }
-    let (filters, []) = arguments.as_chunks::<2>() else { return syntax() };
-    let mut skips_own = true;
-    for [filter, value] in filters {
-        match () {
-            () if is(filter, "SKIPME") => skips_own = is(value, "yes"),
-            () if is(filter, "ID") && integer(value).is_err() => {
-                return refused("ERR client-id should be greater than 0");
-            }
-            () if ["ID", "ADDR", "LADDR", "TYPE", "USER"].iter().any(|known| is(filter, known)) => {}
-            () => return syntax(),
-        }
-    }
-    let is_meant = |client: &crate::clients::Client| {
-        filters.iter().all(|[filter, value]| match () {
-            () if is(filter, "ID") => client.id.to_string().as_bytes() == &**value,
-            () if is(filter, "ADDR") => client.peer.to_string().as_bytes() == &**value,
-            () if is(filter, "LADDR") => {
-                client.line().contains(&format!("laddr={} ", String::from_utf8_lossy(value)))
-            }
-            () if is(filter, "USER") => is(value, "default"),
-            () if is(filter, "TYPE") => is(value, "normal"),
-            () => true,
-        })
-    };
-    let own = caller.registered.client.id;
-    let meant = all.iter().filter(|client| is_meant(client) && !(skips_own && client.id == own));
-    let count = meant.inspect(|client| client.ending.notify_one()).count();
-    Ok(Reply::count(count))
-}
-
 fn described(entry: &Entry) -> Reply {
     let flag = match entry.effect {
         Effect::Reads => "readonly",
@@ -358,7 +296,7 @@ fn commands(arguments: &[Bytes]) -> Done {
             Ok(Reply::Array(all.map(Reply::text).collect()))
         }
         [what, names @ ..] if is(what, "INFO") => {
-            let told = |name: &Bytes| find(name).map_or(Reply::NoArray, described);
+            let told = |name: &Bytes| find(name).map_or(Reply::Nothing, described);
             Ok(Reply::Array(names.iter().map(told).collect()))
         }
         // Callers show less help without.
@@ -389,9 +327,13 @@ fn config(caller: &Caller, arguments: &[Bytes]) -> Done {
             caller.node.clients.commands.store(0, Relaxed);
             Ok(Reply::OK)
         }
-        [what, ..] if is(what, "SET") || is(what, "REWRITE") => {
-            refused("ERR settings are those of flotilla's nodes: see `flotilla server --sample-config`")
-        }
+        [what, pairs @ ..] if is(what, "SET") => match pairs.as_chunks::<2>() {
+            (pairs @ [_, ..], []) => {
+                pairs.iter().try_for_each(|[name, value]| check_unchanged(name, value)).map(|()| Reply::OK)
+            }
+            _ => Ok(wrong_count(b"config|set")),
+        },
+        [what, ..] if is(what, "REWRITE") => refused(SETTINGS_ARE_FIXED),
         [what, ..] => {
             let what = String::from_utf8_lossy(what);
             refused(format!(
@@ -402,8 +344,20 @@ fn config(caller: &Caller, arguments: &[Bytes]) -> Done {
     }
 }
 
-async fn info(caller: &Caller, sections: &[Bytes]) -> String {
-    let node = &caller.node;
+/// `CONFIG SET` accepts only the value that a setting has already.
+fn check_unchanged(name: &[u8], value: &[u8]) -> Result<(), Stop> {
+    if SETTINGS.iter().any(|(known, current)| is(name, known) && is(value, current)) {
+        Ok(())
+    } else if is(name, "notify-keyspace-events") {
+        refused(
+            "ERR CONFIG SET failed: flotilla does not send keyspace notifications (notify-keyspace-events)",
+        )
+    } else {
+        refused(SETTINGS_ARE_FIXED)
+    }
+}
+
+async fn info(node: &Node, sections: &[Bytes]) -> String {
     let wants = |section: &str| {
         sections.is_empty()
             || sections
@@ -418,7 +372,8 @@ async fn info(caller: &Caller, sections: &[Bytes]) -> String {
                 .expect("text can be written to a string");
         }
     };
-    let up = node.since.elapsed().as_secs();
+    let port = node.host.door_address("redis").and_then(|address| address.rsplit(':').next()).unwrap_or("0");
+    let (up, clients) = (node.since.elapsed().as_secs(), node.clients.all());
     add(
         "Server",
         &[
@@ -428,7 +383,7 @@ async fn info(caller: &Caller, sections: &[Bytes]) -> String {
             ("arch_bits", usize::BITS.to_string()),
             ("process_id", std::process::id().to_string()),
             ("run_id", format!("{:040x}", node.host.node().0)),
-            ("tcp_port", caller.registered.client.port().to_string()),
+            ("tcp_port", port.into()),
             ("uptime_in_seconds", up.to_string()),
             ("uptime_in_days", (up / 86_400).to_string()),
         ],
@@ -436,9 +391,12 @@ async fn info(caller: &Caller, sections: &[Bytes]) -> String {
     add(
         "Clients",
         &[
-            ("connected_clients", node.clients.all().len().to_string()),
+            ("connected_clients", clients.len().to_string()),
             ("maxclients", "10000".into()),
-            ("blocked_clients", "0".into()),
+            (
+                "blocked_clients",
+                clients.iter().filter(|client| client.known().is_blocked).count().to_string(),
+            ),
         ],
     );
     add(

@@ -1,5 +1,6 @@
 //! The connections of a node, as `CLIENT LIST` shows them.
 
+use client::NodeId;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -7,6 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 use tokio::time::Instant;
+
+/// IDs are unique in the cluster: each node has so many, in one of so many ranges. All fit into a JavaScript number.
+const IDS_PER_NODE: u64 = 1_000_000_000_000;
+const ID_RANGES: u64 = 9_000;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -38,6 +43,8 @@ pub(crate) struct Known {
     pub(crate) db: u16,
     pub(crate) command: String,
     pub(crate) is_modern: bool,
+    /// Whether a command such as `BLPOP` has found nothing, and waits.
+    pub(crate) is_blocked: bool,
     /// How many commands wait for `EXEC`; `None` outside of a transaction.
     pub(crate) queued: Option<usize>,
     /// Channels and patterns that it hears.
@@ -45,9 +52,21 @@ pub(crate) struct Known {
     pub(crate) last: Option<Instant>,
 }
 
+impl Known {
+    /// Forgets what `RESET` clears.
+    pub(crate) fn reset(&mut self) {
+        (self.name, self.db, self.is_modern, self.channels) = (String::new(), 0, false, (0, 0));
+    }
+}
+
 impl Clients {
-    pub(crate) fn add(self: &Arc<Self>, peer: SocketAddr, local: Option<SocketAddr>) -> Registered {
-        let id = self.last.fetch_add(1, Relaxed) + 1;
+    pub(crate) fn add(
+        self: &Arc<Self>,
+        node: NodeId,
+        peer: SocketAddr,
+        local: Option<SocketAddr>,
+    ) -> Registered {
+        let id = node.0 % ID_RANGES * IDS_PER_NODE + self.last.fetch_add(1, Relaxed) + 1;
         let known = Mutex::new(Known { command: "NULL".to_owned(), ..Known::default() });
         let client =
             Arc::new(Client { id, peer, local, since: Instant::now(), known, ending: Notify::new() });
@@ -69,19 +88,30 @@ impl Client {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The port that it came to.
-    pub(crate) fn port(&self) -> u16 {
-        self.local.map_or(0, |local| local.port())
+    /// The address that it connected to; empty where that is unknown.
+    pub(crate) fn local_address(&self) -> String {
+        self.local.map(|local| local.to_string()).unwrap_or_default()
     }
 
     /// The connection in a line, as Redis shows it.
     pub(crate) fn line(&self) -> String {
-        let Known { name, library, library_version, db, command, is_modern, queued, channels, last } =
-            self.known().clone();
+        let Known {
+            name,
+            library,
+            library_version,
+            db,
+            command,
+            is_modern,
+            is_blocked,
+            queued,
+            channels,
+            last,
+        } = self.known().clone();
         let (age, idle) = (self.since.elapsed().as_secs(), last.map_or(0, |last| last.elapsed().as_secs()));
-        let local = self.local.map(|local| local.to_string()).unwrap_or_default();
+        let local = self.local_address();
         let queued = queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
         let flags = match (queued >= 0, channels != (0, 0)) {
+            _ if is_blocked => "b",
             (true, _) => "x",
             (_, true) => "P",
             _ => "N",

@@ -2,23 +2,17 @@
 
 use crate::clients::Client;
 use crate::node::Node;
-use crate::place::place;
 use crate::reply::Reply;
 use crate::request::{Broken, Reader};
 use crate::session::{FLUSH_BYTES, Session, Step};
-use crate::streams::from_now;
-use crate::table::Entry;
-use crate::unit::Asked;
-use bytes::Bytes;
-use futures_util::future::select_all;
+use crate::{blocking, departure};
 use service_host::{Connection, Failure};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::timeout;
 
 /// So many commands are taken at once.
 const COMMANDS_MAX: usize = 1_024;
@@ -33,7 +27,7 @@ const UNAUTHENTICATED_REPLY_BYTES_MAX: usize = 64 << 10;
 const AHEAD_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) async fn serve(node: Arc<Node>, mut connection: Connection) -> Result<(), Failure> {
-    let registered = node.clients.add(connection.peer(), connection.local().ok());
+    let registered = node.clients.add(node.host.node(), connection.peer(), connection.local().ok());
     let client = registered.client.clone();
     let mut session = Session::new(node, registered, connection.pass());
     let mut reader = Reader::new(connection.message_bytes_max());
@@ -54,15 +48,9 @@ pub(crate) async fn serve(node: Arc<Node>, mut connection: Connection) -> Result
             }
         }
         if commands.is_empty() && broken.is_none() {
-            let heard = async {
-                match &session.listening {
-                    Some(listening) => listening.next(session.caller.is_modern, &mut out).await,
-                    None => std::future::pending().await,
-                }
-            };
             tokio::select! {
                 read = connection.read_buf(reader.buffer(is_known)) => if read? == 0 { return Ok(()) },
-                is_whole = heard => {
+                is_whole = session.next_messages(&mut out) => {
                     flush(&mut connection, &client, &mut out).await?;
                     if !is_whole {
                         return Err("a subscriber reads too slowly".into());
@@ -73,7 +61,13 @@ pub(crate) async fn serve(node: Arc<Node>, mut connection: Connection) -> Result
             continue;
         }
         loop {
-            match session.answer(&mut commands, &mut out).await {
+            let (removes, has_departed) = (departure::removes_items(&commands), session.has_departed.clone());
+            let step = tokio::select! {
+                biased;
+                step = session.answer(&mut commands, &mut out) => step,
+                never = departure::watch(&mut connection, &mut reader, &has_departed), if removes => match never {},
+            };
+            match step {
                 Step::Done => break,
                 Step::Flush => flush(&mut connection, &client, &mut out).await?,
                 Step::Ends => {
@@ -82,9 +76,8 @@ pub(crate) async fn serve(node: Arc<Node>, mut connection: Connection) -> Result
                 }
                 Step::Waits(asked, ms) => {
                     flush(&mut connection, &client, &mut out).await?;
-                    let waits = wait(&session.caller.node, asked, ms);
                     let reply = tokio::select! {
-                        reply = waits => reply,
+                        reply = blocking::execute(&session.caller, asked, ms) => reply,
                         // Who has gone is given nothing.
                         gone = gone(&mut connection, &mut reader) => return gone.map_err(Failure::from),
                         () = client.ending.notified() => return Ok(()),
@@ -142,85 +135,10 @@ async fn gone(connection: &mut Connection, reader: &mut Reader) -> io::Result<()
     }
 }
 
-/// Carries out a command once there is something for it; `0` ms is for ever.
-async fn wait(node: &Node, asked: Asked, ms: u64) -> Reply {
-    static FROM_NOW: Entry = Entry {
-        name: "xread",
-        arity: -4,
-        effect: crate::table::Effect::Reads,
-        keys: (0, 0, 0),
-        run: from_now,
-    };
-    static RETRY_XREADGROUP: Entry = Entry {
-        name: "xreadgroup",
-        arity: -7,
-        effect: crate::table::Effect::Waits,
-        keys: (0, 0, 0),
-        run: crate::groups::retry_xreadgroup,
-    };
-    let until = (ms > 0).then(|| Instant::now() + Duration::from_millis(ms));
-    let mut asked = match asked.entry.name {
-        "xread" => match node.engine.read(&Asked { entry: &FROM_NOW, ..asked.clone() }).await {
-            Reply::Array(words) => {
-                let word = |word| if let Reply::Bulk(word) = word { word } else { Bytes::new() };
-                Asked {
-                    words: asked.words[..1].iter().cloned().chain(words.into_iter().map(word)).collect(),
-                    ..asked
-                }
-            }
-            refusal => return refusal,
-        },
-        _ => asked,
-    };
-    let keys = asked.entry.keys_of(asked.arguments());
-    // Of two keys, the second is where something goes to.
-    let keys = if asked.entry.keys == (1, 2, 1) { &keys[..1] } else { &keys[..] };
-    let keys: Vec<_> = keys.iter().map(|key| node.waiting.key((asked.db, place(key)))).collect();
-    let late = async {
-        match until {
-            Some(until) => sleep_until(until).await,
-            None => std::future::pending().await,
-        }
-    };
-    tokio::pin!(late);
-    // Who came first is given first; those who only read take nothing from each other.
-    let (mut is_late, mut turn) = (false, None);
-    if let ([key], false) = (keys.as_slice(), asked.entry.name.starts_with("xread")) {
-        tokio::select! {
-            own = key.turn() => turn = Some(own),
-            () = &mut late => is_late = true,
-        }
-    }
-    let mut changes: Vec<_> = keys.iter().map(|key| key.changes()).collect();
-    let reply = loop {
-        changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
-        // However late it is, this comes to its end: what it takes away would be lost else.
-        let mut told = node.engine.write(vec![asked.clone()], Vec::new()).await.unwrap_or_default();
-        match told.pop() {
-            Some(Reply::Nothing | Reply::NoArray) | None => {}
-            Some(reply) => break reply,
-        }
-        if is_late {
-            let is_moved = ["brpoplpush", "blmove"].contains(&asked.entry.name);
-            break if is_moved { Reply::Nothing } else { Reply::NoArray };
-        }
-        if asked.entry.name == RETRY_XREADGROUP.name {
-            asked.entry = &RETRY_XREADGROUP;
-        }
-        let changed = changes.iter_mut().map(|changes| Box::pin(changes.changed()));
-        tokio::select! {
-            _ = select_all(changed) => {}
-            () = &mut late => is_late = true,
-        }
-    };
-    drop(turn);
-    reply
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::time::sleep;
+    use tokio::time::{Instant, sleep};
 
     /// A client that reads slowly keeps its connection, and one that stops reading loses it after the write timeout.
     #[tokio::test(start_paused = true)]

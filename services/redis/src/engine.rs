@@ -8,25 +8,28 @@
 //! connection's commands take effect in their order. Nodes do not wait for each other: a transaction rests on the heads that its commands
 //! have seen, and where another node was faster they are carried out anew.
 //!
-//! A unit whose scripts are slow leaves its batch. Such units run one at a time, each between two batches of the others.
+//! A unit that reads or changes much, or whose scripts are slow, leaves its batch for a lane that takes such units one at a time. It
+//! holds up only the writers of its own keys, and those only once they have overtaken it.
 
 use crate::head::{Head, What};
 use crate::known::{At, Known, Need};
-use crate::lane::{Lane, Schedule};
+use crate::lane::{Handback, Lane, Schedule};
 use crate::place::place;
 use crate::reply::Reply;
+use crate::reservation::{POLL_INTERVAL, reserved};
 use crate::store::{Store, failed};
 use crate::unit::{Asked, Commands, Told, Unit, carry_out};
 use crate::view::{View, Viewed};
 use bytes::Bytes;
 use client::{ClusterTime, Error, Expect, Value};
 use service_host::{Failure, Host, Task};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Mutex, mpsc, oneshot};
-use tokio::task::yield_now;
-use tokio::time::{Instant, sleep_until};
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// So many commands wait at most; who comes then waits before that.
 const WAITING_MAX: usize = 4_096;
@@ -34,15 +37,24 @@ const WAITING_MAX: usize = 4_096;
 /// So many are carried out together.
 const TOGETHER_MAX: usize = 1_024;
 
-/// The most units with slow scripts that wait.
+/// The most slow units that wait, with scripts and without.
 const SLOW_UNITS_MAX: usize = 1_024;
+
+/// How many slow units without scripts run at a time. Of those with scripts one does.
+const LARGE_UNIT_LANES: usize = 2;
+
+/// A unit with more words is slow from the start.
+const BATCHED_WORDS_MAX: usize = 4_096;
 
 /// How long a unit's scripts may run, all reruns together: first in a batch with other units, then by themselves.
 const BATCHED_SCRIPT_TIME_MAX: Duration = Duration::from_millis(25);
 const SCRIPT_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// How long a read starts over while its keys change.
-const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a read starts over because its keys change, before it has their writers wait.
+const READ_ATTEMPTS_MAX: usize = 2;
+
+/// A unit that has left its batch, with what was read for it.
+type SlowUnit = (Unit, Known);
 
 /// See the module.
 #[derive(Debug)]
@@ -57,14 +69,14 @@ fn read_ahead(name: &str) -> usize {
     match name {
         "hgetall" | "hkeys" | "hvals" | "smembers" | "lrange" | "zrange" | "zrevrange" | "zrangebyscore"
         | "xrange" | "hscan" | "sscan" | "zscan" | "sort_ro" => 1_000,
-        "get" | "strlen" | "getrange" | "getbit" | "bitcount" | "mget" | "exists" | "type" | "ttl"
-        | "pttl" => 0,
+        "get" | "strlen" | "getrange" | "getbit" | "bitcount" | "mget" | "exists" | "touch" | "type"
+        | "ttl" | "pttl" => 0,
         _ => 24,
     }
 }
 
 /// Whether a key of the store is the head of a key that expires. Only the keys of items have a zero byte.
-fn has_deadline(((_, key), value): (&At, &Value)) -> bool {
+fn has_deadline((key, value): (&[u8], &Value)) -> bool {
     !key.contains(&0) && Head::read(&value.bytes).is_some_and(|head| head.until != 0)
 }
 
@@ -87,12 +99,28 @@ impl Engine {
 
     /// Carries commands out together, and answers each.
     pub(crate) async fn write(&self, asked: Vec<Asked>, watched: Vec<(At, Expect)>) -> Told {
+        self.write_unless(None, asked, watched).await
+    }
+
+    /// The same, but nothing is done if `has_departed` is set before the commit.
+    pub(crate) async fn write_unless(
+        &self,
+        has_departed: Option<Arc<AtomicBool>>,
+        asked: Vec<Asked>,
+        watched: Vec<(At, Expect)>,
+    ) -> Told {
         let count = asked.len();
         let (tell, told) = oneshot::channel();
-        let stopped =
-            |count| Some(vec![Reply::Error("CLUSTERDOWN this node is about to stop".into()); count]);
+        let departed = has_departed.clone();
+        let stopped = |count| {
+            let why = match departed.is_some_and(|flag| flag.load(Ordering::Relaxed)) {
+                true => "ERR not executed, because the connection's input has ended",
+                false => "CLUSTERDOWN this node is about to stop",
+            };
+            Some(vec![Reply::Error(why.into()); count])
+        };
         let commands = Commands { asked, watched, script_time_left: BATCHED_SCRIPT_TIME_MAX };
-        if self.queue.send(Unit { commands, tell }).await.is_err() {
+        if self.queue.send(Unit { commands, tell, has_departed }).await.is_err() {
             return stopped(count);
         }
         let Ok((told, not_before)) = told.await else { return stopped(count) };
@@ -132,55 +160,118 @@ impl Engine {
             known.learn(at, Some(found));
             return Ok(carry_out(&mut View::new(&known, keys.time().await?), asked).unwrap_or(Reply::Nothing));
         }
-        let until = Instant::now() + READ_TIMEOUT;
-        loop {
-            let mut known = Known::default();
-            let ahead = read_ahead(asked.entry.name);
-            if ahead > 0 {
-                let keys = asked.entry.keys_of(asked.arguments());
-                let need = |key: &&Bytes| {
-                    let place = place(key);
-                    Need::After { db: asked.db, prefix: place.clone(), from: place, count: ahead }
-                };
-                self.store.read(keys.iter().map(need).collect(), &mut known).await?;
-            }
-            let (reply, heads) = loop {
-                // What has no deadline can be read while the cluster time cannot.
-                let shows_idle_times = matches!(asked.entry.name, "xpending" | "xinfo");
-                let time = match shows_idle_times || known.items().any(has_deadline) {
-                    true => keys.time().await?,
-                    false => ClusterTime::exactly(0),
-                };
-                let mut view = View::new(&known, time);
-                view.luck = rand::random();
-                let reply = carry_out(&mut view, asked);
-                let Viewed { needs, heads, .. } = view.end();
-                match reply {
-                    Some(reply) => break (reply, heads),
-                    None => self.store.read(needs, &mut known).await?,
-                }
-            };
+        let mut heads = BTreeSet::new();
+        for _ in 0..READ_ATTEMPTS_MAX {
+            let mut known = self.read_ahead(asked).await?;
+            let reply;
+            (reply, heads) = self.evaluate(asked, &mut known).await?;
             // What was read at once was so at one moment.
-            if known.readings <= 1 || self.store.is_unchanged(&heads, &known).await? {
+            if known.readings <= 1 || self.store.changed(&heads, &known).await?.is_empty() {
                 return Ok(reply);
             }
-            if Instant::now() > until {
-                return Ok(Reply::Error("TRYAGAIN this key changes all the time".into()));
+        }
+        // A plain `SET` takes no lane and does not wait for a reservation, so only the store can hold strings still.
+        if read_ahead(asked.entry.name) == 0 {
+            match self.store.snapshot(&heads).await {
+                Ok(mut known) => return Ok(self.evaluate(asked, &mut known).await?.0),
+                Err(error) => tracing::debug!(%error, "no snapshot of keys that change; the lane reads them"),
+            }
+        }
+        let replies = self.write(vec![asked.clone()], Vec::new()).await;
+        Ok(replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Nothing))
+    }
+
+    /// Reads the heads of a command's keys together with their first items.
+    async fn read_ahead(&self, asked: &Asked) -> Result<Known, Error> {
+        let (mut known, count) = (Known::default(), read_ahead(asked.entry.name));
+        if count > 0 {
+            let need = |key: &Bytes| {
+                let place = place(key);
+                Need::After { db: asked.db, prefix: place.clone(), from: place, count }
+            };
+            let needs = asked.entry.keys_of(asked.arguments()).into_iter().map(need).collect();
+            self.store.read(needs, &mut known).await?;
+        }
+        Ok(known)
+    }
+
+    /// Executes a command that changes nothing, and reads what it needs. Returns the reply and the heads that it rests on.
+    async fn evaluate(&self, asked: &Asked, known: &mut Known) -> Result<(Reply, BTreeSet<At>), Error> {
+        let luck = rand::random();
+        loop {
+            // What has no deadline can be read while the cluster time cannot.
+            let shows_idle_times = matches!(asked.entry.name, "xpending" | "xinfo");
+            let time = match shows_idle_times || known.items().any(has_deadline) {
+                true => self.store.database(asked.db).time().await?,
+                false => ClusterTime::exactly(0),
+            };
+            let mut view = View::new(known, time);
+            view.luck = luck;
+            let reply = carry_out(&mut view, asked);
+            let Viewed { needs, heads, .. } = view.end();
+            match reply {
+                Some(reply) => return Ok((reply, heads)),
+                None => self.store.read(needs, known).await?,
             }
         }
     }
 
-    /// Carries out what waits, for as long as the node runs.
+    /// Runs all lanes, for as long as the node runs.
     async fn run(&self, host: Host) -> Result<(), Failure> {
+        let mut isolated_lanes = JoinSet::new();
+        let [scripts, large] = [1, LARGE_UNIT_LANES].map(|lanes| {
+            let (queue, waiting) = mpsc::channel(SLOW_UNITS_MAX);
+            let waiting = Arc::new(Mutex::new(waiting));
+            for _ in 0..lanes {
+                isolated_lanes.spawn(run_isolated(host.clone(), self.store.clone(), waiting.clone()));
+            }
+            queue
+        });
+        let isolate = |mut unit: Unit, known: Known| {
+            let has_script = unit.commands.asked.iter().any(|asked| is_script(asked.entry.name));
+            unit.commands.script_time_left = SCRIPT_TIME_MAX;
+            let (queue, what) =
+                if has_script { (&scripts, "slow scripts") } else { (&large, "large commands") };
+            // A script's `TIME` is among what was read, and must not be as old as its wait.
+            let known = if has_script { Known::default() } else { known };
+            if let Err(refused) = queue.try_send((unit, known)) {
+                let why = format!("BUSY too many {what} are waiting on this node");
+                refused.into_inner().0.fail(Reply::Error(why.into()));
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.run_batched(host, isolate) => Ok(()),
+            Some(Err(error)) = isolated_lanes.join_next() => Err(error.to_string().into()),
+        }
+    }
+
+    /// Carries out what waits, in batches, and gives slow units to `isolate`.
+    async fn run_batched(&self, host: Host, isolate: impl Fn(Unit, Known)) {
         let mut waiting = self.waiting.lock().await;
-        let mut lane = Lane::new(host, self.store.clone());
-        let (mut units, mut slow_units) = (VecDeque::new(), VecDeque::new());
+        let mut lane = Lane::new(host, self.store.clone(), Schedule::Batched);
+        // Each caller has one unit at a time, which bounds those that wait for a reservation.
+        let (mut units, mut deferred, mut poll_at) = (VecDeque::new(), Vec::new(), Instant::now());
+        let admit = |unit: Unit, units: &mut VecDeque<Unit>| match unit
+            .commands
+            .asked
+            .iter()
+            .map(|asked| asked.words.len())
+            .sum()
+        {
+            ..=BATCHED_WORDS_MAX => units.push_back(unit),
+            _ => isolate(unit, Known::default()),
+        };
         loop {
-            match slow_units.pop_front() {
-                Some(unit) => drop(lane.carry_out(&mut [unit].into(), Schedule::Isolated).await),
-                None => match waiting.recv().await {
-                    Some(unit) => units.push_back(unit),
-                    None => return Ok(()),
+            tokio::select! {
+                biased;
+                () = async { sleep_until(poll_at).await }, if !deferred.is_empty() => {
+                    units.extend(take_unreserved(&self.store, &mut deferred).await);
+                    poll_at = Instant::now() + POLL_INTERVAL;
+                }
+                unit = waiting.recv() => match unit {
+                    Some(unit) => admit(unit, &mut units),
+                    None => return,
                 },
             }
             // Those who were just answered ask again: they are let go first, while more come in.
@@ -189,21 +280,52 @@ impl Engine {
                 while units.len() < TOGETHER_MAX
                     && let Ok(unit) = waiting.try_recv()
                 {
-                    units.push_back(unit);
+                    admit(unit, &mut units);
                 }
                 if units.len() == before && before > 1 {
                     break;
                 }
                 yield_now().await;
             }
-            for mut unit in lane.carry_out(&mut units, Schedule::Batched).await {
-                if slow_units.len() >= SLOW_UNITS_MAX {
-                    unit.fail(Reply::Error("BUSY too many slow scripts are waiting on this node".into()));
-                } else {
-                    unit.commands.script_time_left = SCRIPT_TIME_MAX;
-                    slow_units.push_back(unit);
+            for (unit, handback) in lane.carry_out(&mut units, Known::default()).await {
+                match handback {
+                    Handback::Slow(known) => isolate(unit, known),
+                    Handback::Reserved(head) => deferred.push((unit, head)),
                 }
             }
         }
     }
+}
+
+fn is_script(command: &str) -> bool {
+    matches!(command, "eval" | "eval_ro" | "script")
+}
+
+/// Carries out slow units, one at a time.
+async fn run_isolated(host: Host, store: Store, waiting: Arc<Mutex<mpsc::Receiver<SlowUnit>>>) {
+    let mut lane = Lane::new(host, store.clone(), Schedule::Isolated);
+    loop {
+        let Some((unit, mut known)) = waiting.lock().await.recv().await else { return };
+        let mut units = VecDeque::from([unit]);
+        while let Some((unit, handback)) = lane.carry_out(&mut units, std::mem::take(&mut known)).await.pop()
+        {
+            let Handback::Reserved(head) = handback else { unreachable!("only a batch has slow units") };
+            let mut deferred = vec![(unit, head)];
+            while !deferred.is_empty() {
+                sleep(POLL_INTERVAL).await;
+                units.extend(take_unreserved(&store, &mut deferred).await);
+            }
+        }
+    }
+}
+
+/// Takes out the units whose heads are no longer reserved, and those whose clients have left.
+async fn take_unreserved(store: &Store, deferred: &mut Vec<(Unit, At)>) -> Vec<Unit> {
+    let heads: Vec<At> = deferred.iter().map(|(_, head)| head.clone()).collect();
+    let reserved = reserved(store, &heads).await.unwrap_or_else(|error| {
+        tracing::debug!(%error, "reservations were not read; the units that wait for them try again");
+        BTreeSet::new()
+    });
+    let free = deferred.extract_if(.., |(unit, head)| unit.is_abandoned() || !reserved.contains(head));
+    free.map(|(unit, _)| unit).collect()
 }

@@ -3,12 +3,13 @@
 //! A group, each of its consumers and each entry that is pending stand by themselves in the stream, so that each costs what it is.
 
 use crate::head::Kind;
+use crate::known::end_of;
 use crate::lists::count_of;
 use crate::reply::Reply;
 use crate::request::{integer, is};
 use crate::stop::{Done, Stop, refused, syntax};
 use crate::streams::{ENTRIES, Id, Read, bound, entries, entry};
-use crate::view::{Collection, View};
+use crate::view::{Collection, Direction, View};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -108,18 +109,45 @@ fn open(view: &mut View<'_>, key: &Bytes, name: &Bytes, behind: &str) -> Result<
     }
 }
 
-/// What is pending in a group from an id on, at most `count`.
+/// All ids.
+const ALL: (Id, Id) = (Id(0, 0), Id::LAST);
+
+/// What is pending in a group from one id to another, at most `count`.
 fn pending(
     view: &mut View<'_>,
     stream: &Collection,
     name: &[u8],
-    from: Id,
+    (from, to): (Id, Id),
     count: usize,
 ) -> Result<Vec<(Id, Pending)>, Stop> {
-    let prefix = of_group(name, &[]);
-    let found = view.first(stream, PENDING, &of_group(name, &from.place()), count)?;
-    let own = found.into_iter().take_while(|(place, _)| place.starts_with(&prefix));
-    Ok(own.map(|(place, bytes)| (Id::at(&place[prefix.len()..]), Pending::read_from(&bytes))).collect())
+    let (start, end) = (of_group(name, &from.place()), of_group(name, &[&to.place()[..], &[0]].concat()));
+    let found = view.range(stream, PENDING, (&start, Some(&end)), count, Direction::Ascending)?;
+    let prefix_bytes = of_group(name, &[]).len();
+    Ok(found
+        .iter()
+        .map(|(place, bytes)| (Id::at(&place[prefix_bytes..]), Pending::read_from(bytes)))
+        .collect())
+}
+
+/// The first `count` of them that are wanted. It reads on only until it has them.
+fn pending_where(
+    view: &mut View<'_>,
+    (stream, name): (&Collection, &[u8]),
+    ids: (Id, Id),
+    count: usize,
+    is_wanted: impl Fn(&Pending) -> bool,
+) -> Result<Vec<(Id, Pending)>, Stop> {
+    let mut most = count;
+    loop {
+        let mut found = pending(view, stream, name, ids, most)?;
+        let is_all = found.len() < most;
+        found.retain(|(_, pending)| is_wanted(pending));
+        if is_all || found.len() >= count {
+            found.truncate(count);
+            return Ok(found);
+        }
+        most = most.saturating_mul(4);
+    }
 }
 
 /// The consumers of a group.
@@ -129,8 +157,9 @@ fn consumers(
     name: &[u8],
 ) -> Result<BTreeMap<Bytes, Consumer>, Stop> {
     let prefix = of_group(name, &[]);
-    let found = view.first(stream, CONSUMERS, &prefix, usize::MAX)?;
-    let own = found.into_iter().take_while(|(place, _)| place.starts_with(&prefix));
+    let end = end_of(&prefix);
+    let own =
+        view.range(stream, CONSUMERS, (&prefix, Some(&end)), usize::MAX, Direction::Ascending)?.into_iter();
     let read = |bytes: &Bytes| Consumer { seen_ms: number(bytes, 0), active_ms: number(bytes, 1) };
     Ok(own.map(|(place, bytes)| (Bytes::copy_from_slice(&place[prefix.len()..]), read(&bytes))).collect())
 }
@@ -203,7 +232,7 @@ pub(crate) fn xgroup(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
             Reply::OK
         }
         (Some(_), []) if is(word, "DESTROY") => {
-            for (id, _) in pending(view, &stream, name, Id::default(), usize::MAX)? {
+            for (id, _) in pending(view, &stream, name, ALL, usize::MAX)? {
                 view.take(&stream, PENDING, &of_group(name, &id.place()));
             }
             for consumer in consumers(view, &stream, name)?.into_keys() {
@@ -221,7 +250,7 @@ pub(crate) fn xgroup(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
             Reply::Integer(is_new.into())
         }
         (Some(_), [consumer]) if is(word, "DELCONSUMER") => {
-            let all = pending(view, &stream, name, Id::default(), usize::MAX)?;
+            let all = pending(view, &stream, name, ALL, usize::MAX)?;
             let own: Vec<Id> =
                 all.iter().filter(|(_, pending)| pending.consumer == *consumer).map(|(id, _)| *id).collect();
             own.iter().for_each(|id| view.take(&stream, PENDING, &of_group(name, &id.place())));
@@ -261,7 +290,7 @@ fn read_group(view: &mut View<'_>, arguments: &[Bytes], is_retry: bool) -> Done 
         if &**after == b">" {
             let from = group.last.next();
             let new = match from {
-                Some(from) => entries(view, &stream, (from, Id::LAST), most)?,
+                Some(from) => entries(view, &stream, (from, Id::LAST), most, Direction::Ascending)?,
                 None => Vec::new(),
             };
             if is_retry && new.is_empty() {
@@ -300,9 +329,10 @@ fn read_group(view: &mut View<'_>, arguments: &[Bytes], is_retry: bool) -> Done 
             if see(view, &stream, name, consumer, false)? {
                 view.save(&stream);
             }
-            let own = pending(view, &stream, name, from, usize::MAX)?;
-            let own = own.into_iter().filter(|(_, pending)| pending.consumer == *consumer).take(most);
-            for (id, _) in own.collect::<Vec<_>>() {
+            let is_own = |pending: &Pending| pending.consumer == *consumer;
+            let own = pending_where(view, (&stream, name), (from, Id::LAST), most, is_own)?;
+            view.prefetch(&stream, ENTRIES, own.iter().map(|(id, _)| id.place()))?;
+            for (id, _) in own {
                 given.push(match view.item(&stream, ENTRIES, &id.place())? {
                     Some(bytes) => entry(&id.place(), bytes),
                     None => Reply::Array(vec![id.reply(), Reply::NoArray]),
@@ -320,6 +350,7 @@ pub(crate) fn xack(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let Some(stream) = view.open_to_change(&arguments[0], Kind::Stream)? else {
         return Ok(Reply::Integer(0));
     };
+    view.prefetch(&stream, PENDING, ids.iter().map(|id| of_group(name, &id.place())))?;
     let mut count = 0;
     for id in ids {
         let place = of_group(name, &id.place());
@@ -338,7 +369,7 @@ pub(crate) fn xpending(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let (stream, _) = open(view, &arguments[0], &arguments[1], "")?;
     let name = &arguments[1];
     if arguments.len() == 2 {
-        let all = pending(view, &stream, name, Id::default(), usize::MAX)?;
+        let all = pending(view, &stream, name, ALL, usize::MAX)?;
         let (Some((first, _)), Some((last, _))) = (all.first(), all.last()) else {
             return Ok(Reply::Array(vec![Reply::Integer(0), Reply::Nothing, Reply::Nothing, Reply::NoArray]));
         };
@@ -366,12 +397,11 @@ pub(crate) fn xpending(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let (from, to) = (bound(from, true)?, bound(to, false)?);
     let count = usize::try_from(integer(count)?).unwrap_or_default();
     let now = view.time.earliest_ms();
-    let all = pending(view, &stream, name, from, usize::MAX)?;
-    let wanted = all.into_iter().filter(|(id, pending)| {
+    let wanted = pending_where(view, (&stream, name), (from, to), count, |pending| {
         let is_own = consumer.is_none_or(|consumer| pending.consumer == *consumer);
-        *id <= to && is_own && now.saturating_sub(pending.delivered_ms) >= idle_ms
-    });
-    let told = wanted.take(count).map(|(id, Pending { delivered_ms, deliveries, consumer })| {
+        is_own && now.saturating_sub(pending.delivered_ms) >= idle_ms
+    })?;
+    let told = wanted.into_iter().map(|(id, Pending { delivered_ms, deliveries, consumer })| {
         let idle = i64::try_from(now.saturating_sub(delivered_ms)).unwrap_or(i64::MAX);
         let deliveries = i64::try_from(deliveries).unwrap_or(i64::MAX);
         Reply::Array(vec![
@@ -445,10 +475,12 @@ pub(crate) fn xclaim(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
             }
         };
     }
+    let ids = ids.iter().map(|id| Id::read(id, 0)).collect::<Result<Vec<_>, _>>()?;
+    let entries = view.prefetch(&stream, ENTRIES, ids.iter().map(|id| id.place()));
+    view.prefetch(&stream, PENDING, ids.iter().map(|id| of_group(name, &id.place()))).and(entries)?;
     see(view, &stream, name, consumer, true)?;
     let mut told = Vec::new();
     for id in ids {
-        let id = Id::read(id, 0)?;
         let before = view.item(&stream, PENDING, &of_group(name, &id.place()))?;
         let before = before.map(|bytes| Pending::read_from(&bytes));
         let is_idle =
@@ -493,7 +525,11 @@ pub(crate) fn xautoclaim(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     }
     let (stream, _) = open(view, &arguments[0], name, "")?;
     let (mut told, mut gone) = (Vec::new(), Vec::new());
-    let all = pending(view, &stream, name, from, count.saturating_mul(10).saturating_add(1))?;
+    let all = pending(view, &stream, name, (from, Id::LAST), count.saturating_mul(10).saturating_add(1))?;
+    let now_ms = view.time.earliest_ms();
+    let is_idle = |pending: &Pending| now_ms.saturating_sub(pending.delivered_ms) >= idle_ms;
+    let claimed = all.iter().filter(|(_, pending)| is_idle(pending)).take(count);
+    view.prefetch(&stream, ENTRIES, claimed.map(|(id, _)| id.place()))?;
     let (mut next, mut looked_at) = (Id::default(), 0);
     for (id, before) in all {
         if told.len() + gone.len() >= count || looked_at >= count.saturating_mul(10) {
@@ -501,7 +537,7 @@ pub(crate) fn xautoclaim(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
             break;
         }
         looked_at += 1;
-        if view.time.earliest_ms().saturating_sub(before.delivered_ms) < idle_ms {
+        if !is_idle(&before) {
             continue;
         }
         let deliveries = before.deliveries + u64::from(!ids_alone);
@@ -539,7 +575,7 @@ pub(crate) fn xinfo(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
                 let (key, name) = (String::from_utf8_lossy(key), String::from_utf8_lossy(name));
                 return refused(format!("NOGROUP No such consumer group '{name}' for key name '{key}'"));
             }
-            let all = pending(view, &stream, name, Id::default(), usize::MAX)?;
+            let all = pending(view, &stream, name, ALL, usize::MAX)?;
             let now = view.time.earliest_ms();
             let rows = consumers(view, &stream, name)?.into_iter().map(|(consumer, known)| {
                 let own = all.iter().filter(|(_, pending)| pending.consumer == consumer).count();
@@ -589,7 +625,7 @@ fn groups(view: &mut View<'_>, stream: &Collection) -> Done {
     for (name, bytes) in view.first(stream, GROUPS, &[], usize::MAX)? {
         let group = Group::read_from(&bytes);
         let consumers = consumers(view, stream, &name)?.len();
-        let pending = pending(view, stream, &name, Id::default(), usize::MAX)?.len();
+        let pending = pending(view, stream, &name, ALL, usize::MAX)?.len();
         // Where it is not known how many it has read, the ends of the stream still are.
         let count = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
         let lag = match group.read {

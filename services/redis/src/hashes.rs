@@ -4,6 +4,7 @@ use crate::head::Kind;
 use crate::names::{NAMES, name_at, placed};
 use crate::reply::Reply;
 use crate::request::{integer, is};
+use crate::sample::sample;
 use crate::scan::Scan;
 use crate::stop::{Done, Stop, refused, syntax};
 use crate::strings::sum;
@@ -154,22 +155,6 @@ pub(crate) fn hincrbyfloat(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     Ok(Reply::Bulk(text))
 }
 
-/// Draws from a collection: without a count one, with one so many different ones, with one below zero any so often.
-pub(crate) fn drawn<T: Clone>(all: &[T], count: i64) -> Vec<T> {
-    let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
-    if all.is_empty() {
-        return Vec::new();
-    }
-    if count < 0 {
-        return (0..wanted).map(|_| all[rand::random_range(0..all.len())].clone()).collect();
-    }
-    let mut places: Vec<usize> = (0..all.len()).collect();
-    for at in 0..wanted.min(all.len()) {
-        places.swap(at, rand::random_range(at..all.len()));
-    }
-    places.into_iter().take(wanted).map(|at| all[at].clone()).collect()
-}
-
 /// The most that is drawn at once.
 pub(crate) const DRAWN_MAX: i64 = 1 << 20;
 
@@ -187,7 +172,8 @@ pub(crate) fn hrandfield(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
         [count, with] if is(with, "WITHVALUES") => (Some(count_to_draw(count)?), true),
         _ => return syntax(),
     };
-    let drawn = drawn(&all(view, &arguments[0])?, count.unwrap_or(1));
+    let hash = view.open(&arguments[0], Kind::Hash)?;
+    let drawn = hash.map(|hash| sample(view, &hash, count.unwrap_or(1))).transpose()?.unwrap_or_default();
     Ok(match count {
         None => Reply::maybe(drawn.into_iter().next().map(|(name, _)| name)),
         Some(_) if has_values => Reply::Pairs(

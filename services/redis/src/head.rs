@@ -56,6 +56,19 @@ pub(crate) struct Many {
     pub(crate) more: Vec<u64>,
 }
 
+/// The section of a list's items.
+pub(crate) const LIST_ITEMS: u8 = b'i';
+
+impl Many {
+    /// The section and name at which its contents begin. What a list stores before that was popped, and waits for the sweep.
+    pub(crate) fn start(&self) -> Vec<u8> {
+        match (self.kind, self.more.first()) {
+            (Kind::List, Some(first)) => [&[LIST_ITEMS][..], &first.to_be_bytes()].concat(),
+            _ => Vec::new(),
+        }
+    }
+}
+
 impl Head {
     /// Whether the key may not have expired yet.
     pub(crate) fn is_live(&self, time: ClusterTime) -> bool {

@@ -1,8 +1,11 @@
 //! What was read of the store: single keys, and stretches within which all keys are known.
+//!
+//! The first reading of a key holds. A script that goes on after a read has already acted on it, and the commit checks that one.
 
+use crate::script_context::ScriptInputs;
+use bytes::Bytes;
 use client::{Record, Value};
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
 /// A key of the store: which database, and where.
 pub(crate) type At = (u16, Vec<u8>);
@@ -27,14 +30,26 @@ pub(crate) enum Need {
     },
 }
 
+/// What the store has answered to a [`Need`].
+#[derive(Debug)]
+pub(crate) enum Reading {
+    Key(At, Option<Value>),
+    /// The records in the order of the need, and whether there are more beyond.
+    Row(Need, Vec<Record>, bool),
+}
+
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Known {
+    /// The keys that were read one by one.
     items: BTreeMap<At, Option<Value>>,
+    /// The records of the stretches as they were read, each page by its first key. Pages are sorted and do not overlap.
+    pages: BTreeMap<At, Vec<(Bytes, Value)>>,
     /// Where each stretch begins, and where it ends: the first key that is beyond.
     stretches: BTreeMap<At, Vec<u8>>,
     /// How many readings this is from.
     pub(crate) readings: usize,
+    pub(crate) script_inputs: ScriptInputs,
 }
 
 /// The first key that no longer starts with `prefix`, which is not all 0xff.
@@ -46,18 +61,30 @@ pub(crate) fn end_of(prefix: &[u8]) -> Vec<u8> {
 }
 
 impl Known {
+    pub(crate) fn learn_all(&mut self, readings: Vec<Reading>) {
+        for reading in readings {
+            match reading {
+                Reading::Key(at, value) => self.learn(at, value),
+                Reading::Row(need, records, is_cut) => self.learn_row(&need, records, is_cut),
+            }
+        }
+    }
+
     pub(crate) fn learn(&mut self, at: At, value: Option<Value>) {
-        self.items.insert(at, value);
+        if self.stretches.is_empty() || self.around(at.0, &at.1).is_none() {
+            self.items.entry(at).or_insert(value);
+        }
         self.readings += 1;
     }
 
     /// The keys that were found.
-    pub(crate) fn items(&self) -> impl Iterator<Item = (&At, &Value)> {
-        self.items.iter().filter_map(|(at, value)| Some((at, value.as_ref()?)))
+    pub(crate) fn items(&self) -> impl Iterator<Item = (&[u8], &Value)> {
+        let single = self.items.iter().filter_map(|((_, key), value)| Some((&key[..], value.as_ref()?)));
+        single.chain(self.pages.values().flatten().map(|(key, value)| (&key[..], value)))
     }
 
     /// Learns what was read of keys in a row, and whether there are more beyond.
-    pub(crate) fn learn_row(&mut self, need: &Need, records: Vec<Record>, is_cut: bool) {
+    pub(crate) fn learn_row(&mut self, need: &Need, mut records: Vec<Record>, is_cut: bool) {
         let end = records.last().filter(|_| is_cut).map(|record| record.key.to_vec());
         let (db, from, to) = match need {
             Need::Key(_) => return,
@@ -66,13 +93,19 @@ impl Known {
                 (*db, from.clone(), beyond.unwrap_or_else(|| end_of(prefix)))
             }
             Need::Before { db, prefix, before, .. } => {
+                records.reverse();
                 let to = before.clone().unwrap_or_else(|| end_of(prefix));
                 (*db, end.unwrap_or_else(|| prefix.clone()), to)
             }
         };
-        for Record { key, value, version, revision } in records {
-            self.items.insert((db, key.to_vec()), Some(Value { bytes: value, version, revision }));
+        // From the last stretch that overlaps to the first, only what lies behind each is new.
+        let earlier = self.stretches.range(..(db, to.clone())).rev();
+        for ((_, start), end) in earlier.take_while(|((of, _), end)| *of == db && **end > from) {
+            let behind = records.split_off(records.partition_point(|record| record.key[..] < end[..]));
+            add_page(&mut self.pages, db, behind);
+            records.truncate(records.partition_point(|record| record.key[..] < start[..]));
         }
+        add_page(&mut self.pages, db, records);
         self.readings += 1;
         self.add_stretch(db, from, to);
     }
@@ -107,28 +140,56 @@ impl Known {
 
     /// A key as it was read; `None` where it was not.
     pub(crate) fn get(&self, at: &At) -> Option<Option<&Value>> {
-        match self.items.get(at) {
-            Some(found) => Some(found.as_ref()),
-            None => self.around(at.0, &at.1).map(|_| None),
+        if let Some(found) = self.items.get(at) {
+            return Some(found.as_ref());
         }
+        self.around(at.0, &at.1)?;
+        let page = self.pages.range(..=at).next_back().filter(|((db, _), _)| *db == at.0);
+        Some(page.and_then(|(_, page)| {
+            let index = page.binary_search_by(|(key, _)| key[..].cmp(&at.1)).ok()?;
+            Some(&page[index].1)
+        }))
     }
 
-    /// The keys that were read and are there, from one place up to another.
+    /// The keys that were read in a row, from one place up to another, with their values.
     pub(crate) fn within<'a>(
         &'a self,
         db: u16,
-        from: &[u8],
-        to: &[u8],
-    ) -> impl DoubleEndedIterator<Item = (&'a At, &'a Value)> + use<'a> {
-        let bounds = (Bound::Included((db, from.to_vec())), Bound::Excluded((db, to.max(from).to_vec())));
-        self.items.range(bounds).filter_map(|(at, value)| Some((at, value.as_ref()?)))
+        from: &'a [u8],
+        to: &'a [u8],
+    ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a Bytes)> {
+        self.slices(db, from, to).flatten().map(|(key, value)| (&key[..], &value.bytes))
     }
+
+    /// How many keys [`within`](Self::within) has, without visiting them.
+    pub(crate) fn count_within(&self, db: u16, from: &[u8], to: &[u8]) -> usize {
+        self.slices(db, from, to).map(<[_]>::len).sum()
+    }
+
+    fn slices<'a>(
+        &'a self,
+        db: u16,
+        from: &'a [u8],
+        to: &'a [u8],
+    ) -> impl DoubleEndedIterator<Item = &'a [(Bytes, Value)]> {
+        let (start, end) = ((db, from.to_vec()), (db, to.max(from).to_vec()));
+        let first = self.pages.range(..&start).next_back().filter(|((of, _), _)| *of == db);
+        first.into_iter().chain(self.pages.range(start..end)).map(move |(_, page)| {
+            let rest = &page[page.partition_point(|(key, _)| key[..] < *from)..];
+            &rest[..rest.partition_point(|(key, _)| key[..] < *to)]
+        })
+    }
+}
+
+fn add_page(pages: &mut BTreeMap<At, Vec<(Bytes, Value)>>, db: u16, records: Vec<Record>) {
+    let Some(first) = records.first().map(|record| record.key.to_vec()) else { return };
+    let entry = |Record { key, value, version, revision }| (key, Value { bytes: value, version, revision });
+    pages.insert((db, first), records.into_iter().map(entry).collect());
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
     use client::{Revision, Version};
 
     fn record(key: &str) -> Record {
@@ -153,5 +214,18 @@ mod tests {
         assert_eq!(known.around(0, b"pk"), Some((&b"p"[..], &b"q"[..])));
         assert_eq!(known.around(1, b"pk"), None);
         assert_eq!(known.within(0, b"pb", b"q").count(), 2);
+    }
+
+    /// A later reading adds only what lies outside the stretches that were read before.
+    #[test]
+    fn the_first_reading_holds() {
+        let mut known = Known::default();
+        let after = |from: &str| Need::After { db: 0, prefix: "p".into(), from: from.into(), count: 9 };
+        known.learn_row(&after("pc"), vec![record("pd")], true);
+        known.learn_row(&after("pg"), vec![record("ph")], true);
+        known.learn_row(&after("p"), ["pa", "pc", "pe", "pg", "pz"].map(record).into(), false);
+        let keys: Vec<&[u8]> = known.within(0, b"p", b"q").map(|(key, _)| key).collect();
+        assert_eq!(keys, ["pa", "pd", "pe", "ph", "pz"].map(str::as_bytes));
+        assert_eq!((known.get(&(0, "pc".into())), known.count_within(0, b"pb", b"pz")), (Some(None), 3));
     }
 }

@@ -8,11 +8,18 @@
 //! need, and commits what they have changed.
 
 mod about;
+mod blocking;
 mod caller;
 mod change_feed;
+mod channels;
+mod client_command;
 mod clients;
 mod collections;
+#[cfg(test)]
+mod cost_tests;
 mod deadline;
+mod dispatch;
+mod departure;
 mod door;
 mod engine;
 mod groups;
@@ -24,19 +31,27 @@ mod lane;
 mod listening;
 mod lists;
 mod marker;
+mod memory;
 mod multi;
 mod names;
 mod node;
+mod pipeline;
 mod place;
 mod ranges;
 mod reply;
 mod request;
+mod reservation;
+mod sample;
 mod scan;
 mod scores;
 mod script;
+mod script_context;
+mod script_host;
+mod script_keys;
 mod scripts;
 mod session;
 mod sets;
+mod size;
 mod sort;
 mod sorted;
 mod stop;
@@ -84,11 +99,12 @@ impl Service for Redis {
 
     fn parts(&self, host: &Host) -> Parts {
         let node = Arc::new(Node::new(host));
+        about::serve_scripts(&node);
         let writes = node.engine.task();
         let door =
             Door::tcp("redis", Right::Write, move |_, connection| door::serve(node.clone(), connection))
                 .asking_itself();
-        Parts::new().door(door).task(writes).task(sweep::task(keys::DATABASES)).page(Page::new("Redis", page))
+        Parts::new().routes(client_command::routes()).door(door).task(writes).task(sweep::task(keys::DATABASES)).page(Page::new("Redis", page))
     }
 }
 

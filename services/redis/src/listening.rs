@@ -1,20 +1,19 @@
 //! `SUBSCRIBE` and its like: the channels that a connection hears.
 
 use crate::caller::Caller;
+use crate::channels::{SHARDED, sharded};
 use crate::reply::Reply;
 use crate::request::is;
 use crate::scan::check_pattern;
-use crate::stop::{Done, Stop, refused};
+use crate::stop::{Done, refused};
 use bytes::Bytes;
-use service_bus::{Bounds, Bus, Ear, Heard, Interest, Message, Policy, is_closed, is_own, matches};
+use futures_util::future::join_all;
+use service_bus::{Bounds, Bus, Ear, Heard, Interest, Message, Policy, is_own, matches};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// As much may wait for a connection, in bytes, before it is closed for reading too slowly: Redis' own bound.
 const WAITING_BYTES_MAX: usize = 32 << 20;
-
-/// The longest channel name, in bytes: each is matched against all patterns.
-const CHANNEL_BYTES_MAX: usize = 4_096;
 
 /// Messages are sent once they are so many bytes together.
 const TOGETHER_BYTES: usize = 64 << 10;
@@ -22,44 +21,31 @@ const TOGETHER_BYTES: usize = 64 << 10;
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Listening {
+    bus: Arc<Bus>,
     ear: Ear,
+    /// Whether messages were lost, so that the connection has to end.
+    has_gap: bool,
     channels: BTreeSet<Bytes>,
     patterns: BTreeSet<Bytes>,
     /// Those of `SSUBSCRIBE`, which are others than those of the same names.
     sharded: BTreeSet<Bytes>,
 }
 
-/// The topic that stands for a channel of `SSUBSCRIBE`.
-fn sharded(channel: &[u8]) -> Bytes {
-    [SHARDED, channel].concat().into()
-}
-
-/// Their topics begin so: no topic of people's does.
-const SHARDED: &[u8] = b"\0sharded\0";
-
-/// Answers who asks for a channel that is another service's own, as Redis does where a user may not have one.
-const REFUSED: &str = "NOPERM this user has no permissions to access one of the channels used as arguments";
-
-/// Why a caller may not hear these channels, or say something there.
-pub(crate) fn refusal(name: &str, channels: &[Bytes]) -> Option<Reply> {
-    let longest = channels.iter().max_by_key(|channel| channel.len())?;
-    if let ("psubscribe", Err(Stop::Refused(why))) = (name, check_pattern(longest)) {
-        return Some(Reply::Error(why));
-    }
-    if longest.len() > CHANNEL_BYTES_MAX {
-        let why = format!("ERR a channel name is {} bytes long, limit is {CHANNEL_BYTES_MAX}", longest.len());
-        return Some(Reply::Error(why.into()));
-    }
-    let is_refused = matches!(name, "subscribe" | "psubscribe" | "publish")
-        && channels.iter().any(|channel| is_closed(channel));
-    is_refused.then(|| Reply::Error(REFUSED.into()))
+/// Whether a command, in lower case, changes a connection's subscriptions.
+pub(crate) fn is_subscription(command: &str) -> bool {
+    matches!(
+        command,
+        "subscribe" | "unsubscribe" | "psubscribe" | "punsubscribe" | "ssubscribe" | "sunsubscribe"
+    )
 }
 
 impl Listening {
     pub(crate) fn new(bus: &Arc<Bus>) -> Self {
         let bounds = Bounds { messages: usize::MAX, bytes: WAITING_BYTES_MAX, policy: Policy::Disconnect };
         Self {
+            bus: bus.clone(),
             ear: bus.listen(bounds),
+            has_gap: false,
             channels: BTreeSet::new(),
             patterns: BTreeSet::new(),
             sharded: BTreeSet::new(),
@@ -80,12 +66,12 @@ impl Listening {
         }
     }
 
-    /// Hears more, or less; an answer to each name.
+    /// Subscribes or unsubscribes, with a reply for each name. It returns once the other nodes know, so that their counts are right.
     pub(crate) async fn change(&mut self, name: &str, names: &[Bytes]) -> Vec<Reply> {
         let begins = !name.contains("unsub");
         let names =
             if names.is_empty() { self.names(name).iter().cloned().collect() } else { names.to_vec() };
-        let mut told = Vec::new();
+        let (mut told, mut added) = (Vec::new(), Vec::new());
         for text in &names {
             let interest = match name.as_bytes()[0] {
                 b'p' => Interest::Glob(text.clone()),
@@ -94,7 +80,7 @@ impl Listening {
             };
             if begins {
                 self.names(name).insert(text.clone());
-                self.ear.want(interest).await;
+                added.push(interest);
             } else {
                 self.names(name).remove(text);
                 self.ear.leave(&interest);
@@ -104,7 +90,29 @@ impl Listening {
         if names.is_empty() {
             told.push(self.told(name, Reply::Nothing));
         }
-        told
+        if begins {
+            join_all(added.into_iter().map(|interest| self.ear.want(interest))).await;
+            return told;
+        }
+        self.bus.propagated().await;
+        // After the confirmation, a RESP2 client would take a message for the reply to its next command.
+        let mut replies = self.take_messages();
+        replies.extend(told);
+        replies
+    }
+
+    /// The messages that wait, up to the first that was lost.
+    fn take_messages(&mut self) -> Vec<Reply> {
+        let mut messages = Vec::new();
+        while let Some(heard) = self.ear.try_next() {
+            match heard {
+                Heard::Message(interest, message) if !self.has_gap => {
+                    messages.push(as_heard(&interest, &message))
+                }
+                _ => self.has_gap = true,
+            }
+        }
+        messages
     }
 
     fn told(&mut self, name: &str, channel: Reply) -> Reply {
@@ -118,6 +126,9 @@ impl Listening {
     /// Writes the next message as the caller hears it, with those that wait behind it: they go out together. False where it has missed
     /// something: then the connection ends, so that it knows.
     pub(crate) async fn next(&self, is_modern: bool, out: &mut Vec<u8>) -> bool {
+        if self.has_gap {
+            return false;
+        }
         let mut heard = self.ear.next().await;
         while let Some(Heard::Message(interest, message)) = heard {
             as_heard(&interest, &message).write(is_modern, out);
@@ -152,27 +163,30 @@ pub(crate) fn publish(caller: &Caller, is_sharded: bool, channel: &Bytes, payloa
     Reply::count(caller.node.bus.say(message))
 }
 
-/// `PUBSUB`: what is heard at this node.
-pub(crate) fn about(caller: &Caller, arguments: &[Bytes]) -> Done {
-    let (all, patterns) = caller.node.bus.topics();
+/// `PUBSUB`: the subscriptions at all nodes.
+pub(crate) fn about(bus: &Bus, arguments: &[Bytes]) -> Done {
+    let subscriptions = bus.subscriptions();
     let is_about = |what: &[u8], word: &str| is(what, word) || is(what, &format!("SHARD{word}"));
     let is_sharded = arguments.first().is_some_and(|what| what.len() > 5 && is(&what[..5], "SHARD"));
-    let own = all.into_iter().filter_map(|(topic, count)| match topic.strip_prefix(SHARDED) {
-        Some(channel) => is_sharded.then(|| (Bytes::copy_from_slice(channel), count)),
-        None => (!is_sharded && !is_own(&topic)).then_some((topic, count)),
+    let channels = subscriptions.iter().filter_map(|(interest, count)| match interest {
+        Interest::Topic(topic) if is_sharded => Some((topic.strip_prefix(SHARDED)?, *count)),
+        Interest::Topic(topic) if !is_own(topic) => Some((&topic[..], *count)),
+        _ => None,
     });
-    let topics: BTreeMap<Bytes, usize> = own.collect();
+    let channels: BTreeMap<&[u8], usize> = channels.collect();
     match arguments {
         [what, pattern @ ..] if is_about(what, "CHANNELS") && pattern.len() < 2 => {
             pattern.iter().try_for_each(|pattern| check_pattern(pattern))?;
-            let is_wanted = |topic: &Bytes| pattern.first().is_none_or(|pattern| matches(pattern, topic));
-            Ok(Reply::bulks(topics.into_keys().filter(is_wanted)))
+            let is_wanted = |channel: &&[u8]| pattern.first().is_none_or(|pattern| matches(pattern, channel));
+            Ok(Reply::Array(channels.into_keys().filter(is_wanted).map(Reply::text).collect()))
         }
         [what, names @ ..] if is_about(what, "NUMSUB") => {
-            let count = |name: &Bytes| Reply::count(topics.get(name).copied().unwrap_or_default());
-            Ok(Reply::Map(names.iter().map(|name| (Reply::Bulk(name.clone()), count(name))).collect()))
+            let count = |name: &[u8]| Reply::count(channels.get(name).copied().unwrap_or_default());
+            Ok(Reply::Array(names.iter().flat_map(|name| [Reply::Bulk(name.clone()), count(name)]).collect()))
         }
-        [what] if is(what, "NUMPAT") => Ok(Reply::count(patterns)),
+        [what] if is(what, "NUMPAT") => Ok(Reply::count(
+            subscriptions.keys().filter(|interest| matches!(interest, Interest::Glob(_))).count(),
+        )),
         [what, ..] => {
             let what = String::from_utf8_lossy(what);
             refused(format!(
@@ -186,6 +200,22 @@ pub(crate) fn about(caller: &Caller, arguments: &[Bytes]) -> Done {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::channels::refusal;
+
+    /// A message that still waits when a client unsubscribes comes before the confirmation, and none after it.
+    #[tokio::test]
+    async fn no_message_follows_the_confirmation() {
+        let (bus, channel) = (Arc::new(Bus::default()), Bytes::from_static(b"news"));
+        let mut listening = Listening::new(&bus);
+        listening.change("subscribe", std::slice::from_ref(&channel)).await;
+        bus.say(Message { topic: channel, payload: "late".into(), ..Message::default() });
+        let push = |kind, last| Reply::Push(vec![Reply::text(kind), Reply::text("news"), last]);
+        assert_eq!(
+            listening.change("unsubscribe", &[]).await,
+            [push("message", Reply::text("late")), push("unsubscribe", Reply::Integer(0))]
+        );
+        assert!(listening.ear.try_next().is_none());
+    }
 
     /// A token for Redis' port is none for what the chat tells people alone.
     #[test]

@@ -1,14 +1,21 @@
 //! Lists: what is in them stands behind numbers that go up by one, so that both ends can grow.
+//!
+//! A commit need not carry many items that leave at the left: the head says where the list starts, and the sweep deletes what lies
+//! before. At the right it must delete them, because nodes of earlier builds take the last stored item for the end of the list.
 
-use crate::head::Kind;
+use crate::head::{Kind, LIST_ITEMS as ITEMS};
 use crate::reply::Reply;
 use crate::request::{integer, is};
 use crate::stop::{Done, Stop, refused, syntax};
 use crate::strings::range;
-use crate::view::{Collection, View};
+use crate::view::{Collection, SWEPT_ITEMS_MIN, View};
 use bytes::Bytes;
 
-const ITEMS: u8 = b'i';
+/// How many items a search reads first. Each further step reads as many as all before.
+const SEARCH_STEP_MIN: usize = 64;
+
+/// A list is written anew where that takes so many times fewer writes than deleting its right end.
+const REWRITE_FACTOR: usize = 4;
 
 /// An end of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,32 +51,100 @@ fn add(view: &mut View<'_>, list: &mut Collection, end: End, item: &Bytes) {
 }
 
 fn take(view: &mut View<'_>, list: &mut Collection, end: End) -> Result<Option<Bytes>, Stop> {
-    if list.many.count == 0 {
-        return Ok(None);
-    }
-    let at = if end == End::Left { 0 } else { list.count() - 1 };
-    let place = place(list, at);
-    // Who takes one here will take the next: they are read in a row.
-    let item = match end {
-        End::Left => view.first(list, ITEMS, &place, 1)?,
-        End::Right => view.last(list, ITEMS, None, 1)?,
-    };
-    let item = item.into_iter().next().map(|(_, item)| item);
-    view.take(list, ITEMS, &place);
-    list.many.count -= 1;
-    if end == End::Left {
-        list.many.more[0] = list.many.more[0].wrapping_add(1);
-    }
+    let item = at_end(view, list, end, 0, 1)?.pop();
+    cut(view, list, end, usize::from(item.is_some()))?;
     Ok(item)
 }
 
-fn items(view: &mut View<'_>, list: &Collection, from: usize, to: usize) -> Result<Vec<Bytes>, Stop> {
-    let items = view.first(list, ITEMS, &place(list, from), to + 1 - from)?;
-    Ok(items.into_iter().map(|(_, item)| item).collect())
+fn items(view: &mut View<'_>, list: &Collection, from: usize, count: usize) -> Result<Vec<Bytes>, Stop> {
+    // Right behind the item before, so that the view sees a row that goes on and reads further ahead.
+    let before = u64::from_be_bytes(place(list, from)).wrapping_sub(1);
+    view.first_values(list, ITEMS, &[&before.to_be_bytes()[..], &[0]].concat(), count)
 }
 
-fn all(view: &mut View<'_>, list: &Collection) -> Result<Vec<Bytes>, Stop> {
-    if list.count() == 0 { Ok(Vec::new()) } else { items(view, list, 0, list.count() - 1) }
+/// At most `count` items from an end inwards, after `skipped` others.
+fn at_end(
+    view: &mut View<'_>,
+    list: &Collection,
+    end: End,
+    skipped: usize,
+    count: usize,
+) -> Result<Vec<Bytes>, Stop> {
+    let left = list.count().saturating_sub(skipped);
+    let count = count.min(left);
+    match end {
+        End::Left => items(view, list, skipped, count),
+        // The view reads ahead in the direction of the row, where the next pops will be.
+        End::Right if count <= SEARCH_STEP_MIN => {
+            let found = view.last(list, ITEMS, Some(&place(list, left)), count)?;
+            Ok(found.into_iter().map(|(_, item)| item).collect())
+        }
+        End::Right => {
+            let mut found = items(view, list, left - count, count)?;
+            found.reverse();
+            Ok(found)
+        }
+    }
+}
+
+/// Removes `count` items at an end.
+fn cut(view: &mut View<'_>, list: &mut Collection, end: End, count: usize) -> Result<(), Stop> {
+    if view.take_all(list, count) {
+        return Ok(());
+    }
+    let kept = list.count() - count;
+    match end {
+        End::Left => {
+            if !view.leave_popped(list, count) {
+                (0..count).for_each(|at| view.take(list, ITEMS, &place(list, at)));
+            }
+            list.many.more[0] = list.many.more[0].wrapping_add(count as u64);
+        }
+        End::Right if count >= SWEPT_ITEMS_MIN && count / REWRITE_FACTOR >= kept => {
+            let items = items(view, list, 0, kept)?;
+            *list = view.successor(list);
+            put_all(view, list, 0, items);
+        }
+        End::Right => (kept..list.count()).for_each(|at| view.take(list, ITEMS, &place(list, at))),
+    }
+    list.many.count = kept as u64;
+    Ok(())
+}
+
+fn put_all(view: &mut View<'_>, list: &Collection, from: usize, items: impl IntoIterator<Item = Bytes>) {
+    for (at, item) in (from..).zip(items) {
+        view.put(list, ITEMS, &place(list, at), item);
+    }
+}
+
+/// The indexes of the first `wanted` items that equal `item`, among at most `most` from an end inwards.
+fn search(
+    view: &mut View<'_>,
+    list: &Collection,
+    end: End,
+    item: &Bytes,
+    (wanted, most): (usize, usize),
+) -> Result<Vec<usize>, Stop> {
+    let (mut found, mut seen, most) = (Vec::new(), 0, most.min(list.count()));
+    while seen < most && found.len() < wanted {
+        let step = if wanted >= most { most } else { seen.max(SEARCH_STEP_MIN).min(most - seen) };
+        let equal = (seen..).zip(at_end(view, list, end, seen, step)?).filter(|(_, other)| other == item);
+        found.extend(equal.map(|(at, _)| if end == End::Left { at } else { list.count() - 1 - at }));
+        seen += step;
+    }
+    found.truncate(wanted);
+    Ok(found)
+}
+
+/// A part of a list by its offset from the left, or from the right if `is_backwards`.
+pub(crate) fn part(
+    view: &mut View<'_>,
+    key: &[u8],
+    is_backwards: bool,
+    (skipped, count): (usize, usize),
+) -> Result<Vec<Bytes>, Stop> {
+    let Some(list) = view.open(key, Kind::List)? else { return Ok(Vec::new()) };
+    at_end(view, &list, if is_backwards { End::Right } else { End::Left }, skipped, count)
 }
 
 /// Has a list consist of these.
@@ -118,11 +193,9 @@ pub(crate) fn rpushx(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
 
 fn take_some(view: &mut View<'_>, key: &[u8], end: End, count: usize) -> Result<Option<Vec<Bytes>>, Stop> {
     let Some(mut list) = view.open_to_change(key, Kind::List)? else { return Ok(None) };
-    let mut taken = Vec::new();
-    for _ in 0..count.min(list.count()) {
-        taken.extend(take(view, &mut list, end)?);
-    }
+    let taken = at_end(view, &list, end, 0, count)?;
     if count > 0 {
+        cut(view, &mut list, end, taken.len())?;
         view.save(&list);
     }
     Ok(Some(taken))
@@ -189,7 +262,7 @@ pub(crate) fn lrange(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let (from, to) = (integer(&arguments[1])?, integer(&arguments[2])?);
     let Some(list) = view.open(&arguments[0], Kind::List)? else { return Ok(Reply::Array(Vec::new())) };
     match range(from, to, list.count()) {
-        Some((from, to)) => Ok(Reply::bulks(items(view, &list, from, to)?)),
+        Some((from, to)) => Ok(Reply::bulks(items(view, &list, from, to + 1 - from)?)),
         None => Ok(Reply::Array(Vec::new())),
     }
 }
@@ -201,52 +274,46 @@ pub(crate) fn ltrim(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
         view.remove(&arguments[0])?;
         return Ok(Reply::OK);
     };
-    for at in (0..from).chain(to + 1..list.count()) {
-        view.take(&list, ITEMS, &place(&list, at));
-    }
-    list.many.more[0] = list.many.more[0].wrapping_add(from as u64);
-    list.many.count = (to + 1 - from) as u64;
+    let behind = list.count() - 1 - to;
+    cut(view, &mut list, End::Left, from)?;
+    cut(view, &mut list, End::Right, behind)?;
     view.save(&list);
     Ok(Reply::OK)
 }
 
 pub(crate) fn lrem(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let count = integer(&arguments[1])?;
-    let Some(list) = view.open_to_change(&arguments[0], Kind::List)? else { return Ok(Reply::Integer(0)) };
-    let before = all(view, &list)?;
-    let most =
-        if count == 0 { usize::MAX } else { usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX) };
-    let is_meant = |at: &usize| before[*at] == arguments[2];
-    let mut removed: Vec<usize> = match count {
-        ..0 => (0..before.len()).rev().filter(is_meant).take(most).collect(),
-        _ => (0..before.len()).filter(is_meant).take(most).collect(),
-    };
-    if removed.is_empty() {
+    let Some(mut list) = view.open_to_change(&arguments[0], Kind::List)? else {
         return Ok(Reply::Integer(0));
+    };
+    let wanted =
+        if count == 0 { usize::MAX } else { usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX) };
+    let end = if count < 0 { End::Right } else { End::Left };
+    let mut removed = search(view, &list, end, &arguments[2], (wanted, usize::MAX))?;
+    if !removed.is_empty() {
+        removed.sort_unstable();
+        close_up(view, &mut list, &removed)?;
+        view.save(&list);
     }
-    removed.sort_unstable();
-    let stays = |at: usize| removed.binary_search(&at).is_err();
-    rewrite(
-        view,
-        list,
-        &before,
-        before.iter().enumerate().filter(|(at, _)| stays(*at)).map(|(_, item)| item.clone()).collect(),
-    );
     Ok(Reply::count(removed.len()))
 }
 
-/// Has a list consist of other items, and writes what differs.
-fn rewrite(view: &mut View<'_>, mut list: Collection, before: &[Bytes], after: Vec<Bytes>) {
-    for (at, item) in after.iter().enumerate() {
-        if before.get(at) != Some(item) {
-            view.put(&list, ITEMS, &place(&list, at), item.clone());
-        }
+/// Removes the items at these sorted indexes. The longest run between them stays in its place, and the others move up to it.
+fn close_up(view: &mut View<'_>, list: &mut Collection, removed: &[usize]) -> Result<(), Stop> {
+    let length = list.count();
+    let run = |index: usize| {
+        let from = index.checked_sub(1).map_or(0, |before| removed[before] + 1);
+        from..removed.get(index).copied().unwrap_or(length)
+    };
+    let removed_before = (0..=removed.len()).max_by_key(|index| run(*index).len()).unwrap_or_default();
+    let staying = run(removed_before);
+    for (from, to, new_from) in [(0, staying.start, removed_before), (staying.end, length, staying.end)] {
+        let moving = (from..).zip(items(view, list, from, to - from)?);
+        let moving = moving.filter(|(at, _)| removed.binary_search(at).is_err()).map(|(_, item)| item);
+        put_all(view, list, new_from, moving);
     }
-    for at in after.len()..before.len() {
-        view.take(&list, ITEMS, &place(&list, at));
-    }
-    list.many.count = after.len() as u64;
-    view.save(&list);
+    cut(view, list, End::Left, removed_before)?;
+    cut(view, list, End::Right, removed.len() - removed_before)
 }
 
 pub(crate) fn linsert(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
@@ -255,16 +322,26 @@ pub(crate) fn linsert(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
         () if is(&arguments[1], "AFTER") => 1,
         () => return syntax(),
     };
-    let Some(list) = view.open_to_change(&arguments[0], Kind::List)? else { return Ok(Reply::Integer(0)) };
-    let before = all(view, &list)?;
-    let Some(at) = before.iter().position(|item| *item == arguments[2]) else {
+    let Some(mut list) = view.open_to_change(&arguments[0], Kind::List)? else {
+        return Ok(Reply::Integer(0));
+    };
+    let Some(pivot) = search(view, &list, End::Left, &arguments[2], (1, usize::MAX))?.pop() else {
         return Ok(Reply::Integer(-1));
     };
-    let mut after = before.clone();
-    after.insert(at + behind, arguments[3].clone());
-    let length = after.len();
-    rewrite(view, list, &before, after);
-    Ok(Reply::count(length))
+    // The shorter side makes room.
+    let at = pivot + behind;
+    if at <= list.count() / 2 {
+        let moving = items(view, &list, 0, at)?;
+        list.many.more[0] = list.many.more[0].wrapping_sub(1);
+        put_all(view, &list, 0, moving);
+    } else {
+        let moving = items(view, &list, at, list.count() - at)?;
+        put_all(view, &list, at + 1, moving);
+    }
+    view.put(&list, ITEMS, &place(&list, at), arguments[3].clone());
+    list.many.count += 1;
+    view.save(&list);
+    Ok(Reply::count(list.count()))
 }
 
 pub(crate) fn lpos(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
@@ -287,20 +364,19 @@ pub(crate) fn lpos(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
             () => return syntax(),
         }
     }
-    let list = view.open(&arguments[0], Kind::List)?;
-    let items = list.map(|list| all(view, &list)).transpose()?.unwrap_or_default();
     let most = if most == 0 { usize::MAX } else { most };
     let skipped = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
-    let is_meant = |at: &usize| items[*at] == arguments[1];
     let wanted = match count {
         None => 1,
         Some(0) => usize::MAX,
         Some(count) => count,
     };
-    let places: Vec<usize> = match rank {
-        ..0 => (0..items.len()).rev().take(most).filter(is_meant).skip(skipped).take(wanted).collect(),
-        _ => (0..items.len()).take(most).filter(is_meant).skip(skipped).take(wanted).collect(),
+    let end = if rank < 0 { End::Right } else { End::Left };
+    let found = match view.open(&arguments[0], Kind::List)? {
+        Some(list) => search(view, &list, end, &arguments[1], (skipped.saturating_add(wanted), most))?,
+        None => Vec::new(),
     };
+    let places: Vec<usize> = found.into_iter().skip(skipped).collect();
     Ok(match count {
         None => places.first().map_or(Reply::Nothing, |at| Reply::count(*at)),
         Some(_) => Reply::Array(places.into_iter().map(Reply::count).collect()),

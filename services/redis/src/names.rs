@@ -7,12 +7,14 @@ use service_recipes::draw;
 /// Names in hashes, sets and sorted sets stand in an order that numbers can point into: behind four bytes that are drawn from them.
 pub(crate) const NAMES: u8 = b'm';
 
+/// No name in a collection is longer, in bytes.
+pub(crate) const NAME_BYTES_MAX: usize = 2_000;
+
 /// Where a name stands in its collection.
 ///
 /// # Errors
 /// Where it is too long for that.
 pub(crate) fn placed(name: &[u8]) -> Result<Vec<u8>, Stop> {
-    const NAME_BYTES_MAX: usize = 2_000;
     if name.len() > NAME_BYTES_MAX {
         let length = name.len();
         return refused(format!(

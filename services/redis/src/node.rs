@@ -32,7 +32,7 @@ impl Node {
             waiting: Waiting::new(host, &store),
             engine: Arc::new(Engine::new(store)),
             scripts: Scripts::default(),
-            clients: Arc::default(),
+            clients: host.shared(),
             bus: Bus::of(host),
             since: Instant::now(),
         }

@@ -1,12 +1,13 @@
 //! Parts of sorted sets: by places, by scores, or by names where all have one score.
 
 use crate::head::Kind;
+use crate::names::NAME_BYTES_MAX;
 use crate::reply::Reply;
 use crate::request::{float, integer, is};
-use crate::scores::{SCORES, Scored, ordered, scored, take, with_scores, write};
+use crate::scores::{SCORES, Scored, ordered, ranked, scored, take_scored, with_scores, write};
 use crate::stop::{Done, Stop, refused, syntax};
 use crate::strings::range;
-use crate::view::View;
+use crate::view::{Collection, Direction, Row, View};
 use bytes::Bytes;
 
 /// An end of a range of scores, or of names.
@@ -47,6 +48,13 @@ impl Range {
     fn of(by: By) -> Self {
         Self { by, ..Self::ALL }
     }
+
+    /// At most `count` members from one end, after `skipped` others.
+    pub(crate) fn at_end(is_backwards: bool, (skipped, count): (usize, usize)) -> Self {
+        let rank = |rank: usize| i64::try_from(rank).unwrap_or(i64::MAX);
+        let by = By::Place(rank(skipped), rank(skipped.saturating_add(count.max(1)) - 1));
+        Self { by, is_backwards, skipped: 0, most: count }
+    }
 }
 
 fn score_bound(argument: &[u8]) -> Result<Bound<f64>, Stop> {
@@ -77,91 +85,90 @@ fn by_names(from: &Bytes, to: &Bytes) -> Result<By, Stop> {
     Ok(By::Name(name_bound(from)?, name_bound(to)?))
 }
 
-/// The part of a sorted set, in the order that is wanted. What lies before it is not read where scores say where it begins.
+/// The part of a sorted set, in the order that is wanted. What lies before it is not read where scores or names say where it begins.
 pub(crate) fn ranged(view: &mut View<'_>, key: &[u8], wanted: &Range) -> Result<Vec<Scored>, Stop> {
     let Some(set) = view.open(key, Kind::Sorted)? else { return Ok(Vec::new()) };
-    let all = |found: Vec<(Vec<u8>, Bytes)>| found.iter().map(|(place, _)| scored(place)).collect::<Vec<_>>();
     let Range { by, is_backwards, skipped, most } = wanted;
-    let enough = skipped.saturating_add(*most);
+    let enough = if *most == 0 { 0 } else { skipped.saturating_add(*most) };
+    let direction = if *is_backwards { Direction::Descending } else { Direction::Ascending };
     let found = match by {
-        By::Place(from, to) => {
-            let Some((from, to)) = range(*from, *to, set.count()) else { return Ok(Vec::new()) };
-            let (from, to) =
-                if *is_backwards { (set.count() - 1 - to, set.count() - 1 - from) } else { (from, to) };
-            // From the end that is nearer.
-            let (before, behind) = (from, set.count() - 1 - to);
-            let mut part = match before <= behind {
-                true => all(view.first(&set, SCORES, &[], to + 1)?).split_off(from),
-                false => {
-                    let mut part = all(view.last(&set, SCORES, None, set.count() - from)?).split_off(behind);
-                    part.reverse();
-                    part
-                }
-            };
-            if *is_backwards {
-                part.reverse();
-            }
-            part
-        }
+        By::Place(from, to) => match range(*from, *to, set.count()) {
+            Some(ranks) => by_rank(view, &set, ranks, *is_backwards)?,
+            None => Vec::new(),
+        },
         By::Score(from, to) => {
-            let is_above = |score: f64| if from.is_open { score > from.at } else { score >= from.at };
-            let is_below = |score: f64| if to.is_open { score < to.at } else { score <= to.at };
-            let mut part = Vec::new();
-            if *is_backwards {
-                // Nothing has a higher score than an end's, and then comes whatever name.
-                let mut before = next_score(to.at);
-                while part.len() < enough {
-                    let page = view.last(&set, SCORES, before.as_deref(), PAGE)?;
-                    let is_last = page.len() < PAGE;
-                    before = page.last().map(|(place, _)| place.clone());
-                    let page = all(page);
-                    let is_over = page.iter().any(|(_, score)| !is_above(*score));
-                    part.extend(page.into_iter().filter(|(_, score)| is_above(*score) && is_below(*score)));
-                    if is_last || is_over {
-                        break;
-                    }
-                }
-            } else {
-                let mut after = ordered(from.at).to_vec();
-                while part.len() < enough {
-                    let page = view.first(&set, SCORES, &after, PAGE)?;
-                    let is_last = page.len() < PAGE;
-                    if let Some((place, _)) = page.last() {
-                        after = [place, &[0][..]].concat();
-                    }
-                    let page = all(page);
-                    let is_over = page.iter().any(|(_, score)| !is_below(*score));
-                    part.extend(page.into_iter().filter(|(_, score)| is_above(*score) && is_below(*score)));
-                    if is_last || is_over {
-                        break;
-                    }
-                }
-            }
-            part
+            let (from, to) = (score_edge(from.at, from.is_open), score_edge(to.at, !to.is_open));
+            view.range(&set, SCORES, (&from, Some(&to)), enough, direction)?
         }
-        By::Name(from, to) => {
-            let is_in = |name: &Bytes| {
-                let at = Name::At(name.clone());
-                let is_above = if from.is_open { at > from.at } else { at >= from.at };
-                is_above && if to.is_open { at < to.at } else { at <= to.at }
-            };
-            let mut part = all(view.first(&set, SCORES, &[], usize::MAX)?);
-            part.retain(|(name, _)| is_in(name));
-            if *is_backwards {
-                part.reverse();
+        By::Name(from, to) => match common_score(view, &set)? {
+            Some(score) => {
+                let (from, to) =
+                    (name_edge(score, &from.at, from.is_open), name_edge(score, &to.at, !to.is_open));
+                view.range(&set, SCORES, (&from, Some(&to)), enough, direction)?
             }
-            part
-        }
+            // Redis leaves open what such a range is where scores differ.
+            None => {
+                let mut all = view.range(&set, SCORES, (&[], None), usize::MAX, direction)?;
+                all.retain(|(place, _)| is_between(&Name::At(scored(place).0), from, to));
+                all
+            }
+        },
     };
-    Ok(found.into_iter().skip(*skipped).take(*most).collect())
+    Ok(found.iter().skip(*skipped).take(*most).map(|(place, _)| scored(place)).collect())
 }
 
-/// So many are looked at in one go.
-const PAGE: usize = 64;
+/// The members from one rank to another, read from the end that is nearer.
+fn by_rank(
+    view: &mut View<'_>,
+    set: &Collection,
+    (from, to): (usize, usize),
+    is_backwards: bool,
+) -> Result<Row, Stop> {
+    let behind = set.count() - 1 - to;
+    let (is_from_far_end, skipped) = (behind < from, from.min(behind));
+    let count = skipped + to + 1 - from;
+    let mut part = match is_backwards == is_from_far_end {
+        true => view.first(set, SCORES, &[], count)?,
+        false => view.last(set, SCORES, None, count)?,
+    };
+    part.drain(..skipped.min(part.len()));
+    if is_from_far_end {
+        part.reverse();
+    }
+    Ok(part)
+}
 
-/// Where scores begin that are higher; `None` where there are none.
-fn next_score(score: f64) -> Option<Vec<u8>> {
-    u64::from_be_bytes(ordered(score)).checked_add(1).map(|next| next.to_be_bytes().to_vec())
+/// The place just before all members with a score, or just behind them.
+fn score_edge(score: f64, is_behind: bool) -> Vec<u8> {
+    // Even infinity leaves room above it.
+    (u64::from_be_bytes(ordered(score)) + u64::from(is_behind)).to_be_bytes().to_vec()
+}
+
+/// The place just before a name among the members with `score`, or just behind it.
+fn name_edge(score: f64, name: &Name, is_behind: bool) -> Vec<u8> {
+    match name {
+        Name::First => score_edge(score, false),
+        Name::Last => score_edge(score, true),
+        Name::At(name) => {
+            // The rest of a longer bound cannot decide a comparison.
+            let mut place = ranked(score, &name[..name.len().min(NAME_BYTES_MAX + 1)]);
+            place.extend(is_behind.then_some(0));
+            place
+        }
+    }
+}
+
+/// The score that all members have, if there is one.
+fn common_score(view: &mut View<'_>, set: &Collection) -> Result<Option<f64>, Stop> {
+    let (lowest, highest) = (view.first(set, SCORES, &[], 1), view.last(set, SCORES, None, 1));
+    let score = |row: Row| row.first().map(|(place, _)| scored(place).1);
+    let (lowest, highest) = (score(lowest?), score(highest?));
+    Ok(lowest.filter(|_| lowest == highest))
+}
+
+fn is_between(name: &Name, from: &Bound<Name>, to: &Bound<Name>) -> bool {
+    let is_above = if from.is_open { *name > from.at } else { *name >= from.at };
+    is_above && if to.is_open { *name < to.at } else { *name <= to.at }
 }
 
 /// Behind the ends: what is done with the part.
@@ -267,22 +274,33 @@ pub(crate) fn zrevrangebylex(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
 }
 
 pub(crate) fn zcount(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let range = Range::of(by_scores(&arguments[1], &arguments[2])?);
-    Ok(Reply::count(ranged(view, &arguments[0], &range)?.len()))
+    count(view, &arguments[0], by_scores(&arguments[1], &arguments[2])?)
 }
 
 pub(crate) fn zlexcount(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let range = Range::of(by_names(&arguments[1], &arguments[2])?);
-    Ok(Reply::count(ranged(view, &arguments[0], &range)?.len()))
+    count(view, &arguments[0], by_names(&arguments[1], &arguments[2])?)
+}
+
+fn count(view: &mut View<'_>, key: &[u8], by: By) -> Done {
+    let is_all = match &by {
+        By::Score(from, to) => {
+            !from.is_open && !to.is_open && (from.at, to.at) == (f64::NEG_INFINITY, f64::INFINITY)
+        }
+        By::Name(from, to) => from.at == Name::First && to.at == Name::Last,
+        By::Place(..) => false,
+    };
+    Ok(Reply::count(match is_all {
+        true => view.open(key, Kind::Sorted)?.map_or(0, |set| set.count()),
+        false => ranged(view, key, &Range::of(by))?.len(),
+    }))
 }
 
 fn remove(view: &mut View<'_>, arguments: &[Bytes], by: By) -> Done {
     let found = ranged(view, &arguments[0], &Range::of(by))?;
-    let names: Vec<Bytes> = found.into_iter().map(|(name, _)| name).collect();
-    match view.open_to_change(&arguments[0], Kind::Sorted)? {
-        Some(set) => take(view, set, &names),
-        None => Ok(Reply::Integer(0)),
+    if let Some(set) = view.open_to_change(&arguments[0], Kind::Sorted)? {
+        take_scored(view, set, &found)?;
     }
+    Ok(Reply::count(found.len()))
 }
 
 pub(crate) fn zremrangebyrank(view: &mut View<'_>, arguments: &[Bytes]) -> Done {

@@ -136,7 +136,15 @@ fn line(out: &mut Vec<u8>, kind: u8, text: &str) {
 }
 
 fn header(out: &mut Vec<u8>, kind: u8, length: usize) {
-    line(out, kind, &length.to_string());
+    // By hand: a reply has a header for each of its items.
+    let (mut digits, mut rest) = ([0; 20], length);
+    let count = length.checked_ilog10().unwrap_or(0) as usize + 1;
+    for digit in digits[..count].iter_mut().rev() {
+        (*digit, rest) = (b'0' + (rest % 10) as u8, rest / 10);
+    }
+    out.push(kind);
+    out.extend_from_slice(&digits[..count]);
+    out.extend_from_slice(b"\r\n");
 }
 
 fn bulk(out: &mut Vec<u8>, bytes: &[u8]) {

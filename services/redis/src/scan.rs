@@ -7,7 +7,7 @@ use crate::names::{NAMES, name_at};
 use crate::reply::Reply;
 use crate::request::{integer, is};
 use crate::stop::{Done, Stop, refused, syntax};
-use crate::view::{Collection, View};
+use crate::view::{Collection, Direction, View};
 use bytes::Bytes;
 use service_bus::matches;
 
@@ -86,15 +86,16 @@ impl Scan {
         if found.len() > self.count {
             // What has the same number as the last one belongs to this piece, too.
             let last = order(&found[self.count - 1].0);
-            match last.checked_add(1) {
-                Some(beyond) => {
-                    let same = view.first(of, NAMES, &last.to_be_bytes(), usize::from(u16::MAX))?;
-                    found.retain(|(place, _)| order(place) < last);
-                    found.extend(same.into_iter().filter(|(place, _)| order(place) == last));
-                    next = u64::from(beyond);
-                }
-                None => found = view.first(of, NAMES, &from.to_be_bytes(), usize::MAX)?,
+            let beyond = last.checked_add(1);
+            let end = beyond.map(u32::to_be_bytes);
+            if order(&found[self.count].0) == last {
+                let names = (&last.to_be_bytes()[..], end.as_ref().map(|end| &end[..]));
+                found.retain(|(place, _)| order(place) < last);
+                found.extend(view.range(of, NAMES, names, usize::MAX, Direction::Ascending)?);
+            } else {
+                found.truncate(self.count);
             }
+            next = beyond.map_or(0, u64::from);
         }
         let mut told = Vec::new();
         for (place, value) in found {

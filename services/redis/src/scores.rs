@@ -62,6 +62,23 @@ pub(crate) fn take(view: &mut View<'_>, set: Collection, names: &[Bytes]) -> Don
     })
 }
 
+/// Takes out members that were read with their scores, so that none has to be looked up.
+pub(crate) fn take_scored(view: &mut View<'_>, mut set: Collection, members: &[Scored]) -> Result<(), Stop> {
+    if members.is_empty() {
+        return Ok(());
+    }
+    if !view.take_all(&mut set, members.len()) {
+        for (name, score) in members {
+            view.take(&set, NAMES, &placed(name)?);
+            view.take(&set, SCORES, &ranked(*score, name));
+        }
+        // Items that were read after their head has changed can be more; such a view is never committed.
+        set.many.count = set.many.count.saturating_sub(members.len() as u64);
+    }
+    view.save(&set);
+    Ok(())
+}
+
 /// Names with scores, as they are told.
 pub(crate) fn with_scores(all: Vec<Scored>) -> Reply {
     Reply::Pairs(all.into_iter().map(|(name, score)| (Reply::Bulk(name), Reply::Double(score))).collect())

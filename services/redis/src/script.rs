@@ -1,138 +1,127 @@
-//! Scripts in Lua: a command that is made of others.
+//! Lua scripts: `EVAL` and `EVAL_RO`, with the globals, conversions and error texts of Redis 7.
 //!
-//! A script sees the data as any command does. Where it comes upon something that was not read yet it is given up, and run again from
-//! its beginning once it was: it has no way to notice. So it must come to the same each time, which Redis wants of scripts, too: there is no
-//! clock in here, and chance begins anew with the same numbers.
+//! A script sees the data as any command does. When it needs something that was not read yet, its run is discarded and starts over
+//! once that was read. So a run has no effect outside of the [`View`]: messages and log lines wait there for the commit, and the time
+//! and the random numbers are the same in every run.
 //!
-//! A script must not crash the node or run without end. The [`meter`] bounds Lua code, `sandbox.lua` and [`pattern`] bound Lua's C
-//! functions, and [`values`] bounds what leaves Lua. A script that exceeds a limit changes nothing.
+//! A script must not crash the node or run without end. The [`meter`] bounds Lua code and the libraries, `sandbox.lua` and
+//! [`pattern`] bound Lua's C functions, and [`values`] bounds what leaves Lua. A script that exceeds a limit changes nothing; one that
+//! fails otherwise keeps what it has done, as in Redis.
 
+mod api;
+mod bit;
+mod failure;
+mod json;
 mod meter;
+mod msgpack;
+mod native;
+mod number;
 mod pattern;
+mod random;
+mod sandbox;
+mod shebang;
+mod structs;
 mod values;
+
+pub(crate) use api::{REDIS_VERSION, sha1_hex};
 
 use crate::reply::Reply;
 use crate::request::integer;
+use crate::script_context::MESSAGE_BYTES_MAX;
 use crate::stop::{Done, Stop, refused};
 use crate::view::View;
+use api::CommandBridge;
 use bytes::Bytes;
 use meter::{Abort, Meter};
-use mlua::{Function, Lua, LuaOptions, MultiValue, StdLib, Value};
-use std::cell::RefCell;
+use mlua::Function;
 use std::rc::Rc;
-use std::sync::LazyLock;
-use values::{ValueReader, sequence, to_lua};
+use std::time::Duration;
+use values::{Protocol, ValueReader, sequence};
 
-/// So much memory, in bytes.
-const MEMORY_MAX: usize = 64 << 20;
-
-/// The most bytes that a script's commands write, those that it overwrites again included. They are held outside of Lua's memory.
-const WRITTEN_BYTES_MAX: usize = 256 << 20;
-
-/// An error message is cut after so many characters.
-const ERROR_CHARS_MAX: usize = 4_096;
-
-/// As bytecode: every run of a script loads it.
-static SANDBOX: LazyLock<Vec<u8>> = LazyLock::new(|| {
-    let lua = Lua::new();
-    let sandbox = lua.load(include_str!("script/sandbox.lua")).set_name("=sandbox").into_function();
-    sandbox.expect("the sandbox is valid Lua").dump(false)
-});
+/// The arguments of `EVAL`.
+struct Invocation<'a> {
+    script: &'a [u8],
+    /// The script without its shebang.
+    code: &'a [u8],
+    keys: &'a [Bytes],
+    arguments: &'a [Bytes],
+}
 
 pub(crate) fn eval(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let count = integer(&arguments[1]).ok().and_then(|count| usize::try_from(count).ok());
-    let Some(count) = count else { return refused("ERR Number of keys can't be negative") };
-    if count > arguments.len() - 2 {
+    evaluate(view, arguments, false)
+}
+
+pub(crate) fn eval_ro(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+    evaluate(view, arguments, true)
+}
+
+/// Fails unless the only argument is a script that compiles.
+pub(crate) fn compile(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+    let source = shebang::parse(&arguments[0])?;
+    metered(view, |_, meter| sandbox::load(&sandbox::new_state()?, meter, source.code).map(|_| Reply::OK))
+}
+
+fn evaluate(view: &mut View<'_>, words: &[Bytes], is_read_only: bool) -> Done {
+    let Ok(key_count) = usize::try_from(integer(&words[1])?) else {
+        return refused("ERR Number of keys can't be negative");
+    };
+    let Some((keys, arguments)) = words[2..].split_at_checked(key_count) else {
         return refused("ERR Number of keys can't be greater than number of args");
+    };
+    let source = shebang::parse(&words[0])?;
+    if is_read_only && source.declares_writes == Some(true) {
+        return refused("ERR Can not execute a script with write flag using *_ro command.");
     }
+    let (db, mark) = (view.db, view.script.mark());
+    view.script.is_read_only = is_read_only || source.declares_writes == Some(false);
+    let invocation = Invocation { script: &words[0], code: source.code, keys, arguments };
+    let done = metered(view, |view, meter| run(view, meter, &invocation));
+    view.db = db;
+    if view.script.message_bytes() > MESSAGE_BYTES_MAX {
+        // The messages may be those of other units, so the script gets a transaction of its own.
+        view.script_time_left = Duration::ZERO;
+    }
+    done.inspect_err(|_| view.script.roll_back(mark))
+}
+
+/// Runs `body` within the time that scripts have left. Any error of it undoes the script.
+fn metered(view: &mut View<'_>, body: impl FnOnce(&mut View<'_>, &Rc<Meter>) -> mlua::Result<Reply>) -> Done {
     let meter = Meter::new(view.script_time_left);
-    let result = run(view, &meter, &arguments[0], arguments[2..].split_at(count));
-    view.script_time_left = meter.time_left();
+    view.script.deadline = Some(meter.deadline());
+    // A transaction's earlier scripts may have used up the time.
+    let result = meter.charge(0).and_then(|()| body(view, &meter));
+    (view.script_time_left, view.script.deadline) = (meter.time_left(), None);
     match (meter.abort_reason(), result) {
         (Some(Abort::MissingData), _) => Err(Stop::Missing),
         (Some(Abort::Limit(why)), _) => refused(why),
         (None, Ok(reply)) => Ok(reply),
-        (None, Err(error)) => {
-            let text = error.to_string();
-            let text =
-                shortened(text.lines().next().unwrap_or_default().trim_start_matches("runtime error: "));
-            // What a command has refused keeps its word.
-            let has_word = text
-                .split(' ')
-                .next()
-                .is_some_and(|word| word.len() > 2 && word.bytes().all(|byte| byte.is_ascii_uppercase()));
-            refused(if has_word { text } else { format!("ERR Error running script: {text}") })
-        }
+        (None, Err(error)) => refused(failure::reply_text(&error)),
     }
 }
 
-fn shortened(message: &str) -> String {
-    message.chars().take(ERROR_CHARS_MAX).collect()
-}
-
-fn run(
-    view: &mut View<'_>,
-    meter: &Rc<Meter>,
-    script: &[u8],
-    (keys, arguments): (&[Bytes], &[Bytes]),
-) -> mlua::Result<Reply> {
-    // A transaction's earlier scripts may have used up the time.
-    meter.charge(0)?;
-    let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
-    let compile: Function = lua.load(SANDBOX.as_slice()).call(pattern::checks(&lua, meter)?)?;
+fn run(view: &mut View<'_>, meter: &Rc<Meter>, invocation: &Invocation<'_>) -> mlua::Result<Reply> {
+    let lua = sandbox::new_state()?;
     let globals = lua.globals();
-    for (name, values) in [("KEYS", keys), ("ARGV", arguments)] {
-        globals.set(name, sequence(&lua, values.iter().cloned().map(Reply::Bulk))?)?;
+    for (name, values) in [("KEYS", invocation.keys), ("ARGV", invocation.arguments)] {
+        globals.set(name, sequence(&lua, values.iter().cloned().map(Reply::Bulk), Protocol::Resp2)?)?;
     }
-    let (redis, script) = (redis_table(&lua)?, lua.create_string(script)?);
-    let written_bytes_max = view.written_bytes + WRITTEN_BYTES_MAX;
-    let view = RefCell::new(view);
-    let execute = |lua: &Lua, words: MultiValue| -> mlua::Result<Result<Value, String>> {
-        let words = ValueReader::new(meter).command(words)?;
-        let mut view = view.borrow_mut();
-        match view.call(&words) {
-            _ if view.written_bytes > written_bytes_max => {
-                Err(meter.abort(Abort::Limit("ERR this script writes too much")))
-            }
-            Ok(Reply::Error(why)) | Err(Stop::Refused(why)) => Ok(Err(shortened(&why))),
-            Ok(reply) => Ok(Ok(to_lua(lua, reply)?)),
-            Err(Stop::Missing) => Err(meter.abort(Abort::MissingData)),
-        }
-    };
+    random::install(&lua, meter, view.luck)?;
+    view.luck = view.luck.wrapping_mul(0x9e37_79b1).wrapping_add(1);
+    // Lua's own, which calls its handler before the stack unwinds.
+    let xpcall: Function = globals.get("xpcall")?;
+    let bridge = CommandBridge::new(view, meter);
     lua.scope(|scope| {
-        let call = scope.create_function(|lua, words| execute(lua, words)?.map_err(mlua::Error::runtime))?;
-        let pcall = scope.create_function(|lua, words| match execute(lua, words)? {
-            Ok(value) => Ok(value),
-            Err(why) => lua.create_table_from([("err", why)]).map(Value::Table),
-        })?;
-        redis.set("call", call)?;
-        redis.set("pcall", pcall)?;
-        globals.set("redis", &redis)?;
-        lua.set_memory_limit(MEMORY_MAX)?;
-        meter.attach(&lua)?;
-        let result = compile.call::<Function>(script).and_then(|script| script.call(()));
+        globals.set("redis", bridge.redis_table(&lua, scope)?)?;
+        let script = sandbox::load(&lua, meter, invocation.code)?;
+        let result = failure::call(&lua, &xpcall, script)?;
         lua.remove_global_hook();
-        ValueReader::new(meter).reply(result?, 0)
+        match result {
+            Ok(value) => ValueReader::new(meter).reply(value, bridge.protocol(), 0),
+            Err(failure) if failure.is_out_of_memory() => Err(meter.abort(Abort::OUT_OF_MEMORY)),
+            // Without this check, every run that stops for missing data would hash the script.
+            Err(failure) => meter.charge(0).map(|()| failure.into_reply(&sha1_hex(invocation.script))),
+        }
     })
-}
-
-/// The global `redis`, still without the functions that execute commands.
-fn redis_table(lua: &Lua) -> mlua::Result<mlua::Table> {
-    let redis = lua.create_table()?;
-    let word = |name: &'static str| {
-        lua.create_function(move |lua, text: mlua::LuaString| {
-            let table = lua.create_table()?;
-            table.set(name, text)?;
-            Ok(table)
-        })
-    };
-    redis.set("error_reply", word("err")?)?;
-    redis.set("status_reply", word("ok")?)?;
-    redis.set("log", lua.create_function(|_, _: MultiValue| Ok(()))?)?;
-    for (level, name) in ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"].into_iter().enumerate() {
-        redis.set(name, level)?;
-    }
-    Ok(redis)
 }
 
 #[cfg(test)]

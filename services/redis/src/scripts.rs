@@ -1,61 +1,168 @@
-//! Scripts by the sums under which callers ask for them again: any node knows what one was told.
+//! The script cache and `SCRIPT`. Scripts are keys of the cluster, so every node knows what one has loaded.
+//!
+//! A node uses its copy of a script for [`LEASE`] after it last saw the key. `SCRIPT FLUSH` removes the keys and waits that long.
 
-use crate::store::Store;
+use crate::dispatch::COMPILE;
+use crate::engine::Engine;
+use crate::reply::Reply;
+use crate::request::is;
+use crate::script::sha1_hex;
+use crate::store::{Store, failed};
+use crate::unit::Asked;
 use bytes::Bytes;
-use client::Error;
-use sha1::{Digest, Sha1};
+use client::{Error, Range};
 use std::collections::HashMap;
-use std::fmt::Write;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
-/// A node remembers so many; others it asks the cluster for.
-const REMEMBERED: usize = 1_000;
+pub(crate) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+
+/// A script's key in database 0 is this and its SHA-1.
+const PREFIX: &str = "lua/";
+
+const LEASE: Duration = Duration::from_millis(200);
+
+/// A node drops its copies when they exceed either.
+const COPIES_MAX: usize = 1_000;
+const COPIED_BYTES_MAX: usize = 64 << 20;
+
+const HELP: [&str; 5] = [
+    "SCRIPT <subcommand> [<argument> ...]. Subcommands are:",
+    "EXISTS <sha1> [<sha1> ...]: which of the scripts the cluster has.",
+    "FLUSH [ASYNC|SYNC]: removes all scripts from the cluster.",
+    "KILL: does nothing, because a script ends at its time limit.",
+    "LOAD <script>: compiles a script and stores it for all nodes.",
+];
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Scripts(Mutex<HashMap<String, Bytes>>);
+pub(crate) struct Scripts(Mutex<ScriptCopies>);
 
-fn sum(script: &[u8]) -> String {
-    Sha1::digest(script).iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("text can be written to a string");
-        text
-    })
+#[derive(Debug, Default)]
+struct ScriptCopies {
+    /// Each with the end of its lease.
+    by_sha: HashMap<String, (Bytes, Instant)>,
+    bytes: usize,
 }
 
 impl Scripts {
-    fn known(&self) -> MutexGuard<'_, HashMap<String, Bytes>> {
+    /// Turns `EVALSHA` into `EVAL`, and stores the script of an `EVAL`. False where no script has the SHA-1.
+    pub(crate) async fn resolve(&self, store: &Store, command: &mut [Bytes]) -> Result<bool, Error> {
+        let [name, script, _, ..] = command else { return Ok(true) };
+        if is(name, "eval") || is(name, "eval_ro") {
+            self.add(store, script).await?;
+        } else if is_by_sha(name) {
+            let Some(found) = self.get(store, script).await? else { return Ok(false) };
+            *name = Bytes::from_static(if is(name, "evalsha") { b"eval" } else { b"eval_ro" });
+            *script = found;
+        }
+        Ok(true)
+    }
+
+    /// Answers `SCRIPT` with a subcommand.
+    pub(crate) async fn answer(&self, engine: &Engine, subcommand: &[u8], arguments: &[Bytes]) -> Reply {
+        let (name, store) =
+            (String::from_utf8_lossy(&subcommand[..subcommand.len().min(128)]), &engine.store);
+        let refusal = |why: String| Ok(Reply::Error(why.into()));
+        let reply = match (name.to_lowercase().as_str(), arguments) {
+            ("load", [script]) => self.load(engine, script).await,
+            ("exists", [_, ..]) => self.exist(store, arguments).await,
+            ("flush", []) => flush(store).await,
+            ("flush", [mode]) if is(mode, "SYNC") || is(mode, "ASYNC") => flush(store).await,
+            ("flush", _) => refusal("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into()),
+            ("kill", []) => refusal("NOTBUSY No scripts in execution right now.".into()),
+            ("debug", [mode]) if is(mode, "NO") => Ok(Reply::OK),
+            ("debug", [_]) => refusal("ERR flotilla has no script debugger".into()),
+            ("help", []) => Ok(Reply::Array(HELP.map(|line| Reply::Simple(line.into())).into())),
+            (known @ ("load" | "exists" | "kill" | "debug" | "help"), _) => {
+                refusal(format!("ERR wrong number of arguments for 'script|{known}' command"))
+            }
+            _ => refusal(format!("ERR unknown subcommand '{name}'. Try SCRIPT HELP.")),
+        };
+        reply.unwrap_or_else(|error| failed(&error))
+    }
+
+    async fn load(&self, engine: &Engine, script: &Bytes) -> Result<Reply, Error> {
+        let compile =
+            Asked { db: 0, entry: &COMPILE, words: vec![Bytes::from_static(b"script"), script.clone()] };
+        match engine.write(vec![compile], Vec::new()).await.and_then(|mut replies| replies.pop()) {
+            Some(error @ Reply::Error(_)) => Ok(error),
+            _ => self.add(&engine.store, script).await.map(Reply::text),
+        }
+    }
+
+    async fn exist(&self, store: &Store, shas: &[Bytes]) -> Result<Reply, Error> {
+        let mut replies = Vec::new();
+        for sha in shas {
+            replies.push(Reply::Integer(self.get(store, sha).await?.is_some().into()));
+        }
+        Ok(Reply::Array(replies))
+    }
+
+    /// Stores a script unless the cluster has it, and returns its SHA-1.
+    async fn add(&self, store: &Store, script: &[u8]) -> Result<String, Error> {
+        let sha = sha1_hex(script);
+        if self.get(store, sha.as_bytes()).await?.is_none() {
+            let lease_end = Instant::now() + LEASE;
+            store.database(0).put(format!("{PREFIX}{sha}"), script).await?;
+            self.copies().insert(sha.clone(), script, lease_end);
+        }
+        Ok(sha)
+    }
+
+    async fn get(&self, store: &Store, sha: &[u8]) -> Result<Option<Bytes>, Error> {
+        if sha.len() != 40 || !sha.iter().all(u8::is_ascii_hexdigit) {
+            return Ok(None);
+        }
+        let (sha, now) = (String::from_utf8_lossy(sha).to_lowercase(), Instant::now());
+        let copy = self.copies().by_sha.get(&sha).filter(|(_, lease_end)| now < *lease_end).cloned();
+        if let Some((script, _)) = copy {
+            return Ok(Some(script));
+        }
+        let found = store.database(0).get(format!("{PREFIX}{sha}")).await?;
+        Ok(found.map(|found| self.copies().insert(sha, &found.bytes, now + LEASE)))
+    }
+
+    fn copies(&self) -> MutexGuard<'_, ScriptCopies> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
 
-    fn remember(&self, sum: String, script: Bytes) {
-        let mut known = self.known();
-        if known.len() >= REMEMBERED {
-            known.clear();
+impl ScriptCopies {
+    /// Returns the copy. The original may be a slice that would keep a larger buffer alive.
+    fn insert(&mut self, sha: String, script: &[u8], lease_end: Instant) -> Bytes {
+        if let Some((copy, end)) = self.by_sha.get_mut(&sha) {
+            *end = lease_end.max(*end);
+            return copy.clone();
         }
-        known.insert(sum, script);
+        if self.by_sha.len() >= COPIES_MAX || self.bytes + script.len() > COPIED_BYTES_MAX {
+            *self = Self::default();
+        }
+        let copy = Bytes::copy_from_slice(script);
+        self.bytes += copy.len();
+        self.by_sha.insert(sha, (copy.clone(), lease_end));
+        copy
     }
+}
 
-    /// Remembers a script; its sum.
-    pub(crate) async fn add(&self, store: &Store, script: &Bytes) -> Result<String, Error> {
-        let sum = sum(script);
-        let is_known = self.known().contains_key(&sum);
-        if !is_known {
-            store.database(0).put(format!("lua/{sum}"), script).await?;
-            self.remember(sum.clone(), script.clone());
-        }
-        Ok(sum)
-    }
+/// Whether a command names its script by the SHA-1.
+pub(crate) fn is_by_sha(name: &[u8]) -> bool {
+    is(name, "evalsha") || is(name, "evalsha_ro")
+}
 
-    pub(crate) async fn get(&self, store: &Store, sum: &[u8]) -> Result<Option<Bytes>, Error> {
-        let sum = String::from_utf8_lossy(sum).to_lowercase();
-        let known = self.known().get(&sum).cloned();
-        if known.is_some() {
-            return Ok(known);
+async fn flush(store: &Store) -> Result<Reply, Error> {
+    let keys = store.database(0);
+    let mut scan = keys.scan(Range::prefix(PREFIX));
+    while let Some(page) = scan.next_page().await? {
+        if !page.records.is_empty() {
+            page.records
+                .iter()
+                .fold(keys.transaction(), |removal, record| removal.delete(&record.key))
+                .commit()
+                .await?;
         }
-        let found = store.database(0).get(format!("lua/{sum}")).await?.map(|found| found.bytes);
-        if let Some(script) = &found {
-            self.remember(sum, script.clone());
-        }
-        Ok(found)
     }
+    sleep(LEASE).await;
+    Ok(Reply::OK)
 }

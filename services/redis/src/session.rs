@@ -6,25 +6,27 @@ use crate::clients::Registered;
 use crate::engine::Engine;
 use crate::keys::database;
 use crate::known::At;
-use crate::listening::{self, Listening, publish};
+use crate::listening::{Listening, is_subscription, publish};
 use crate::multi::{CommandQueue, WatchedKeys};
 use crate::node::Node;
+use crate::pipeline::BatchSize;
 use crate::place::place;
 use crate::reply::{REPLY_BYTES_MAX, Reply};
 use crate::request::is;
 use crate::scan::{Scan, check_pattern};
+use crate::scripts::{NO_SCRIPT, is_by_sha};
 use crate::stop::{Done, Stop, refused};
 use crate::store::failed;
 use crate::table::{Effect, Entry, find, takes};
 use crate::unit::Asked;
-use crate::{strings, walk};
+use crate::{channels, dispatch, pipeline, strings, walk};
 use bytes::Bytes;
 use client::{Error, Expect, Value};
 use futures_util::future::join_all;
 use service_host::Pass;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -42,9 +44,6 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// `CLIENT LIST` shows so many bytes of a command's name.
 const SHOWN_NAME_BYTES_MAX: usize = 64;
 
-/// No key is longer, in bytes.
-const KEY_BYTES_MAX: usize = 1_000;
-
 /// See the module.
 pub(crate) struct Session {
     pub(crate) caller: Caller,
@@ -55,6 +54,8 @@ pub(crate) struct Session {
     batch_commands: usize,
     /// The channels that it hears, once it has asked for one.
     pub(crate) listening: Option<Listening>,
+    /// Set when the client leaves while its commands run. Those that are not committed by then are dropped.
+    pub(crate) has_departed: Arc<AtomicBool>,
 }
 
 /// Commands of a transaction that take effect together, with their places in it, if what is watched is as it was.
@@ -83,11 +84,20 @@ impl Session {
             watched: WatchedKeys::default(),
             batch_commands: FIRST_BATCH_COMMANDS,
             listening: None,
+            has_departed: Arc::default(),
         }
     }
 
     fn engine(&self) -> &Engine {
         &self.caller.node.engine
+    }
+
+    /// Waits for messages and adds them to `out`. False where some were lost.
+    pub(crate) async fn next_messages(&self, out: &mut Vec<u8>) -> bool {
+        match &self.listening {
+            Some(listening) => listening.next(self.caller.is_modern, out).await,
+            None => std::future::pending().await,
+        }
     }
 
     /// Answers commands in their order, until none is left or one has to wait.
@@ -189,43 +199,25 @@ impl Session {
     }
 
     /// Puts a script in the place of its sum, and remembers one that is told.
-    async fn with_script(&self, mut command: Vec<Bytes>) -> Result<Vec<Bytes>, Reply> {
-        let (node, store) = (&self.caller.node, &self.engine().store);
-        match command.as_slice() {
-            [name, sum, _, ..] if is(name, "evalsha") || is(name, "evalsha_ro") => {
-                match node.scripts.get(store, sum).await {
-                    Ok(Some(script)) => (command[0], command[1]) = (Bytes::from_static(b"eval"), script),
-                    Ok(None) => {
-                        return Err(Reply::Error("NOSCRIPT No matching script. Please use EVAL.".into()));
-                    }
-                    Err(error) => return Err(failed(&error)),
-                }
+    async fn with_script(&mut self, mut command: Vec<Bytes>) -> Result<Vec<Bytes>, Reply> {
+        match self.caller.node.scripts.resolve(&self.engine().store, &mut command).await {
+            // `EXEC` looks for an unknown script again: the transaction may load it.
+            Ok(is_known) if is_known || self.queued.is_some() => Ok(command),
+            Ok(_) => Err(Reply::Error(NO_SCRIPT.into())),
+            Err(error) => {
+                self.queued.iter_mut().for_each(CommandQueue::abort);
+                Err(failed(&error))
             }
-            [name, script, _, ..] if is(name, "eval") => {
-                node.scripts.add(store, script).await.map_err(|error| failed(&error))?;
-            }
-            _ => {}
         }
-        Ok(command)
     }
 
     /// Answers what is about channels, and refuses what older callers may not ask while they hear some.
     async fn listens(&mut self, command: &[Bytes], out: &mut Vec<u8>) -> bool {
         let name = String::from_utf8_lossy(&command[0]).to_lowercase();
-        let is_about_channels =
-            ["subscribe", "unsubscribe", "psubscribe", "punsubscribe", "ssubscribe", "sunsubscribe"]
-                .contains(&&*name);
-        if is_about_channels && self.queued.is_none() && (command.len() > 1 || name.contains("unsub")) {
-            if let Some(refusal) = listening::refusal(&name, &command[1..]) {
-                refusal.write(self.caller.is_modern, out);
-                return true;
+        if is_subscription(&name) && self.queued.is_none() && about::takes_count(&name, command.len()) {
+            for reply in self.change_subscriptions(&name, &command[1..]).await {
+                reply.write(self.caller.is_modern, out);
             }
-            let bus = &self.caller.node.bus;
-            let listening = self.listening.get_or_insert_with(|| Listening::new(bus));
-            let told = listening.change(&name, &command[1..]).await;
-            told.iter().for_each(|reply| reply.write(self.caller.is_modern, out));
-            let counts = listening.counts();
-            self.caller.registered.client.known().channels = counts;
             return true;
         }
         let hears = self.listening.as_ref().is_some_and(|listening| listening.counts() != (0, 0));
@@ -249,6 +241,18 @@ impl Session {
         true
     }
 
+    /// Executes `SUBSCRIBE` or one of its like, which has a reply for each name.
+    async fn change_subscriptions(&mut self, command: &str, names: &[Bytes]) -> Vec<Reply> {
+        if let Some(refusal) = channels::refusal(command, names) {
+            return vec![refusal];
+        }
+        let bus = &self.caller.node.bus;
+        let listening = self.listening.get_or_insert_with(|| Listening::new(bus));
+        let replies = listening.change(command, names).await;
+        self.caller.registered.client.known().channels = listening.counts();
+        replies
+    }
+
     /// A command that works on data; others are given back, and those that are wrong refused.
     fn asked(&self, command: Vec<Bytes>) -> Result<Asked, Result<Vec<Bytes>, Reply>> {
         let Some(entry) = find(&command[0]) else { return Err(Ok(command)) };
@@ -261,12 +265,14 @@ impl Session {
     /// A command with those that came right behind it and are of its kind.
     fn in_a_row(&self, first: Asked, commands: &mut VecDeque<Vec<Bytes>>) -> Vec<Asked> {
         let (db, effect) = (self.caller.db, first.entry.effect);
+        let mut size = BatchSize::default();
+        size.add(&first.words);
         let mut row = vec![first];
-        while row.len() < self.batch_commands {
+        while row.len() < self.batch_commands && commands.front().is_some_and(|next| size.add(next)) {
             // What is wrong is refused in its turn, and a script remembered.
             let next = commands.front().and_then(|next| {
                 let entry = find(&next[0])?;
-                (entry.effect == effect && entry.name != "eval" && refusal(entry, next).is_none())
+                (entry.effect == effect && !entry.name.starts_with("eval") && refusal(entry, next).is_none())
                     .then_some(entry)
             });
             let Some((entry, words)) = next.zip(commands.pop_front_if(|_| next.is_some())) else { break };
@@ -277,7 +283,7 @@ impl Session {
 
     async fn read(&self, asked: &[Asked]) -> Vec<Reply> {
         match asked {
-            [one] => vec![self.engine().read(one).await],
+            [one] => vec![pipeline::read(self.engine(), one).await],
             all => join_all(all.iter().map(|asked| self.engine().read(asked))).await,
         }
     }
@@ -290,7 +296,7 @@ impl Session {
         {
             return vec![self.engine().set(*db, &words[1], &words[2]).await];
         }
-        self.engine().write(asked, Vec::new()).await.unwrap_or_default()
+        pipeline::write(self.engine(), asked, &self.has_departed).await
     }
 
     async fn in_transaction(&mut self, command: Vec<Bytes>) -> Reply {
@@ -308,8 +314,11 @@ impl Session {
         }
         let refusal = match self.asked(command) {
             Ok(asked) => Ok(asked.words),
-            Err(Ok(command)) if about::is_known(&command[0]) => Ok(command),
-            Err(Ok(command)) => Err(about::unknown(&command)),
+            Err(Ok(command)) if !about::is_known(&name) => Err(about::unknown(&command)),
+            Err(Ok(command)) if about::takes_count(&String::from_utf8_lossy(&name), command.len()) => {
+                Ok(command)
+            }
+            Err(Ok(_)) => Err(about::wrong_count(&name)),
             Err(Err(refusal)) => Err(refusal),
         };
         let Some(queued) = &mut self.queued else { return Reply::Nothing };
@@ -339,10 +348,18 @@ impl Session {
         let db = self.caller.db;
         let (mut row, mut told, mut rest) = (Row { watched, asked: Vec::new() }, Vec::new(), Vec::new());
         for (at, command) in queued.into_iter().enumerate() {
-            match self.asked(command) {
+            if let Some(entry) = dispatch::publisher(&command) {
+                row.asked.push((at, Asked { db: self.caller.db, entry, words: command }));
+                continue;
+            }
+            let command = if is_by_sha(&command[0]) { self.with_script(command).await } else { Ok(command) };
+            match command.map_err(Err).and_then(|command| self.asked(command)) {
                 Ok(next) => row.asked.push((at, next)),
                 Err(Err(refusal)) => told.push((at, refusal)),
                 Err(Ok(command)) if is(&command[0], "select") => told.push((at, self.about(command).await)),
+                Err(Ok(command)) if is(&command[0], "script") && is(&command[1], "load") => {
+                    told.push((at, self.about(command).await));
+                }
                 Err(Ok(command)) if walk::is_over_all_keys(&command[0]) => {
                     if !self.carry_out(&mut row, &mut told).await {
                         self.select(db);
@@ -357,7 +374,6 @@ impl Session {
             self.select(db);
             return Reply::NoArray;
         }
-        // Who hears of a message finds the data that it tells of.
         for (at, command) in rest {
             told.push((at, self.about(command).await));
         }
@@ -372,7 +388,10 @@ impl Session {
         if asked.is_empty() && watched.is_empty() {
             return true;
         }
-        let Some(replies) = self.engine().write(asked, watched).await else { return false };
+        let has_departed = Some(self.has_departed.clone());
+        let Some(replies) = self.engine().write_unless(has_departed, asked, watched).await else {
+            return false;
+        };
         told.extend(places.into_iter().zip(replies));
         true
     }
@@ -433,28 +452,21 @@ impl Session {
             ("reset", []) => {
                 self.forget();
                 (self.caller.db, self.caller.is_modern, self.listening) = (0, false, None);
+                self.caller.registered.client.known().reset();
+                self.caller.node.bus.propagated().await;
                 Ok(Reply::Simple("RESET".into()))
             }
+            // Only in a transaction, which has one place for the replies.
+            (name, _) if is_subscription(name) && about::takes_count(name, command.len()) => {
+                let replies = self.change_subscriptions(name, arguments).await;
+                Ok(<[Reply; 1]>::try_from(replies).map_or_else(Reply::Array, |[reply]| reply))
+            }
             ("publish" | "spublish", [channel, payload]) => {
-                let refusal = listening::refusal(&name, std::slice::from_ref(channel));
+                let refusal = channels::refusal(&name, std::slice::from_ref(channel));
                 Ok(refusal.unwrap_or_else(|| publish(&self.caller, name == "spublish", channel, payload)))
             }
-            ("pubsub", _) => listening::about(&self.caller, arguments),
-            ("script", [what, script]) if is(what, "LOAD") => {
-                told(self.caller.node.scripts.add(&self.engine().store, script).await.map(Reply::text))
-            }
-            ("script", [what, sums @ ..]) if is(what, "EXISTS") => {
-                let mut known = Vec::new();
-                for sum in sums {
-                    match self.caller.node.scripts.get(&self.engine().store, sum).await {
-                        Ok(found) => known.push(Reply::Integer(found.is_some().into())),
-                        Err(error) => return Ok(failed(&error)),
-                    }
-                }
-                Ok(Reply::Array(known))
-            }
-            ("script", [what, ..]) if is(what, "KILL") => {
-                refused("NOTBUSY No scripts in execution right now.")
+            ("script", [subcommand, rest @ ..]) => {
+                Ok(self.caller.node.scripts.answer(self.engine(), subcommand, rest).await)
             }
             ("keys", [pattern]) => {
                 check_pattern(pattern)?;
@@ -486,9 +498,10 @@ fn refusal(entry: &Entry, command: &[Bytes]) -> Option<Reply> {
     if !takes(entry.arity, command.len()) {
         return Some(about::wrong_count(&command[0]));
     }
-    let longest = entry.keys_of(&command[1..]).into_iter().map(Bytes::len).max().unwrap_or_default();
-    let why = || format!("ERR a key is {longest} bytes long, limit is {KEY_BYTES_MAX}");
-    (longest > KEY_BYTES_MAX).then(|| Reply::Error(why().into()))
+    match dispatch::check_keys(entry, &command[1..]) {
+        Err(Stop::Refused(why)) => Some(Reply::Error(why)),
+        _ => None,
+    }
 }
 
 /// How long a command waits where there is nothing yet, in ms, 0 for ever; `None` where it does not.

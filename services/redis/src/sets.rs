@@ -1,14 +1,15 @@
 //! Sets of names.
 
-use crate::hashes::{count_to_draw, drawn, take_names};
+use crate::hashes::{count_to_draw, take_names};
 use crate::head::Kind;
 use crate::lists::{count_of, numbered};
 use crate::names::{NAMES, name_at, placed};
 use crate::reply::Reply;
 use crate::request::{integer, is};
+use crate::sample::sample;
 use crate::scan::Scan;
 use crate::stop::{Done, Stop, refused, syntax};
-use crate::view::View;
+use crate::view::{Collection, View};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
@@ -108,37 +109,24 @@ pub(crate) fn spop(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
         [count] => Some(count_of(count)?),
         _ => return syntax(),
     };
-    let Some(set) = view.open_to_change(&arguments[0], Kind::Set)? else {
-        return Ok(if count.is_some() { Reply::Array(Vec::new()) } else { Reply::Nothing });
+    let Some(mut set) = view.open_to_change(&arguments[0], Kind::Set)? else {
+        return Ok(if count.is_some() { Reply::Set(Vec::new()) } else { Reply::Nothing });
     };
     let wanted = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
-    let taken = some(view, &arguments[0], &set, wanted)?;
-    take_names(view, set, &taken, |_, _, _, _| {})?;
+    let taken = some(view, &set, wanted)?;
+    if view.take_all(&mut set, taken.len()) {
+        view.save(&set);
+    } else {
+        take_names(view, set, &taken, |_, _, _, _| {})?;
+    }
     Ok(match count {
         None => Reply::maybe(taken.into_iter().next()),
         Some(_) => Reply::Set(taken.into_iter().map(Reply::Bulk).collect()),
     })
 }
 
-/// Draws from a set. One of many is looked for at a place that is drawn: names stand in no order of their own.
-fn some(
-    view: &mut View<'_>,
-    key: &[u8],
-    set: &crate::view::Collection,
-    count: i64,
-) -> Result<Vec<Bytes>, Stop> {
-    const FEW: usize = 256;
-    if set.count() <= FEW || count != 1 {
-        let all: Vec<Bytes> = all(view, key)?.into_iter().collect();
-        return Ok(drawn(&all, count));
-    }
-    let from = view.luck.to_be_bytes();
-    view.luck = view.luck.wrapping_mul(0x9e37_79b1).wrapping_add(1);
-    let found = match view.first(set, NAMES, &from, 1)? {
-        found if found.is_empty() => view.first(set, NAMES, &[], 1)?,
-        found => found,
-    };
-    Ok(found.into_iter().map(|(place, _)| name_at(&place)).collect())
+fn some(view: &mut View<'_>, set: &Collection, count: i64) -> Result<Vec<Bytes>, Stop> {
+    Ok(sample(view, set, count)?.into_iter().map(|(name, _)| name).collect())
 }
 
 pub(crate) fn srandmember(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
@@ -148,8 +136,7 @@ pub(crate) fn srandmember(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
         _ => return syntax(),
     };
     let set = view.open(&arguments[0], Kind::Set)?;
-    let drawn =
-        set.map(|set| some(view, &arguments[0], &set, count.unwrap_or(1))).transpose()?.unwrap_or_default();
+    let drawn = set.map(|set| some(view, &set, count.unwrap_or(1))).transpose()?.unwrap_or_default();
     Ok(if count.is_some() { Reply::bulks(drawn) } else { Reply::maybe(drawn.into_iter().next()) })
 }
 

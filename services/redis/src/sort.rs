@@ -10,26 +10,30 @@ use crate::stop::{Done, Stop, WRONG_KIND, refused, syntax};
 use crate::view::View;
 use bytes::Bytes;
 
-fn items(view: &mut View<'_>, key: &Bytes) -> Result<Vec<Bytes>, Stop> {
+/// The items in the collection's own order or its reverse: at most so many, after so many others.
+fn items(
+    view: &mut View<'_>,
+    key: &Bytes,
+    is_backwards: bool,
+    part: (usize, usize),
+) -> Result<Vec<Bytes>, Stop> {
     let kind = match view.head(key)? {
         None => return Ok(Vec::new()),
         Some(Head { what: What::Many(many), .. }) => many.kind,
         Some(_) => return refused(WRONG_KIND),
     };
     match kind {
-        Kind::List => match lists::lrange(view, &[key.clone(), "0".into(), "-1".into()])? {
-            Reply::Array(items) => Ok(items
-                .into_iter()
-                .filter_map(|item| if let Reply::Bulk(item) = item { Some(item) } else { None })
-                .collect()),
-            _ => Ok(Vec::new()),
-        },
+        Kind::List => lists::part(view, key, is_backwards, part),
         Kind::Set => {
             let set = view.open(key, Kind::Set)?;
-            let names = set.map(|set| view.first(&set, NAMES, &[], usize::MAX)).transpose()?;
-            Ok(names.unwrap_or_default().iter().map(|(place, _)| name_at(place)).collect())
+            let names =
+                set.map(|set| view.first(&set, NAMES, &[], part.0.saturating_add(part.1))).transpose()?;
+            Ok(names.unwrap_or_default().iter().skip(part.0).map(|(place, _)| name_at(place)).collect())
         }
-        Kind::Sorted => Ok(ranged(view, key, &Range::ALL)?.into_iter().map(|(name, _)| name).collect()),
+        Kind::Sorted => {
+            let members = ranged(view, key, &Range::at_end(is_backwards, part))?;
+            Ok(members.into_iter().map(|(name, _)| name).collect())
+        }
         Kind::Hash | Kind::Stream => refused(WRONG_KIND),
     }
 }
@@ -93,7 +97,19 @@ pub(crate) fn sort(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
             _ => return syntax(),
         }
     }
-    let items = items(view, &arguments[0])?;
+    // A pattern without a star says that the order does not matter.
+    let mut is_sorted = by.is_none_or(|pattern| pattern.contains(&b'*'));
+    // A set has no order of its own, so Redis sorts it all the same for a script and for `STORE`.
+    if !is_sorted
+        && (view.script.is_running() || into.is_some())
+        && matches!(view.open(&arguments[0], Kind::Set), Ok(Some(_)))
+    {
+        (is_sorted, is_text, by) = (true, true, None);
+    }
+    let items = match is_sorted {
+        true => items(view, &arguments[0], false, (0, usize::MAX))?,
+        false => items(view, &arguments[0], is_backwards, std::mem::replace(&mut part, (0, usize::MAX)))?,
+    };
     let weights: Vec<Result<Option<Bytes>, Stop>> = items
         .iter()
         .map(|item| match by {
@@ -103,8 +119,7 @@ pub(crate) fn sort(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
         .collect();
     let weights = weights.into_iter().collect::<Result<Vec<_>, _>>()?;
     let mut sorted: Vec<(Bytes, Option<Bytes>)> = items.into_iter().zip(weights).collect();
-    // A pattern without a star says that the order does not matter.
-    if by.is_none_or(|pattern| pattern.contains(&b'*')) {
+    if is_sorted {
         if is_text {
             sorted.sort_by(|(one, first), (other, second)| first.cmp(second).then_with(|| one.cmp(other)));
         } else {

@@ -1,17 +1,20 @@
 //! Sorted sets: names with scores, and the same once more in the order of the scores.
 
-use crate::hashes::{count_to_draw, drawn};
+use crate::hashes::count_to_draw;
 use crate::head::Kind;
 use crate::lists::{count_of, count_of_some, numbered};
 use crate::names::{NAMES, name_at};
 use crate::ranges::{Range, ranged};
 use crate::reply::Reply;
 use crate::request::{float, is};
+use crate::sample::sample;
 use crate::scan::Scan;
-use crate::scores::{SCORES, Scored, put, ranked, score, score_of, scored, take, with_scores, write};
+use crate::scores::{
+    SCORES, Scored, put, ranked, score, score_of, scored, take, take_scored, with_scores, write,
+};
 use crate::sets::limit;
 use crate::stop::{Done, Stop, refused, syntax};
-use crate::view::View;
+use crate::view::{Collection, Direction, View};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -127,13 +130,26 @@ fn rank(view: &mut View<'_>, arguments: &[Bytes], is_backwards: bool) -> Done {
     let nothing = if has_score { Reply::NoArray } else { Reply::Nothing };
     let Some(set) = view.open(&arguments[0], Kind::Sorted)? else { return Ok(nothing) };
     let Some(score) = score(view, &set, &arguments[1])? else { return Ok(nothing) };
-    let place = ranked(score, &arguments[1]);
-    let beyond = view.first(&set, SCORES, &place, usize::MAX)?.len();
-    let rank = if is_backwards { beyond - 1 } else { set.count() - beyond };
+    let before = count_before(view, &set, &ranked(score, &arguments[1]))?;
+    let rank = if is_backwards { set.count().saturating_sub(before + 1) } else { before };
     Ok(match has_score {
         true => Reply::Array(vec![Reply::count(rank), Reply::Double(score)]),
         false => Reply::count(rank),
     })
+}
+
+/// How many members stand before `place`. It counts towards both ends, until it reaches the nearer one.
+fn count_before(view: &mut View<'_>, set: &Collection, place: &[u8]) -> Result<usize, Stop> {
+    let mut most = 64;
+    loop {
+        let before = view.range(set, SCORES, (&[], Some(place)), most, Direction::Descending);
+        let behind = view.range(set, SCORES, (place, None), most, Direction::Ascending);
+        match (before?.len(), behind?.len()) {
+            (before, _) if before < most => return Ok(before),
+            (_, behind) if behind < most => return Ok(set.count().saturating_sub(behind)),
+            _ => most *= 4,
+        }
+    }
 }
 
 pub(crate) fn zrank(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
@@ -152,8 +168,7 @@ fn pop_some(view: &mut View<'_>, key: &[u8], is_last: bool, count: usize) -> Res
         false => view.first(&set, SCORES, &[], count)?,
     };
     let found: Vec<Scored> = found.iter().map(|(place, _)| scored(place)).collect();
-    let names: Vec<Bytes> = found.iter().map(|(name, _)| name.clone()).collect();
-    take(view, set, &names)?;
+    take_scored(view, set, &found)?;
     Ok(found)
 }
 
@@ -233,7 +248,9 @@ pub(crate) fn zrandmember(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
         [count, with] if is(with, "WITHSCORES") => (Some(count_to_draw(count)?), true),
         _ => return syntax(),
     };
-    let drawn = drawn(&ranged(view, &arguments[0], &Range::ALL)?, count.unwrap_or(1));
+    let set = view.open(&arguments[0], Kind::Sorted)?;
+    let drawn = set.map(|set| sample(view, &set, count.unwrap_or(1))).transpose()?.unwrap_or_default();
+    let drawn: Vec<Scored> = drawn.into_iter().map(|(name, score)| (name, score_of(&score))).collect();
     Ok(match count {
         None => Reply::maybe(drawn.into_iter().next().map(|(name, _)| name)),
         Some(_) if has_scores => with_scores(drawn),

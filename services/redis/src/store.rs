@@ -1,22 +1,29 @@
 //! The cluster's keys as this door uses them: a space for each database.
 
-use crate::known::{At, Known, Need};
+use crate::known::{At, Known, Need, Reading};
 use crate::reply::Reply;
 use crate::view::Change;
-use client::{Client, ClusterTime, Code, Error, PAGE_RECORDS, Range, Transaction, Value};
-use futures_util::future::{join_all, try_join_all};
+use client::{Client, ClusterTime, Code, Error, PAGE_BYTES, PAGE_RECORDS, Range, Record, Transaction, Value};
+use futures_util::future::try_join_all;
 use service_host::Host;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// No key goes by itself after a longer time, in ms; those that are to last longer are taken out by the [sweep](crate::sweep).
 const TTL_MS_MAX: u64 = 300 * 24 * 3_600 * 1_000;
 
+/// The most reads of one command that are under way at a time. All services of a node share the client's places.
+const CONCURRENT_READS_MAX: usize = 1_024;
+
+/// The bytes of a page where more than [`PAGE_RECORDS`] records are needed.
+const LARGE_PAGE_BYTES: u32 = 1 << 20;
+
 /// See the module. Clones are cheap and the same.
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
-    databases: Vec<(String, Client)>,
+    databases: Arc<[(String, Client)]>,
 }
 
 impl Store {
@@ -49,62 +56,97 @@ impl Store {
     /// # Errors
     /// Those of the client.
     pub(crate) async fn read(&self, needs: BTreeSet<Need>, known: &mut Known) -> Result<(), Error> {
-        let read = needs.into_iter().map(|need| async move {
-            match &need {
-                Need::Key((db, key)) => {
-                    let found = self.database(*db).get(key).await?;
-                    Ok((need, found, Vec::new(), false))
-                }
-                Need::After { db, prefix, from, count } => {
-                    let page_records = u32::try_from(*count).unwrap_or(u32::MAX).min(PAGE_RECORDS);
-                    let range = Range { start: from.clone().into(), page_records, ..Range::prefix(prefix) };
-                    let mut scan = self.database(*db).scan(range);
-                    let (mut records, mut is_cut) = (Vec::new(), false);
-                    while let Some(page) = scan.next_page().await? {
-                        records.extend(page.records);
-                        is_cut = page.cursor.is_some();
-                        if records.len() >= *count {
-                            break;
-                        }
-                    }
-                    Ok((need, None, records, is_cut))
-                }
-                Need::Before { db, prefix, before, count } => {
-                    let (mut records, mut cursor) = (Vec::new(), before.clone());
-                    loop {
-                        let left =
-                            u32::try_from(*count - records.len()).unwrap_or(u32::MAX).min(PAGE_RECORDS);
-                        let page = self.database(*db).last(prefix, cursor.as_deref(), left).await?;
-                        records.extend(page.records);
-                        cursor = page.cursor.map(|cursor| cursor.to_vec());
-                        if records.len() >= *count || cursor.is_none() {
-                            break;
-                        }
-                    }
-                    Ok::<_, Error>((need, None, records, cursor.is_some()))
-                }
-            }
-        });
-        for (need, found, records, is_cut) in try_join_all(read).await? {
-            match need {
-                Need::Key(at) => known.learn(at, found),
-                row => known.learn_row(&row, records, is_cut),
-            }
-        }
+        known.learn_all(self.fetch(needs).await?);
         Ok(())
     }
 
-    /// Whether heads are still as they were read.
+    /// The readings that [`read`](Self::read) learns.
     ///
     /// # Errors
     /// Those of the client.
-    pub(crate) async fn is_unchanged(&self, heads: &BTreeSet<At>, known: &Known) -> Result<bool, Error> {
-        let same = heads.iter().map(|at| async move {
-            let now = self.database(at.0).get(&at.1).await?;
-            let before = known.get(at).flatten();
-            Ok::<bool, Error>(Value::unchanged(now.as_ref()) == Value::unchanged(before))
+    pub(crate) async fn fetch(&self, needs: BTreeSet<Need>) -> Result<Vec<Reading>, Error> {
+        let (mut readings, mut needs) = (Vec::with_capacity(needs.len()), needs.into_iter());
+        while needs.len() > 0 {
+            let mut reads = Vec::new();
+            for need in needs.by_ref().take(CONCURRENT_READS_MAX) {
+                reads.push(self.fetch_one(need));
+            }
+            readings.extend(try_join_all(reads).await?);
+        }
+        Ok(readings)
+    }
+
+    /// A row of up to [`PAGE_RECORDS`] is read as one page, which shows one moment, and may end early where values are large: most
+    /// of such a row is read ahead on a guess, and a command that needs more asks again.
+    async fn fetch_one(&self, need: Need) -> Result<Reading, Error> {
+        let limit = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        let mut records = Vec::new();
+        let is_cut = match &need {
+            Need::Key(at) => return Ok(Reading::Key(at.clone(), self.database(at.0).get(&at.1).await?)),
+            Need::After { db, prefix, from, count } => {
+                let is_long = limit(*count) > PAGE_RECORDS;
+                let page_bytes = if is_long { LARGE_PAGE_BYTES } else { PAGE_BYTES };
+                let mut range = Range { start: from.clone().into(), page_bytes, ..Range::prefix(prefix) };
+                loop {
+                    range.page_records = limit(*count - records.len());
+                    let Some(page) = self.database(*db).scan(range.clone()).next_page().await? else {
+                        break false;
+                    };
+                    append(&mut records, page.records);
+                    range.after = page.cursor;
+                    if !is_long || records.len() >= *count || range.after.is_none() {
+                        break range.after.is_some();
+                    }
+                }
+            }
+            Need::Before { db, prefix, before, count } => {
+                let mut cursor = before.clone();
+                loop {
+                    let left = limit(*count - records.len());
+                    let page = self.database(*db).last(prefix, cursor.as_deref(), left).await?;
+                    append(&mut records, page.records);
+                    cursor = page.cursor.map(|cursor| cursor.to_vec());
+                    if limit(*count) <= PAGE_RECORDS || records.len() >= *count || cursor.is_none() {
+                        break cursor.is_some();
+                    }
+                }
+            }
+        };
+        Ok(Reading::Row(need, records, is_cut))
+    }
+
+    /// The heads that are no longer as they were read.
+    ///
+    /// # Errors
+    /// Those of the client.
+    pub(crate) async fn changed(&self, heads: &BTreeSet<At>, known: &Known) -> Result<Vec<At>, Error> {
+        let readings = self.fetch(heads.iter().cloned().map(Need::Key).collect()).await?;
+        let changed = readings.into_iter().filter_map(|reading| match reading {
+            Reading::Key(at, now)
+                if Value::unchanged(now.as_ref()) != Value::unchanged(known.get(&at).flatten()) =>
+            {
+                Some(at)
+            }
+            _ => None,
         });
-        join_all(same).await.into_iter().try_fold(true, |all, same| Ok(all && same?))
+        Ok(changed.collect())
+    }
+
+    /// Reads heads at one moment. The store holds them for that if they change all the time.
+    ///
+    /// # Errors
+    /// Those of the client.
+    pub(crate) async fn snapshot(&self, heads: &BTreeSet<At>) -> Result<Known, Error> {
+        let (mut transaction, mut db) = (self.database(0).transaction(), 0);
+        for at in heads {
+            transaction = self.turn(transaction, &mut db, at.0).get(&at.1);
+        }
+        let mut known = Known::default();
+        for (at, found) in heads.iter().zip(transaction.commit().await?.results) {
+            known.learn(at.clone(), found);
+        }
+        known.readings = 1;
+        Ok(known)
     }
 
     /// Adds a change to a transaction whose keys are in the database `db`, which is that of the change afterwards.
@@ -134,6 +176,15 @@ impl Store {
         }
         *db = to;
         transaction.space(&self.databases[usize::from(to)].0)
+    }
+}
+
+/// Adds a page to the records so far, without copying the first one.
+fn append(records: &mut Vec<Record>, mut page: Vec<Record>) {
+    if records.is_empty() {
+        *records = page;
+    } else {
+        records.append(&mut page);
     }
 }
 

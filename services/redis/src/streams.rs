@@ -5,7 +5,7 @@ use crate::lists::count_of;
 use crate::reply::Reply;
 use crate::request::{integer, is};
 use crate::stop::{Done, Stop, refused, syntax};
-use crate::view::{Collection, View};
+use crate::view::{Collection, Direction, Row, View};
 use bytes::{Buf, Bytes};
 use std::fmt;
 
@@ -143,6 +143,9 @@ enum To {
 /// So many more may stay than were asked for.
 const ABOUT: usize = 100;
 
+/// The most entries that `~` removes without `LIMIT`, as in Redis.
+const ABOUT_LIMIT_DEFAULT: usize = 100 * ABOUT;
+
 /// `MAXLEN 100`, `MINID ~ 5-0 LIMIT 10`, and what follows.
 fn trim(arguments: &[Bytes]) -> Result<(Option<Trim>, &[Bytes]), Stop> {
     let (is_length, rest) = match arguments {
@@ -173,36 +176,30 @@ fn trim(arguments: &[Bytes]) -> Result<(Option<Trim>, &[Bytes]), Stop> {
             Ok(most) => Ok((Some(Trim { most, ..all }), rest)),
             Err(_) => refused("ERR The LIMIT argument must be >= 0."),
         },
+        _ if is_about => Ok((Some(Trim { most: ABOUT_LIMIT_DEFAULT, ..all }), rest)),
         _ => Ok((Some(all), rest)),
     }
 }
 
 fn trimmed(view: &mut View<'_>, stream: &mut Collection, trim: Trim) -> Result<usize, Stop> {
-    let mut old = match trim.to {
-        To::Length(length) => view.first(stream, ENTRIES, &[], stream.count().saturating_sub(length))?,
+    let length = stream.count();
+    // All of them may always go.
+    let rounded = |count: usize| if trim.is_about && count < length { count / ABOUT * ABOUT } else { count };
+    let old = match trim.to {
+        To::Length(kept) => {
+            view.first(stream, ENTRIES, &[], rounded(length.saturating_sub(kept).min(trim.most)))?
+        }
         To::From(id) => {
-            let (mut old, mut from) = (Vec::new(), Vec::new());
-            loop {
-                const PAGE: usize = 64;
-                let page = view.first(stream, ENTRIES, &from, PAGE)?;
-                let is_last = page.len() < PAGE || page.iter().any(|(place, _)| Id::at(place) >= id);
-                from = page.last().map(|(place, _)| [place, &[0][..]].concat()).unwrap_or_default();
-                old.extend(page.into_iter().filter(|(place, _)| Id::at(place) < id));
-                if is_last {
-                    break old;
-                }
-            }
+            let mut old =
+                view.range(stream, ENTRIES, (&[], Some(&id.place())), trim.most, Direction::Ascending)?;
+            old.truncate(rounded(old.len()));
+            old
         }
     };
-    old.truncate(trim.most);
-    // All of them may always go.
-    if trim.is_about && old.len() < stream.count() {
-        old.truncate(old.len() / ABOUT * ABOUT);
-    }
     for (place, _) in &old {
         view.take(stream, ENTRIES, place);
     }
-    stream.many.count -= old.len() as u64;
+    stream.many.count = stream.many.count.saturating_sub(old.len() as u64);
     Ok(old.len())
 }
 
@@ -274,6 +271,7 @@ pub(crate) fn xdel(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let Some(mut stream) = view.open_to_change(&arguments[0], Kind::Stream)? else {
         return Ok(Reply::Integer(0));
     };
+    view.prefetch(&stream, ENTRIES, ids.iter().map(|id| id.place()))?;
     let mut count = 0;
     for id in ids {
         if view.item(&stream, ENTRIES, &id.place())?.is_some() {
@@ -283,7 +281,7 @@ pub(crate) fn xdel(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
             count += 1;
         }
     }
-    stream.many.count -= count as u64;
+    stream.many.count = stream.many.count.saturating_sub(count as u64);
     view.save(&stream);
     Ok(Reply::count(count))
 }
@@ -294,25 +292,13 @@ pub(crate) fn entries(
     stream: &Collection,
     (from, to): (Id, Id),
     count: usize,
-) -> Result<Vec<(Vec<u8>, Bytes)>, Stop> {
-    // A range that ends with the stream is no longer than it: what is asked for is read in a row.
-    let all = match to >= stream.last_id() {
-        true => view.first(stream, ENTRIES, &from.place(), count.min(stream.count()))?,
-        false => {
-            let (mut all, mut next) = (Vec::new(), from.place().to_vec());
-            loop {
-                let page = count.saturating_sub(all.len()).min(64);
-                let found = view.first(stream, ENTRIES, &next, page)?;
-                let is_last = found.len() < page || found.iter().any(|(place, _)| Id::at(place) > to);
-                next = found.last().map(|(place, _)| [place, &[0][..]].concat()).unwrap_or_default();
-                all.extend(found);
-                if is_last || all.len() >= count {
-                    break all;
-                }
-            }
-        }
-    };
-    Ok(all.into_iter().filter(|(place, _)| Id::at(place) <= to).collect())
+    direction: Direction,
+) -> Result<Row, Stop> {
+    let end = to.min(stream.last_id()).next().map(Id::place);
+    // Right behind the id before, so that the view sees a row that goes on and reads further ahead.
+    let start = from.before().map(|before| [&before.place()[..], &[0]].concat()).unwrap_or_default();
+    let names = (&start[..], end.as_ref().map(|end| &end[..]));
+    view.range(stream, ENTRIES, names, count.min(stream.count()), direction)
 }
 
 /// The count behind a range.
@@ -324,7 +310,7 @@ fn count(options: &[Bytes]) -> Result<usize, Stop> {
     }
 }
 
-fn told(entries: Vec<(Vec<u8>, Bytes)>) -> Reply {
+fn told(entries: Row) -> Reply {
     Reply::Array(entries.into_iter().map(|(place, bytes)| entry(&place, bytes)).collect())
 }
 
@@ -332,25 +318,20 @@ pub(crate) fn xrange(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let range = (bound(&arguments[1], true)?, bound(&arguments[2], false)?);
     let count = count(&arguments[3..])?;
     let Some(stream) = view.open(&arguments[0], Kind::Stream)? else { return Ok(Reply::Array(Vec::new())) };
-    Ok(told(entries(view, &stream, range, count)?))
+    if count == 0 {
+        return Ok(Reply::NoArray);
+    }
+    Ok(told(entries(view, &stream, range, count, Direction::Ascending)?))
 }
 
 pub(crate) fn xrevrange(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let (to, from) = (bound(&arguments[1], false)?, bound(&arguments[2], true)?);
     let count = count(&arguments[3..])?;
     let Some(stream) = view.open(&arguments[0], Kind::Stream)? else { return Ok(Reply::Array(Vec::new())) };
-    let (mut all, mut before) = (Vec::new(), to.next().map(|next| next.place().to_vec()));
-    while all.len() < count {
-        let page = (count - all.len()).min(64);
-        let found = view.last(&stream, ENTRIES, before.as_deref(), page)?;
-        let is_last = found.len() < page || found.iter().any(|(place, _)| Id::at(place) < from);
-        before = found.last().map(|(place, _)| place.clone());
-        all.extend(found.into_iter().filter(|(place, _)| Id::at(place) >= from));
-        if is_last {
-            break;
-        }
+    if count == 0 {
+        return Ok(Reply::NoArray);
     }
-    Ok(told(all))
+    Ok(told(entries(view, &stream, (from, to), count, Direction::Descending)?))
 }
 
 /// What `XREAD` and `XREADGROUP` ask for.
@@ -408,16 +389,18 @@ impl Read {
 
 pub(crate) fn xread(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let read = Read::of(arguments)?;
+    let streams: Vec<_> = read.streams.iter().map(|(key, _)| view.open(key, Kind::Stream)).collect();
     let mut told = Vec::new();
-    for (key, after) in &read.streams {
-        let stream = view.open(key, Kind::Stream)?;
+    for ((key, after), stream) in read.streams.iter().zip(streams) {
+        let stream = stream?;
         // Only what comes from now on: there is nothing yet.
         if &**after == b"$" {
             continue;
         }
         let after = Id::read(after, 0)?;
         let (Some(stream), Some(from)) = (stream, after.next()) else { continue };
-        let found = entries(view, &stream, (from, Id::LAST), read.count.unwrap_or(usize::MAX))?;
+        let found =
+            entries(view, &stream, (from, Id::LAST), read.count.unwrap_or(usize::MAX), Direction::Ascending)?;
         if !found.is_empty() {
             told.push((Reply::Bulk(key.clone()), self::told(found)));
         }

@@ -4,6 +4,7 @@ use crate::deadline;
 use crate::head::{Head, What};
 use crate::reply::{Reply, shown};
 use crate::request::{float, integer, is};
+use crate::size::check_keys;
 use crate::stop::{Done, Stop, refused, syntax};
 use crate::view::View;
 use bytes::Bytes;
@@ -153,6 +154,7 @@ pub(crate) fn getex(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
 }
 
 pub(crate) fn mget(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+    check_keys(arguments.len())?;
     let heads: Vec<_> = arguments.iter().map(|key| view.head(key)).collect();
     let found = heads.into_iter().map(|head| {
         Ok(match head? {
@@ -167,6 +169,7 @@ pub(crate) fn mset(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let (pairs, []) = arguments.as_chunks::<2>() else {
         return refused("ERR wrong number of arguments for 'mset' command");
     };
+    check_keys(pairs.len())?;
     for [key, text] in pairs {
         within(text.len())?;
         view.put_text(key, text.clone(), 0);
@@ -178,6 +181,7 @@ pub(crate) fn msetnx(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let (pairs, []) = arguments.as_chunks::<2>() else {
         return refused("ERR wrong number of arguments for 'msetnx' command");
     };
+    check_keys(pairs.len())?;
     let heads: Vec<_> = pairs.iter().map(|[key, _]| view.head(key)).collect();
     for head in heads {
         if head?.is_some() {

@@ -4,18 +4,21 @@
 //! A string that takes a collection's place leaves no marker, so that it need not look at what stood there: once in a while
 //! all keys are gone through for such leftovers.
 //!
+//! Many items that are popped from the left of a list stay in the store at first, with a marker. A push may use their places again,
+//! so the sweep deletes each on condition that it is unchanged since before it read the head.
+//!
 //! The sweep may sleep anywhere and wake with old information, and so may a writer. So it removes items only once their
 //! collection can never stand at its key again. It deletes an expired head first, on condition that the head is unchanged, which
 //! makes a late `PERSIST` or `EXPIRE` fail. And it claims a marker first, which makes the late commit of a
 //! [written-ahead](crate::lane) collection fail.
 
-use crate::head::{Head, What};
+use crate::head::{Head, Kind, What};
 use crate::known::end_of;
 use crate::marker::{MARKERS, marked};
 use crate::place::key_at;
 use crate::store::Store;
 use bytes::Bytes;
-use client::{Client, ClusterTime, Code, Error, Expect, Range, Record, Value};
+use client::{Client, ClusterTime, Code, Error, Expect, PAGE_RECORDS, Range, Record, Value};
 use service_host::{Failure, Host, Task};
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,14 +107,17 @@ fn unchanged(record: &Record) -> Expect {
     Expect::Exactly { version: record.version, revision: record.revision }
 }
 
-/// Removes a collection's items, unless it stands at its key and has not expired.
+/// Removes a collection's items; only those that were popped, if it stands at its key and has not expired.
 async fn remove_if_dead(keys: &Client, place: &[u8], id: u64, time: ClusterTime) -> Result<(), Error> {
     let is_own = |head: &Head| matches!(&head.what, What::Many(many) if many.id == id);
     while let Some(value) = keys.get(place).await?
         && let Some(head) = Head::read(&value.bytes).filter(is_own)
     {
         if head.is_live(time) {
-            return Ok(());
+            return match list_start(&head, id) {
+                Some(start) => remove_popped(keys, place, id, start).await,
+                None => Ok(()),
+            };
         }
         let removal = keys.transaction().when(place, Value::unchanged(Some(&value))).delete(place);
         if removal.commit().await?.held {
@@ -119,6 +125,38 @@ async fn remove_if_dead(keys: &Client, place: &[u8], id: u64, time: ClusterTime)
         }
     }
     remove_items(keys, place, id).await
+}
+
+/// Where the items begin, if this is the head of the list `id`.
+fn list_start(head: &Head, id: u64) -> Option<Vec<u8>> {
+    match &head.what {
+        What::Many(many) if many.id == id && many.kind == Kind::List => Some(many.start()),
+        _ => None,
+    }
+}
+
+/// Removes the popped items of a list that lie before `until`. Later pops have markers of their own.
+async fn remove_popped(keys: &Client, place: &[u8], id: u64, mut until: Vec<u8>) -> Result<(), Error> {
+    let base = [place, &[0], &id.to_be_bytes()].concat();
+    loop {
+        let end = [&base[..], &until].concat();
+        let mut records = keys.last(&base, Some(&end), PAGE_RECORDS).await?.records;
+        if records.is_empty() {
+            return Ok(());
+        }
+        let head = keys.get(place).await?.and_then(|value| Head::read(&value.bytes));
+        let Some(start) = head.and_then(|head| list_start(&head, id)) else { return Ok(()) };
+        until = until.min(start);
+        records.retain(|record| record.key[base.len()..] < until[..]);
+        if records.is_empty() {
+            continue;
+        }
+        let removal = records.iter().fold(keys.transaction(), |removal, record| {
+            removal.when(&record.key, unchanged(record)).delete(&record.key)
+        });
+        // Where a push was faster, the next page shows what is left.
+        removal.commit().await?;
+    }
 }
 
 async fn remove_items(keys: &Client, place: &[u8], id: u64) -> Result<(), Error> {

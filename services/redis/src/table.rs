@@ -2,7 +2,7 @@
 
 use crate::stop::{Done, refused};
 use crate::view::View;
-use crate::{groups, hashes, keys, lists, ranges, script, sets, sort, sorted, streams, strings};
+use crate::{groups, hashes, keys, lists, memory, ranges, script, sets, sort, sorted, streams, strings};
 use bytes::Bytes;
 
 /// What carries a command out, given its arguments without its name.
@@ -61,7 +61,7 @@ pub(crate) static COMMANDS: &[Entry] = &[
     entry("decrby", 3, Writes, ONE, strings::decrby),
     entry("del", -2, Writes, ALL, keys::del),
     entry("eval", -3, Writes, OPEN, script::eval),
-    entry("eval_ro", -3, Writes, OPEN, script::eval),
+    entry("eval_ro", -3, Writes, OPEN, script::eval_ro),
     entry("exists", -2, Reads, ALL, keys::exists),
     entry("expire", -3, Writes, ONE, keys::expire),
     entry("expireat", -3, Writes, ONE, keys::expireat),
@@ -104,6 +104,7 @@ pub(crate) static COMMANDS: &[Entry] = &[
     entry("lrem", 4, Writes, ONE, lists::lrem),
     entry("lset", 4, Writes, ONE, lists::lset),
     entry("ltrim", 4, Writes, ONE, lists::ltrim),
+    entry("memory", -2, Reads, (2, 2, 1), memory::memory),
     entry("mget", -2, Reads, ALL, strings::mget),
     entry("move", 3, Writes, ONE, keys::shift),
     entry("mset", -3, Writes, (1, -1, 2), strings::mset),

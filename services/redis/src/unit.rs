@@ -1,12 +1,15 @@
 //! A caller's commands on their way through the engine.
 
+use crate::dispatch;
 use crate::known::At;
 use crate::reply::Reply;
 use crate::stop::Stop;
-use crate::table::{Effect, Entry, call};
+use crate::table::{Effect, Entry};
 use crate::view::View;
 use bytes::Bytes;
 use client::Expect;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -34,6 +37,8 @@ pub(crate) struct Unit {
     pub(crate) commands: Commands,
     /// The replies, and the end of their [commit wait](crate::deadline::commit_wait) if they have one.
     pub(crate) tell: oneshot::Sender<(Told, Option<Instant>)>,
+    /// Set when the client closes its connection, see [`crate::departure`].
+    pub(crate) has_departed: Option<Arc<AtomicBool>>,
 }
 
 /// An answer to each command; `None` where something that was watched has changed.
@@ -42,7 +47,7 @@ pub(crate) type Told = Option<Vec<Reply>>;
 impl Unit {
     /// Whether the caller no longer waits: its client has left, or its task was dropped after a pause.
     pub(crate) fn is_abandoned(&self) -> bool {
-        self.tell.is_closed()
+        self.tell.is_closed() || self.has_departed.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed))
     }
 
     pub(crate) fn reply(self, told: Told, not_before: Option<Instant>) {
@@ -66,9 +71,16 @@ impl std::fmt::Debug for Unit {
 /// Carries a command out; `None` where something has to be read first.
 pub(crate) fn carry_out(view: &mut View<'_>, asked: &Asked) -> Option<Reply> {
     view.begin(asked.db);
-    view.commands = call;
+    view.commands = dispatch::call;
+    view.script.check_permission = Some(dispatch::check_permission);
     match (asked.entry.run)(view, asked.arguments()) {
-        Ok(reply) => Some(reply),
+        Ok(reply) => {
+            // Some share their code with writes, and a lane must not commit what that leaves.
+            if asked.reads() {
+                view.roll_back();
+            }
+            Some(reply)
+        }
         Err(stop) => {
             view.roll_back();
             match stop {

@@ -1,22 +1,40 @@
 //! The data as commands see them: what was read, and over it what was changed since.
 //!
 //! Commands are plain functions of a view. One that comes upon something that was not read notes that down and stops; once it was
-//! read, the command is carried out again, from its beginning. So nothing here waits, and a command cannot see half of another.
+//! read, the command is carried out again, from its beginning. So a command cannot see half of another. Nothing here waits, except
+//! in a [blocking](View::blocking) view, where only the command that a script has called starts over and not the script.
 //!
 //! Whatever changes a collection writes its head anew. That a head is as it was read says the same of all that is in the collection.
 
+mod rows;
+
+pub(crate) use rows::{Direction, Row};
+
 use crate::head::{Head, Kind, Many, What};
-use crate::known::{At, Known, Need, end_of};
+use crate::known::{At, Known, Need, Reading};
 use crate::marker::marker;
 use crate::place::place;
+use crate::script_context::ScriptContext;
 use crate::stop::{Done, Stop, WRONG_KIND, refused};
 use bytes::Bytes;
 use client::{ClusterTime, Expect, Value};
+use rows::Gaps;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Who wants something of a collection will want more of it: so many keys are read at least.
 const READ_MIN: usize = 64;
+
+/// After so many blocking reads, a script that looks up a key or an item also gets those behind it.
+const READS_BEFORE_READ_AHEAD: usize = 8;
+
+/// From so many items on, a commit leaves their removal to the [sweep](crate::sweep) where it can.
+pub(crate) const SWEPT_ITEMS_MIN: usize = 512;
+
+/// The markers of a list that is popped again and again are due at multiples of this, in ms, so that they are one key.
+const POPPED_MARKER_STEP_MS: u64 = 1_000;
 
 /// What a collection leaves behind is looked for so long after it was to be gone, in ms.
 const GRACE_MS: u64 = 5_000;
@@ -54,9 +72,29 @@ impl Collection {
     }
 }
 
+/// Reads from the store and blocks meanwhile; `None` where that failed.
+pub(crate) type BlockingRead = dyn Fn(BTreeSet<Need>) -> Option<Vec<Reading>> + Sync;
+
+/// What a view knows of the store, and how it can learn more.
+enum Source<'a> {
+    Fixed(&'a Known),
+    Blocking { known: &'a mut Known, read: &'a BlockingRead, reads: usize },
+}
+
+impl Deref for Source<'_> {
+    type Target = Known;
+
+    fn deref(&self) -> &Known {
+        match self {
+            Self::Fixed(known) => known,
+            Self::Blocking { known, .. } => known,
+        }
+    }
+}
+
 /// See the module.
 pub(crate) struct View<'a> {
-    known: &'a Known,
+    known: Source<'a>,
     /// The database that the command is for.
     pub(crate) db: u16,
     pub(crate) time: ClusterTime,
@@ -64,11 +102,18 @@ pub(crate) struct View<'a> {
     pub(crate) starts_duration: bool,
     /// How long scripts may still run.
     pub(crate) script_time_left: Duration,
+    /// How long blocking reads have taken since a script's meter has last accounted for them.
+    pub(crate) read_wait: Duration,
+    pub(crate) script: ScriptContext,
     /// The bytes of all changes so far, those that were overwritten or rolled back included.
     pub(crate) written_bytes: usize,
     changes: BTreeMap<At, Change>,
-    /// What the command has changed, as it was before.
+    /// What commands have changed, in their order and as it was before, and where the current command starts in that.
     undo: Vec<(At, Option<Change>)>,
+    command_start: usize,
+    gaps: Gaps,
+    /// About how many records `needs` ask for in rows.
+    needed_rows: usize,
     /// The bases of collections that began in this view: all that is in them is known.
     begun: BTreeSet<At>,
     /// The heads that answers and changes rest on.
@@ -78,8 +123,8 @@ pub(crate) struct View<'a> {
     pub(crate) commands: fn(&mut View<'_>, &[Bytes]) -> Done,
     /// What commands draw by that need one of many: the same for as long as they are carried out again.
     pub(crate) luck: u32,
-    /// Whether collections are written anew where they are changed: then it does not matter how much changes at once.
-    pub(crate) renews: bool,
+    /// The collections that are written anew where they are changed: then it does not matter how much of them changes at once.
+    pub(crate) renews: BTreeSet<At>,
 }
 
 /// What a view came to.
@@ -89,59 +134,115 @@ pub(crate) struct Viewed {
     pub(crate) heads: BTreeSet<At>,
     pub(crate) needs: BTreeSet<Need>,
     pub(crate) starts_duration: bool,
+    pub(crate) script: ScriptContext,
+    /// Every change in its order, with the one that it has replaced.
+    pub(crate) undo: Vec<(At, Option<Change>)>,
+}
+
+/// How much the commands of a view have asked of the store so far.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Workload {
+    /// The records that are still to be read.
+    pub(crate) reads: usize,
+    pub(crate) changes: usize,
+    pub(crate) written_bytes: usize,
 }
 
 impl<'a> View<'a> {
     pub(crate) fn new(known: &'a Known, time: ClusterTime) -> Self {
+        Self::of(Source::Fixed(known), time)
+    }
+
+    /// A view in which [`call`](Self::call) reads what is missing. It must not be used on a thread of the runtime.
+    pub(crate) fn blocking(known: &'a mut Known, read: &'a BlockingRead, time: ClusterTime) -> Self {
+        Self::of(Source::Blocking { known, read, reads: 0 }, time)
+    }
+
+    fn of(known: Source<'a>, time: ClusterTime) -> Self {
         let (changes, undo, begun) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
         let (heads, needs) = (BTreeSet::new(), BTreeSet::new());
         Self {
+            script: ScriptContext::new(known.script_inputs.clone()),
             known,
             db: 0,
             time,
             starts_duration: false,
             script_time_left: Duration::ZERO,
+            read_wait: Duration::ZERO,
             written_bytes: 0,
             changes,
             undo,
+            command_start: 0,
+            gaps: Gaps::default(),
+            needed_rows: 0,
             begun,
             heads,
             needs,
             commands: |_, _| refused("ERR Unknown Redis command called from script"),
             luck: 0,
-            renews: false,
+            renews: BTreeSet::new(),
         }
     }
 
     pub(crate) fn end(self) -> Viewed {
-        let Self { changes, begun, heads, needs, starts_duration, .. } = self;
-        Viewed { changes, begun, heads, needs, starts_duration }
+        let Self { changes, begun, heads, needs, starts_duration, script, undo, .. } = self;
+        Viewed { changes, begun, heads, needs, starts_duration, script, undo }
+    }
+
+    pub(crate) fn workload(&self) -> Workload {
+        let reads = self.needs.len().saturating_add(self.needed_rows);
+        Workload { reads, changes: self.undo.len(), written_bytes: self.written_bytes }
     }
 
     /// A command begins, in that database.
     pub(crate) fn begin(&mut self, db: u16) {
         self.db = db;
-        self.undo.clear();
+        self.command_start = self.undo.len();
     }
 
     /// Carries out a command that this one consists of: its name, then its arguments. One that fails has done nothing.
     pub(crate) fn call(&mut self, words: &[Bytes]) -> Done {
-        let mark = self.undo.len();
-        (self.commands)(self, words).inspect_err(|_| {
-            let since = self.undo.split_off(mark);
-            let before = std::mem::replace(&mut self.undo, since);
-            self.roll_back();
-            self.undo = before;
-        })
+        // What an earlier command lacks must still be asked for when the view ends: that command has to run again.
+        let (mark, luck, may_read) = (self.undo.len(), self.luck, self.needs.is_empty());
+        loop {
+            let result = (self.commands)(self, words).inspect_err(|_| self.roll_back_to(mark));
+            if !(may_read && matches!(result, Err(Stop::Missing)) && self.read_needs()) {
+                return result;
+            }
+            self.luck = luck;
+        }
+    }
+
+    /// Reads what is needed, if this view can block; whether it has.
+    fn read_needs(&mut self) -> bool {
+        let Source::Blocking { known, read, reads } = &mut self.known else { return false };
+        if self.needs.is_empty() {
+            return false;
+        }
+        let begun = Instant::now();
+        let Some(readings) = read(self.needs.clone()) else { return false };
+        self.read_wait += begun.elapsed();
+        known.learn_all(readings);
+        *reads += 1;
+        self.needs.clear();
+        true
     }
 
     /// The command has done nothing.
     pub(crate) fn roll_back(&mut self) {
-        for (at, before) in std::mem::take(&mut self.undo).into_iter().rev() {
-            match before {
+        self.roll_back_to(self.command_start);
+    }
+
+    fn roll_back_to(&mut self, mark: usize) {
+        for (at, before) in self.undo.drain(mark..).rev() {
+            let undone = match before {
                 Some(before) => self.changes.insert(at, before),
                 None => self.changes.remove(&at),
             };
+            // An item that comes back may lie in a gap.
+            if undone.is_none_or(|change| change.value.is_none()) {
+                self.gaps = Gaps::default();
+            }
         }
     }
 
@@ -180,6 +281,9 @@ impl<'a> View<'a> {
         if !self.changes.contains_key(at) {
             self.heads.insert(at.clone());
         }
+        if self.is_miss_in_loop(at) {
+            self.read_listed_ahead(at);
+        }
         let Some(bytes) = self.stored(at)? else { return Ok(None) };
         match Head::read(&bytes) {
             Some(head) => Ok(Some(head).filter(|head| head.is_live(self.time))),
@@ -187,9 +291,35 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Whether this is the first key that a command lacks, in a script that has lacked one key after the other.
+    fn is_miss_in_loop(&self, at: &At) -> bool {
+        matches!(self.known, Source::Blocking { reads: READS_BEFORE_READ_AHEAD.., .. })
+            && self.needs.is_empty()
+            && !self.changes.contains_key(at)
+            && self.known.get(at).is_none()
+    }
+
+    /// Asks for the heads that follow one in the listings of `KEYS` and `SCAN`: the script probably goes through them.
+    fn read_listed_ahead(&mut self, (db, place): &At) {
+        let listings = self.script.inputs.listings.range((*db, 0)..=(*db, u64::MAX));
+        for (_, listing) in listings.filter(|(_, listing)| listing.keys.contains_key(place)) {
+            let following = listing.keys.range(place.clone()..).take(READ_MIN);
+            self.needs.extend(following.map(|(place, _)| Need::Key((*db, place.clone()))));
+        }
+    }
+
     /// What a key is; `None` where there is none.
     pub(crate) fn head(&mut self, key: &[u8]) -> Result<Option<Head>, Stop> {
         self.head_at(&(self.db, place(key)))
+    }
+
+    /// The places of the heads that were read or changed, from one place up to another.
+    pub(crate) fn touched_heads(&self, from: &[u8], to: &[u8]) -> BTreeSet<Vec<u8>> {
+        let range = (self.db, from.to_vec())..(self.db, to.to_vec());
+        let changed = self.changes.range(range.clone()).map(|(at, _)| at);
+        // Only the keys of items have a zero byte.
+        let heads = self.heads.range(range).chain(changed).filter(|(_, place)| !place.contains(&0));
+        heads.map(|(_, place)| place.clone()).collect()
     }
 
     /// A string, and until when it is there.
@@ -250,24 +380,55 @@ impl<'a> View<'a> {
         u64::MAX - ((self.time.latest_ms() << 20) | u64::from(rand::random::<u32>() >> 12))
     }
 
+    fn is_begun(&self, of: &Collection) -> bool {
+        !self.begun.is_empty() && self.begun.contains(&(of.at.0, of.base.clone()))
+    }
+
     fn renewed(&mut self, found: Collection) -> Result<Collection, Stop> {
-        if !self.renews || self.begun.contains(&(found.at.0, found.base.clone())) {
+        if !self.renews.contains(&found.at) || self.is_begun(&found) {
             return Ok(found);
         }
-        let mut anew = found.clone();
-        // The sweep reads the age from the id, and spares the items of a young collection whose head is not written yet.
-        anew.many.id = self.new_id().min(found.many.id - 1 - u64::from(rand::random::<u16>()));
-        anew.base = base_of(&anew.at.1, anew.many.id);
-        let all = self.row(&found, &found.base.clone(), &[], usize::MAX)?;
-        self.begun.insert((anew.at.0, anew.base.clone()));
+        let all = self.contents(&found)?;
+        let anew = self.successor(&found);
         for (name, value) in all {
             self.change((anew.at.0, [&anew.base[..], &name].concat()), Some(value), 0);
         }
-        self.leave(&found, self.time.earliest_ms());
+        // A command that finds nothing to change does not save, and the old items are given up already.
+        self.save(&anew);
+        Ok(anew)
+    }
+
+    /// A collection with the same head and no items yet, to be saved in place of `old`, whose items the sweep then removes.
+    pub(crate) fn successor(&mut self, old: &Collection) -> Collection {
+        let mut anew = old.clone();
+        // The sweep reads the age from the id, and spares the items of a young collection whose head is not written yet.
+        anew.many.id = self.new_id().min(old.many.id - 1 - u64::from(rand::random::<u16>()));
+        anew.base = base_of(&anew.at.1, anew.many.id);
+        self.begun.insert((anew.at.0, anew.base.clone()));
+        self.leave(old, self.time.earliest_ms());
         if anew.until != 0 {
             self.leave(&anew, anew.until + GRACE_MS);
         }
-        Ok(anew)
+        anew
+    }
+
+    /// Empties a collection that is not a stream in one step, if `count` items are all of it and many; whether it has.
+    pub(crate) fn take_all(&mut self, of: &mut Collection, count: usize) -> bool {
+        let pays = count == of.count() && count >= SWEPT_ITEMS_MIN && !self.is_begun(of);
+        if pays {
+            self.leave(of, self.time.earliest_ms());
+            of.many.count = 0;
+        }
+        pays
+    }
+
+    /// Leaves it to the sweep to remove the first `count` items of a list, if they are many; whether it has.
+    pub(crate) fn leave_popped(&mut self, list: &Collection, count: usize) -> bool {
+        let pays = count >= SWEPT_ITEMS_MIN && !self.is_begun(list);
+        if pays {
+            self.leave(list, (self.time.latest_ms() + 1).next_multiple_of(POPPED_MARKER_STEP_MS));
+        }
+        pays
     }
 
     /// Has what a collection consists of be removed, from `due` on.
@@ -306,7 +467,7 @@ impl<'a> View<'a> {
             }
             What::Many(many) => {
                 let from = collection((own, place(key)), until, many);
-                self.row(&from, &from.base.clone(), &[], usize::MAX).map(|all| {
+                self.contents(&from).map(|all| {
                     let begun = self.begin_collection(to, from.many.kind);
                     for (name, value) in all {
                         self.change((db, [&begun.base[..], &name].concat()), Some(value), 0);
@@ -336,116 +497,43 @@ impl<'a> View<'a> {
     /// One thing in a collection.
     pub(crate) fn item(&mut self, of: &Collection, section: u8, name: &[u8]) -> Result<Option<Bytes>, Stop> {
         let at = of.key(section, name);
-        if self.begun.contains(&(of.at.0, of.base.clone())) {
+        if self.is_begun(of) {
             return Ok(self.changes.get(&at).and_then(|change| change.value.clone()));
+        }
+        if self.is_miss_in_loop(&at) {
+            let (db, prefix) = of.key(section, &[]);
+            self.needs.insert(Need::After { db, prefix, from: at.1, count: READ_MIN });
+            return Err(Stop::Missing);
         }
         self.stored(&at)
     }
 
+    /// Asks for all of these items at once, so that a loop over them does not stop at each.
+    pub(crate) fn prefetch(
+        &mut self,
+        of: &Collection,
+        section: u8,
+        names: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> Result<(), Stop> {
+        let found: Vec<_> = names.into_iter().map(|name| self.item(of, section, name.as_ref())).collect();
+        found.into_iter().try_for_each(|item| item.map(drop))
+    }
+
     pub(crate) fn put(&mut self, of: &Collection, section: u8, name: &[u8], value: impl Into<Bytes>) {
-        self.change(of.key(section, name), Some(value.into()), 0);
+        let at = of.key(section, name);
+        self.gaps.note_put(&at, of.base.len() + 1);
+        self.change(at, Some(value.into()), 0);
     }
 
     pub(crate) fn take(&mut self, of: &Collection, section: u8, name: &[u8]) {
-        self.change(of.key(section, name), None, 0);
-    }
-
-    /// The first things of a section from a name on, at most `count`, with their names.
-    pub(crate) fn first(
-        &mut self,
-        of: &Collection,
-        section: u8,
-        from: &[u8],
-        count: usize,
-    ) -> Result<Vec<(Vec<u8>, Bytes)>, Stop> {
-        let (_, prefix) = of.key(section, &[]);
-        self.row(of, &prefix, from, count)
-    }
-
-    fn row(
-        &mut self,
-        of: &Collection,
-        prefix: &[u8],
-        from: &[u8],
-        count: usize,
-    ) -> Result<Vec<(Vec<u8>, Bytes)>, Stop> {
-        let (db, start, end) = (of.at.0, [prefix, from].concat(), end_of(prefix));
-        let is_begun = self.begun.contains(&(db, of.base.clone()));
-        let known_to = match self.known.around(db, &start) {
-            _ if is_begun => end.clone(),
-            Some((_, to)) => to.min(&end).to_vec(),
-            None => start.clone(),
-        };
-        let found = self.between(db, &start, &known_to, prefix.len(), count, false);
-        if found.len() < count && known_to < end {
-            let count = (count - found.len()).max(READ_MIN);
-            self.needs.insert(Need::After { db, prefix: prefix.to_vec(), from: known_to, count });
-            return Err(Stop::Missing);
+        let at = of.key(section, name);
+        if self.is_begun(of) {
+            // The store never had it.
+            let before = self.changes.remove(&at);
+            self.undo.push((at, before));
+        } else {
+            self.change(at, None, 0);
         }
-        Ok(found)
-    }
-
-    /// The last things of a section before a name, or of all, the very last first, at most `count`.
-    pub(crate) fn last(
-        &mut self,
-        of: &Collection,
-        section: u8,
-        before: Option<&[u8]>,
-        count: usize,
-    ) -> Result<Vec<(Vec<u8>, Bytes)>, Stop> {
-        let (db, prefix) = of.key(section, &[]);
-        let end = before.map_or_else(|| end_of(&prefix), |before| [&prefix, before].concat());
-        // The key just below the end decides whether what comes before it is known.
-        let covering = self.known.stretch_to(db, &end);
-        let known_from = match covering {
-            _ if self.begun.contains(&(db, of.base.clone())) => prefix.clone(),
-            Some(from) => from.max(&prefix).to_vec(),
-            None => end.clone(),
-        };
-        let found = self.between(db, &known_from, &end, prefix.len(), count, true);
-        if found.len() < count && known_from > prefix {
-            let count = (count - found.len()).max(READ_MIN);
-            let before = (known_from < end_of(&prefix)).then_some(known_from);
-            self.needs.insert(Need::Before { db, prefix, before, count });
-            return Err(Stop::Missing);
-        }
-        Ok(found)
-    }
-
-    /// What is there from one place up to another, as it was read and changed, with the names behind `skip` bytes.
-    fn between(
-        &self,
-        db: u16,
-        from: &[u8],
-        to: &[u8],
-        skip: usize,
-        count: usize,
-        is_backwards: bool,
-    ) -> Vec<(Vec<u8>, Bytes)> {
-        if from >= to {
-            return Vec::new();
-        }
-        let named = |key: &[u8], value: &Bytes| (key[skip..].to_vec(), value.clone());
-        let mut changes = self.changes.range((db, from.to_vec())..(db, to.to_vec())).peekable();
-        let known = self.known.within(db, from, to);
-        if changes.peek().is_none() {
-            let known = known.map(|((_, key), value)| named(key, &value.bytes));
-            return if is_backwards {
-                known.rev().take(count).collect()
-            } else {
-                known.take(count).collect()
-            };
-        }
-        let mut all: BTreeMap<&[u8], &Bytes> =
-            known.map(|((_, key), value)| (key.as_slice(), &value.bytes)).collect();
-        for ((_, key), change) in changes {
-            match &change.value {
-                Some(value) => all.insert(key, value),
-                None => all.remove(key.as_slice()),
-            };
-        }
-        let all = all.into_iter().map(|(key, value)| named(key, value));
-        if is_backwards { all.rev().take(count).collect() } else { all.take(count).collect() }
     }
 }
 

@@ -7,23 +7,35 @@ use crate::place::{ORDER_BITS, from_order, key_at, order_of};
 use crate::reply::Reply;
 use crate::request::is;
 use crate::scan::Scan;
+use crate::script_context::KeyListing;
 use bytes::Bytes;
-use client::{Client, Error, Range};
+use client::{Client, Code, Error, PAGE_RECORDS, Range};
 use tokio::task::coop::consume_budget;
 
 /// Heads begin with digits: what comes later is no key of Redis'.
 const BEYOND: u8 = b'g';
 
+/// By how many records a first page is longer than the keys that are expected of it.
+const EXTRA_RECORDS: u32 = 32;
+
 /// Goes through keys in their order, without what is in collections.
 struct Walk<'a> {
     keys: &'a Client,
     from: Vec<u8>,
+    /// The length of the next page. It doubles up to [`PAGE_RECORDS`].
+    page_records: u32,
     is_over: bool,
 }
 
 impl<'a> Walk<'a> {
     fn from(keys: &'a Client, from: Vec<u8>) -> Self {
-        Self { keys, from, is_over: false }
+        Self { keys, from, page_records: PAGE_RECORDS, is_over: false }
+    }
+
+    /// Reads little more at first than `count` keys.
+    fn expecting(self, count: usize) -> Self {
+        let records = u32::try_from(count).unwrap_or(u32::MAX).saturating_add(EXTRA_RECORDS);
+        Self { page_records: records.min(PAGE_RECORDS), ..self }
     }
 
     /// The next keys, some or none; `None` at the end.
@@ -31,7 +43,9 @@ impl<'a> Walk<'a> {
         if self.is_over {
             return Ok(None);
         }
-        let range = Range { start: self.from.clone().into(), ..Range::default() };
+        let range =
+            Range { start: self.from.clone().into(), page_records: self.page_records, ..Range::default() };
+        self.page_records = (2 * self.page_records).min(PAGE_RECORDS);
         let Some(page) = self.keys.scan(range).next_page().await? else { return Ok(None) };
         let mut time = None;
         self.is_over = page.cursor.is_none();
@@ -94,7 +108,7 @@ pub(crate) async fn count(client: &Client) -> Result<usize, Error> {
 pub(crate) async fn any(client: &Client) -> Result<Reply, Error> {
     let drawn = rand::random::<u64>() >> (64 - ORDER_BITS);
     for from in [from_order(drawn), Vec::new()] {
-        let mut walk = Walk::from(client, from);
+        let mut walk = Walk::from(client, from).expecting(1);
         while let Some(keys) = walk.next().await? {
             if let Some((key, ..)) = keys.into_iter().next() {
                 return Ok(Reply::Bulk(key.into()));
@@ -109,7 +123,8 @@ pub(crate) async fn scan(client: &Client, scan: &Scan) -> Result<Reply, Error> {
     if scan.cursor >> ORDER_BITS != 0 {
         return Ok(Scan::told(0, Vec::new()));
     }
-    let (mut walk, mut found) = (Walk::from(client, from_order(scan.cursor)), Vec::new());
+    let (mut walk, mut found) =
+        (Walk::from(client, from_order(scan.cursor)).expecting(scan.count), Vec::new());
     let (mut seen, mut last) = (0, 0);
     while let Some(keys) = walk.next().await? {
         for (key, head, place) in keys {
@@ -127,6 +142,28 @@ pub(crate) async fn scan(client: &Client, scan: &Scan) -> Result<Reply, Error> {
         }
     }
     Ok(Scan::told(0, found))
+}
+
+/// The keys from an order on: `count` of them, and the others of the last one's order.
+pub(crate) async fn list(client: &Client, from: u64, count: usize) -> Result<KeyListing, Error> {
+    let (mut walk, mut listing, mut last) =
+        (Walk::from(client, from_order(from)), KeyListing::default(), None);
+    loop {
+        let keys = match walk.next().await {
+            Ok(Some(keys)) => keys,
+            // A database has no space before its first use.
+            Ok(None) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => return Ok(listing),
+            Err(error) => return Err(error),
+        };
+        for (_, head, place) in keys {
+            let order = order_of(&place);
+            if listing.keys.len() >= count && order != last {
+                return Ok(KeyListing { next: order, ..listing });
+            }
+            last = order;
+            listing.keys.insert(place, kind_of(&head));
+        }
+    }
 }
 
 /// Removes all keys, with what is in them: at one moment where they are few.

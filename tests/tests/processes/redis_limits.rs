@@ -9,22 +9,27 @@ use tokio::time::{sleep, timeout};
 
 const TWO_HOURS_MS: i64 = 7_200_000;
 
-struct RedisConnection(BufReader<TcpStream>);
+pub(crate) struct RedisConnection(BufReader<TcpStream>);
 
 impl RedisConnection {
-    async fn open(address: &str) -> Self {
+    pub(crate) async fn open(address: &str) -> Self {
         let stream =
             eventually("the Redis port is open", async || TcpStream::connect(address).await.ok()).await;
         Self(BufReader::new(stream))
     }
 
     /// Sends inline commands, one a line.
-    async fn send(&mut self, commands: &str) {
+    pub(crate) async fn send(&mut self, commands: &str) {
         self.0.write_all(format!("{commands}\r\n").as_bytes()).await.expect("the connection is open");
     }
 
+    /// Ends what the node reads; replies still arrive.
+    pub(crate) async fn close_input(&mut self) {
+        self.0.shutdown().await.expect("the connection is open");
+    }
+
     /// The values of the next reply, with spaces between them.
-    async fn reply(&mut self) -> String {
+    pub(crate) async fn reply(&mut self) -> String {
         let (mut values, mut left) = (Vec::new(), 1);
         while left > 0 {
             let mut line = String::new();
@@ -39,13 +44,13 @@ impl RedisConnection {
         values.join(" ")
     }
 
-    async fn call(&mut self, command: &str) -> String {
+    pub(crate) async fn call(&mut self, command: &str) -> String {
         self.send(command).await;
         self.reply().await
     }
 
     /// Repeats a command until it has this reply.
-    async fn call_until(&mut self, command: &str, expected: &str) {
+    pub(crate) async fn call_until(&mut self, command: &str, expected: &str) {
         let repeat = async {
             while self.call(command).await != expected {
                 sleep(Duration::from_millis(20)).await;
@@ -54,13 +59,13 @@ impl RedisConnection {
         assert!(timeout(PATIENCE, repeat).await.is_ok(), "{command} never replied {expected}");
     }
 
-    async fn integer(&mut self, command: &str) -> i64 {
+    pub(crate) async fn integer(&mut self, command: &str) -> i64 {
         self.call(command).await.trim_start_matches(':').parse().expect("an integer")
     }
 }
 
 /// Starts nodes that serve Redis at `ports.address(id - 1)`. The last one goes by the returned clock.
-async fn start(nodes: u16, settings: Vec<String>) -> (Cluster, Ports, WallClock) {
+pub(crate) async fn start(nodes: u16, settings: Vec<String>) -> (Cluster, Ports, WallClock) {
     let ports = Ports::take(nodes);
     let mut cluster = Cluster::prepare(&Shape { nodes, settings, ..Shape::default() }.with_fast_elections());
     for index in 0..nodes {

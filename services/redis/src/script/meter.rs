@@ -2,6 +2,7 @@
 //!
 //! An abort is final. Lua's hook charges every call, so a script that catches the error cannot even enter `pcall` again.
 
+use crate::script_context::TOO_SLOW;
 use mlua::debug::DebugEvent;
 use mlua::{HookTriggers, Lua, VmState};
 use std::cell::Cell;
@@ -15,6 +16,9 @@ const STEPS_MAX: usize = 30_000_000;
 /// The hook runs after so many instructions. Few, because one instruction can copy or compare megabytes.
 const HOOK_INSTRUCTIONS: u32 = 200;
 
+/// Waiting for the store counts so many times less than running. It must count, or a script could read new keys for ever.
+const WAIT_DISCOUNT: u32 = 5;
+
 /// Why a run ends early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Abort {
@@ -24,17 +28,25 @@ pub(super) enum Abort {
     Limit(&'static str),
 }
 
+impl Abort {
+    pub(super) const OUT_OF_MEMORY: Self = Self::Limit("ERR not enough memory for this script");
+}
+
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Meter {
-    deadline: Instant,
+    deadline: Cell<Instant>,
     steps: Cell<usize>,
     abort: Cell<Option<Abort>>,
 }
 
 impl Meter {
     pub(super) fn new(time_left: Duration) -> Rc<Self> {
-        Rc::new(Self { deadline: Instant::now() + time_left, steps: Cell::new(0), abort: Cell::new(None) })
+        Rc::new(Self {
+            deadline: Cell::new(Instant::now() + time_left),
+            steps: Cell::new(0),
+            abort: Cell::new(None),
+        })
     }
 
     /// Meters everything that `lua` runs. Coroutines inherit only a global hook.
@@ -51,7 +63,7 @@ impl Meter {
     pub(super) fn charge(&self, steps: usize) -> mlua::Result<()> {
         self.steps.set(self.steps.get().saturating_add(steps));
         if self.abort.get().is_some() || self.steps.get() > STEPS_MAX || self.time_left().is_zero() {
-            return Err(self.abort(Abort::Limit("ERR this script takes too long")));
+            return Err(self.abort(Abort::Limit(TOO_SLOW)));
         }
         Ok(())
     }
@@ -66,7 +78,16 @@ impl Meter {
         self.abort.get()
     }
 
+    pub(super) fn deadline(&self) -> Instant {
+        self.deadline.get()
+    }
+
+    /// Gives back most of the time that the run has waited for the store.
+    pub(super) fn credit_wait(&self, wait: Duration) {
+        self.deadline.set(self.deadline() + (wait - wait / WAIT_DISCOUNT));
+    }
+
     pub(super) fn time_left(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now())
+        self.deadline().saturating_duration_since(Instant::now())
     }
 }

@@ -3,7 +3,7 @@
 //! Before the C function runs, a metered dry run makes the same attempts in the same order. Results and error messages still come
 //! from C. The dry run stops at a malformed pattern exactly where C raises its error, and must never stop sooner than C does.
 
-use super::meter::Meter;
+use super::meter::{Abort, Meter};
 use mlua::{Function, Lua, Value};
 use std::rc::Rc;
 
@@ -169,7 +169,7 @@ impl<'a> Matcher<'a> {
     /// Matches the pattern from `item` on against the text from `at` on.
     fn attempt(&mut self, mut at: usize, mut item: usize, depth: usize) -> MatchResult {
         if depth > DEPTH_MAX {
-            return Err(MatchError::Limit(mlua::Error::runtime("pattern too complex")));
+            return Err(MatchError::Limit(self.meter.abort(Abort::Limit("ERR pattern too complex"))));
         }
         loop {
             self.charge(1)?;

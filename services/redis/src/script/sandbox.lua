@@ -1,12 +1,15 @@
 -- Runs before each script. Lua's hook cannot interrupt C code, and does not run in finalizers or in the handler of its own
 -- error. So this removes or wraps every function that could run without bound there, overflow the native stack, or reach the
--- machine. It returns the function that compiles a script.
+-- machine. It also makes the globals and the libraries read-only, and returns the function that compiles a script.
 
 -- See pattern.rs: each fails unless the C function of that name will end within the script's limits.
 local check_find, check_match, check_gmatch, check_gsub = ...
+-- See sandbox.rs.
+local abort_gsub, load_library, caught_value = select(5, ...)
 
 local error, load, pcall, rawget, rawset, select, tonumber, type, unpack =
   error, load, pcall, rawget, rawset, select, tonumber, type, unpack
+local globals, next, pairs, resume, setfenv, setmetatable = _G, next, pairs, coroutine.resume, setfenv, setmetatable
 local byte, find, gmatch, gsub, match, rep, sub =
   string.byte, string.find, string.gmatch, string.gsub, string.match, string.rep, string.sub
 local concat, insert, remove, sort, modf = table.concat, table.insert, table.remove, table.sort, math.modf
@@ -16,38 +19,110 @@ local GSUB_DEPTH_MAX = 16 -- each level takes 9 KiB of native stack
 local NATIVE_SHIFT_MAX = 10000 -- more elements are moved by Lua code, which the hook sees
 local SOURCE_PIECE_BYTES = 1024 -- the hook runs between pieces
 
-dofile, loadfile, newproxy = nil, nil, nil
-print = function() end
-getmetatable("").__metatable = false
+local READ_ONLY = "Attempt to modify a readonly table"
 
-local function integer(value, default)
+dofile, getfenv, loadfile, newproxy, print, _G.setfenv = nil, nil, nil, nil, nil, nil
+
+-- Lua 5.1 has no read-only tables, so scripts get empty proxies. This has the table behind each.
+local targets = {}
+local hidden_metatable
+
+local function refuse_write() error(READ_ONLY, 2) end
+
+local function read_only(target)
+  local proxy = setmetatable({}, {__index = target, __newindex = refuse_write, __metatable = hidden_metatable})
+  targets[proxy] = target
+  return proxy
+end
+hidden_metatable = read_only({})
+
+local function library(name)
+  local loaded = load_library(name)
+  if not loaded then return nil end
+  rawset(globals, name, read_only(loaded))
+  return globals[name]
+end
+
+local function next_behind_proxy(list, key) return next(targets[list] or list, key) end
+_G.next = next_behind_proxy
+
+function _G.pairs(list)
+  if targets[list] then return next_behind_proxy, list, nil end
+  return pairs(list)
+end
+
+function _G.rawget(list, key)
+  local value = rawget(targets[list] or list, key)
+  if value == nil and targets[list] == globals then return library(key) end
+  return value
+end
+
+function _G.rawset(list, ...)
+  if targets[list] then error(READ_ONLY, 0) end
+  return rawset(list, ...)
+end
+
+function _G.setmetatable(list, ...)
+  if targets[list] then error(READ_ONLY, 0) end
+  return setmetatable(list, ...)
+end
+
+-- Converts argument number `position` of the function `name`.
+local function integer(name, position, value, default)
   if value == nil and default then return default end
   local number = tonumber(value)
-  if not number or number ~= number then error("bad argument (number expected, got " .. type(value) .. ")", 3) end
+  if not number or number ~= number then
+    error("bad argument #" .. position .. " to '" .. name .. "' (number expected, got " .. type(value) .. ")")
+  end
   if number > INTEGER_MAX then return INTEGER_MAX elseif number < -INTEGER_MAX then return -INTEGER_MAX end
   return (modf(number))
 end
 
-local function handle(handler, ok, ...)
-  if ok then return true, ... end
-  local _, result = pcall(handler, (...))
-  return false, result
+-- Lua's pcall and xpcall push their status beyond the C frame when many values come back, and a debug build aborts the process on
+-- that. So they only ever get one value: a table of the results.
+local function pack(...) return {n = select("#", ...), ...} end
+
+local function call_and_pack(...) return pack((...)(select(2, ...))) end
+
+function xpcall(body, handler)
+  local ok, result = pcall(call_and_pack, body)
+  if ok then return true, unpack(result, 1, result.n) end
+  ok, result = pcall(call_and_pack, handler, caught_value(result))
+  if ok then return false, result[1] end
+  return false, "error in error handling"
 end
 
-function xpcall(body, handler) return handle(handler, pcall(body)) end
+function _G.pcall(...)
+  local ok, result = pcall(call_and_pack, ...)
+  if ok then return true, unpack(result, 1, result.n) end
+  local why = caught_value(result)
+  -- Redis returns the text of an error reply, not its table.
+  if type(why) == "table" and type(rawget(why, "err")) == "string" then return false, why.err end
+  return false, why
+end
 
-function _G.unpack(list, first, last) return unpack(list, integer(first, 1), integer(last or #list)) end
+local function caught(ok, ...)
+  if ok then return true, ... end
+  return false, caught_value((...))
+end
 
-function string.rep(text, count) return rep(text, text == "" and 0 or integer(count)) end
+function coroutine.resume(...) return caught(resume(...)) end
+
+function _G.unpack(list, first, last)
+  if type(list) ~= "table" then return unpack(list) end
+  return unpack(list, integer("unpack", 2, first, 1), integer("unpack", 3, last, #list))
+end
+
+function string.rep(text, count) return rep(text, text == "" and 0 or integer("rep", 2, count)) end
 
 function string.find(text, pattern, start, plain)
-  start = integer(start, 1)
+  start = integer("find", 3, start, 1)
   check_find(text, pattern, start, plain)
   return find(text, pattern, start, plain)
 end
 
 function string.match(text, pattern, start)
-  start = integer(start, 1)
+  start = integer("match", 3, start, 1)
   check_match(text, pattern, start)
   return match(text, pattern, start)
 end
@@ -67,9 +142,9 @@ local function leave_gsub(ok, ...)
 end
 
 function string.gsub(text, pattern, replacement, count)
-  count = integer(count, INTEGER_MAX)
+  count = integer("gsub", 4, count, INTEGER_MAX)
   check_gsub(text, pattern, type(replacement) == "string" and #replacement or 0, count)
-  if gsub_depth >= GSUB_DEPTH_MAX then error("string.gsub is nested too deeply", 2) end
+  if gsub_depth >= GSUB_DEPTH_MAX then abort_gsub() end
   gsub_depth = gsub_depth + 1
   return leave_gsub(pcall(gsub, text, pattern, replacement, count))
 end
@@ -79,17 +154,18 @@ local function less(left, right) return left < right end
 function table.sort(list, order) return sort(list, order or less) end
 
 function table.insert(list, ...)
-  if select("#", ...) ~= 2 then return insert(list, ...) end
+  if targets[list] then error(READ_ONLY, 0) end
+  if select("#", ...) ~= 2 or type(list) ~= "table" then return insert(list, ...) end
   local position, value = ...
-  position = integer(position)
+  position = integer("insert", 2, position)
   if #list - position <= NATIVE_SHIFT_MAX then return insert(list, position, value) end
   for index = #list, position, -1 do rawset(list, index + 1, rawget(list, index)) end
   rawset(list, position, value)
 end
 
 function table.remove(list, position)
-  if position == nil then return remove(list) end
-  position = integer(position)
+  if position == nil or type(list) ~= "table" then return remove(list) end
+  position = integer("remove", 2, position)
   local last = #list
   if position < 1 or last - position <= NATIVE_SHIFT_MAX then return remove(list, position) end
   local value = rawget(list, position)
@@ -119,9 +195,25 @@ function _G.load(reader)
   return compile(concat(pieces))
 end
 
--- A script that is one expression returns its value.
+for _, name in ipairs({"coroutine", "math", "redis", "string", "table"}) do
+  globals[name] = globals[name] and read_only(globals[name])
+end
+getmetatable("").__metatable = read_only({__index = string})
+
+local environment = read_only(globals)
+globals._G = environment
+setfenv(0, environment)
+setmetatable(globals, {
+  __index = function(_, name)
+    local loaded = library(name)
+    if loaded then return loaded end
+    if type(name) ~= "string" and type(name) ~= "number" then name = type(name) end
+    error("Script attempted to access nonexistent global variable '" .. name .. "'", 2)
+  end,
+})
+
+-- The script returns one value, for the same reason as `call_and_pack`.
 return function(source)
-  local script, why = compile("return " .. source)
-  if not script then script, why = compile(source) end
-  return script or error(why, 0)
+  local script, why = compile(source)
+  return script and function() return (script()) end, why
 end

@@ -1,9 +1,11 @@
 //! Converts between replies and Lua values, within limits: a table can contain itself, or another one many times over.
 
 use super::meter::{Abort, Meter};
+use super::native::number_of;
+use super::number::{format_general, truncated};
 use crate::reply::{Reply, shown};
 use bytes::Bytes;
-use mlua::{Lua, LuaString, MultiValue, Table, Value};
+use mlua::{IntoLua, Lua, LuaString, MultiValue, Table, Value};
 
 /// The deepest nesting of a script's reply.
 const REPLY_DEPTH_MAX: usize = 128;
@@ -13,6 +15,16 @@ const STRING_BYTES_MAX: usize = 64 << 20;
 
 /// What one value of a reply costs, in steps of the meter.
 const VALUE_STEPS: usize = 24;
+
+/// A number that is a command's argument has so many digits, which lose nothing.
+const ARGUMENT_DIGITS: usize = 17;
+
+/// What `redis.setresp` has chosen.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Protocol {
+    Resp2,
+    Resp3,
+}
 
 /// Copies values out of Lua, up to [`STRING_BYTES_MAX`].
 pub(super) struct ValueReader<'a> {
@@ -25,52 +37,90 @@ impl<'a> ValueReader<'a> {
         Self { meter, bytes: 0 }
     }
 
-    /// The arguments of `redis.call`.
-    pub(super) fn command(mut self, words: MultiValue) -> mlua::Result<Vec<Bytes>> {
-        let word = |word| match word {
-            Value::String(text) => self.string(&text),
-            Value::Integer(number) => Ok(number.to_string().into()),
-            Value::Number(number) => Ok(shown(number).into()),
-            _ => Err(mlua::Error::runtime("ERR Lua redis lib command arguments must be strings or integers")),
-        };
-        words.into_iter().map(word).collect()
+    /// The arguments of `redis.call`, or the error reply for them.
+    pub(super) fn command(mut self, words: MultiValue) -> mlua::Result<Result<Vec<Bytes>, &'static str>> {
+        if words.is_empty() {
+            return Ok(Err("ERR Please specify at least one argument for this redis lib call"));
+        }
+        let mut command = Vec::with_capacity(words.len());
+        for word in words {
+            command.push(match (&word, number_of(&word)) {
+                (Value::String(text), _) => self.string(text)?,
+                (Value::Integer(number @ -99_999_999_999_999..=99_999_999_999_999), _) => {
+                    number.to_string().into()
+                }
+                (_, Some(number)) => format_general(number, ARGUMENT_DIGITS).into(),
+                _ => return Ok(Err("ERR Lua redis lib command arguments must be strings or integers")),
+            });
+        }
+        Ok(Ok(command))
     }
 
     /// What a script returns, `depth` tables down.
-    pub(super) fn reply(&mut self, value: Value, depth: usize) -> mlua::Result<Reply> {
+    pub(super) fn reply(&mut self, value: Value, protocol: Protocol, depth: usize) -> mlua::Result<Reply> {
         self.meter.charge(VALUE_STEPS)?;
         Ok(match value {
             Value::Integer(number) => Reply::Integer(number),
-            // What stands behind the point is lost, as in Redis.
-            Value::Number(number) => Reply::Integer(number as i64),
+            Value::Number(number) => Reply::Integer(truncated(number)),
             Value::String(text) => Reply::Bulk(self.string(&text)?),
             Value::Boolean(true) => Reply::Integer(1),
-            Value::Table(table) => self.table(&table, depth)?,
+            Value::Boolean(false) if protocol == Protocol::Resp3 => Reply::Integer(0),
+            Value::Table(_) if depth >= REPLY_DEPTH_MAX => {
+                return Err(self.meter.abort(Abort::Limit("ERR the script's reply is nested too deeply")));
+            }
+            Value::Table(table) => match self.scalar(&table)? {
+                Some(scalar) => scalar,
+                None => self.aggregate(&table, protocol, depth + 1)?,
+            },
             _ => Reply::Nothing,
         })
     }
 
-    fn table(&mut self, table: &Table, depth: usize) -> mlua::Result<Reply> {
-        if depth >= REPLY_DEPTH_MAX {
-            return Err(self.meter.abort(Abort::Limit("ERR the script's reply is nested too deeply")));
+    /// The reply that a table stands for by a field such as `err`.
+    fn scalar(&mut self, table: &Table) -> mlua::Result<Option<Reply>> {
+        if let Some(why) = self.text_field(table, "err")? {
+            return Ok(Some(Reply::Error(why.trim_end_matches(['\r', '\n']).to_owned().into())));
         }
-        if let Some(why) = self.field(table, "err")? {
-            return Ok(Reply::Error(why.into()));
+        if let Some(text) = self.text_field(table, "ok")? {
+            return Ok(Some(Reply::Simple(text.into())));
         }
-        if let Some(text) = self.field(table, "ok")? {
-            return Ok(Reply::Simple(text.into()));
+        if let Some(number) = number_of(&table.raw_get("double")?) {
+            return Ok(Some(Reply::Double(number)));
         }
-        let replies = table.sequence_values::<Value>().map(|value| self.reply(value?, depth + 1));
-        replies.collect::<mlua::Result<_>>().map(Reply::Array)
+        if let Some(digits) = self.text_field(table, "big_number")? {
+            return Ok(Some(Reply::text(digits.replace(['\r', '\n'], " "))));
+        }
+        let Value::Table(verbatim) = table.raw_get("verbatim_string")? else { return Ok(None) };
+        let (Some(format), Value::String(text)) =
+            (self.text_field(&verbatim, "format")?, verbatim.raw_get("string")?)
+        else {
+            return Ok(None);
+        };
+        let bytes = self.string(&text)?;
+        Ok(Some(match std::str::from_utf8(&bytes) {
+            Ok(text) if format == "txt" => Reply::Text(text.to_owned()),
+            _ => Reply::Bulk(bytes),
+        }))
     }
 
-    fn field(&mut self, table: &Table, name: &str) -> mlua::Result<Option<String>> {
-        Ok(match table.raw_get(name)? {
-            Value::String(text) => Some(String::from_utf8_lossy(&self.string(&text)?).into_owned()),
-            Value::Integer(number) => Some(number.to_string()),
-            Value::Number(number) => Some(shown(number)),
-            _ => None,
-        })
+    /// A map, a set, or the array up to the first `nil`.
+    fn aggregate(&mut self, table: &Table, protocol: Protocol, depth: usize) -> mlua::Result<Reply> {
+        let mut reply = |value| self.reply(value, protocol, depth);
+        if let Value::Table(map) = table.raw_get("map")? {
+            let pairs =
+                map.pairs().map(|pair| pair.and_then(|(key, value)| Ok((reply(key)?, reply(value)?))));
+            return pairs.collect::<mlua::Result<_>>().map(Reply::Map);
+        }
+        if let Value::Table(set) = table.raw_get("set")? {
+            let members = set.pairs::<Value, Value>().map(|pair| reply(pair?.0));
+            return members.collect::<mlua::Result<_>>().map(Reply::Set);
+        }
+        table.sequence_values().map(|value| reply(value?)).collect::<mlua::Result<_>>().map(Reply::Array)
+    }
+
+    fn text_field(&mut self, table: &Table, name: &str) -> mlua::Result<Option<String>> {
+        let Value::String(text) = table.raw_get(name)? else { return Ok(None) };
+        Ok(Some(String::from_utf8_lossy(&self.string(&text)?).into_owned()))
     }
 
     fn string(&mut self, text: &LuaString) -> mlua::Result<Bytes> {
@@ -84,30 +134,59 @@ impl<'a> ValueReader<'a> {
 }
 
 /// An array of replies. Each goes into the table at once: mlua can hold only so many values outside of Lua.
-pub(super) fn sequence(lua: &Lua, replies: impl IntoIterator<Item = Reply>) -> mlua::Result<Value> {
+pub(super) fn sequence(
+    lua: &Lua,
+    replies: impl IntoIterator<Item = Reply>,
+    protocol: Protocol,
+) -> mlua::Result<Value> {
     let table = lua.create_table()?;
     for (index, reply) in (1_i64..).zip(replies) {
-        table.raw_set(index, to_lua(lua, reply)?)?;
+        table.raw_set(index, to_lua(lua, reply, protocol)?)?;
     }
     Ok(Value::Table(table))
 }
 
-pub(super) fn to_lua(lua: &Lua, reply: Reply) -> mlua::Result<Value> {
+pub(super) fn to_lua(lua: &Lua, reply: Reply, protocol: Protocol) -> mlua::Result<Value> {
+    let is_resp3 = protocol == Protocol::Resp3;
+    let convert = |reply| to_lua(lua, reply, protocol);
     match reply {
+        Reply::Nothing | Reply::NoArray if is_resp3 => Ok(Value::Nil),
+        Reply::Double(number) if is_resp3 => tagged(lua, "double", number),
+        Reply::Text(text) if is_resp3 => tagged(
+            lua,
+            "verbatim_string",
+            lua.create_table_from([("string", text.as_str()), ("format", "txt")])?,
+        ),
+        Reply::Map(pairs) | Reply::Named(pairs) if is_resp3 => {
+            let map = lua.create_table()?;
+            pairs.into_iter().try_for_each(|(key, value)| map.raw_set(convert(key)?, convert(value)?))?;
+            tagged(lua, "map", map)
+        }
+        Reply::Set(members) if is_resp3 => {
+            let set = lua.create_table()?;
+            members.into_iter().try_for_each(|member| set.raw_set(convert(member)?, true))?;
+            tagged(lua, "set", set)
+        }
+        Reply::Map(pairs) | Reply::Pairs(pairs) if !is_resp3 => {
+            sequence(lua, pairs.into_iter().flat_map(|(one, other)| [one, other]), protocol)
+        }
+        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Named(pairs) => {
+            sequence(lua, pairs.into_iter().map(|(one, other)| Reply::Array(vec![one, other])), protocol)
+        }
+        Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => {
+            sequence(lua, replies, protocol)
+        }
         Reply::Integer(number) => Ok(Value::Integer(number)),
         Reply::Bulk(bytes) => lua.create_string(&bytes).map(Value::String),
         Reply::Text(text) => lua.create_string(text).map(Value::String),
         Reply::Double(number) => lua.create_string(shown(number)).map(Value::String),
         Reply::Nothing | Reply::NoArray => Ok(Value::Boolean(false)),
-        Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => sequence(lua, replies),
-        Reply::Map(pairs) | Reply::Pairs(pairs) => {
-            sequence(lua, pairs.into_iter().flat_map(|(one, other)| [one, other]))
-        }
-        Reply::Named(pairs) => {
-            sequence(lua, pairs.into_iter().map(|(one, other)| Reply::Array(vec![one, other])))
-        }
-        Reply::Simple(text) | Reply::Error(text) => {
-            lua.create_table_from([("ok", text.as_ref())]).map(Value::Table)
-        }
+        Reply::Simple(text) => tagged(lua, "ok", text.as_ref()),
+        Reply::Error(text) => tagged(lua, "err", text.as_ref()),
     }
+}
+
+/// A table with one field.
+fn tagged(lua: &Lua, name: &str, value: impl IntoLua) -> mlua::Result<Value> {
+    lua.create_table_from([(name, value)]).map(Value::Table)
 }

@@ -1,0 +1,36 @@
+//! Channel names: which ones a client may use, and the topics that stand for them.
+
+use crate::reply::Reply;
+use crate::scan::check_pattern;
+use crate::stop::Stop;
+use bytes::Bytes;
+use service_bus::is_closed;
+
+/// The longest channel name, in bytes: each is matched against all patterns.
+const CHANNEL_BYTES_MAX: usize = 4_096;
+
+/// The topic that stands for a channel of `SSUBSCRIBE`.
+pub(crate) fn sharded(channel: &[u8]) -> Bytes {
+    [SHARDED, channel].concat().into()
+}
+
+/// Their topics begin so: no topic of people's does.
+pub(crate) const SHARDED: &[u8] = b"\0sharded\0";
+
+/// Answers who asks for a channel that is another service's own, as Redis does where a user may not have one.
+const REFUSED: &str = "NOPERM this user has no permissions to access one of the channels used as arguments";
+
+/// Why a caller may not hear these channels, or say something there.
+pub(crate) fn refusal(name: &str, channels: &[Bytes]) -> Option<Reply> {
+    let longest = channels.iter().max_by_key(|channel| channel.len())?;
+    if let ("psubscribe", Err(Stop::Refused(why))) = (name, check_pattern(longest)) {
+        return Some(Reply::Error(why));
+    }
+    if longest.len() > CHANNEL_BYTES_MAX {
+        let why = format!("ERR a channel name is {} bytes long, limit is {CHANNEL_BYTES_MAX}", longest.len());
+        return Some(Reply::Error(why.into()));
+    }
+    let is_refused = matches!(name, "subscribe" | "psubscribe" | "publish")
+        && channels.iter().any(|channel| is_closed(channel));
+    is_refused.then(|| Reply::Error(REFUSED.into()))
+}

@@ -1,0 +1,272 @@
+//! What commands ask of the store, counted against a map in its place.
+
+use crate::known::{At, Known, Need, Reading};
+use crate::reply::Reply;
+use crate::size::{CommitPlan, KEYS_MAX, TOO_LARGE};
+use crate::table::find;
+use crate::unit::{Asked, carry_out};
+use crate::view::{View, Viewed};
+use bytes::Bytes;
+use client::{ClusterTime, Record, Revision, Value, Version};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// How many items each collection has.
+const SIZE: usize = 12_000;
+
+#[derive(Clone, Default)]
+struct FakeStore(Arc<BTreeMap<At, Bytes>>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Cost {
+    /// How often the unit started.
+    runs: usize,
+    /// How often it waited for the store, and how many records it read.
+    round_trips: usize,
+    records: usize,
+}
+
+struct Execution {
+    replies: Vec<Reply>,
+    viewed: Viewed,
+    cost: Cost,
+}
+
+impl FakeStore {
+    fn fetch(&self, needs: BTreeSet<Need>, cost: &Mutex<Cost>) -> Vec<Reading> {
+        let (version, revision) = (Version(1), Revision(1));
+        let row = |records: &mut dyn Iterator<Item = (&At, &Bytes)>, prefix: &[u8], count: usize| {
+            let mut records = records.take_while(|((_, key), _)| key.starts_with(prefix));
+            let page = records.by_ref().take(count);
+            let page = page.map(|((_, key), value)| Record {
+                key: key.clone().into(),
+                value: value.clone(),
+                version,
+                revision,
+            });
+            (page.collect::<Vec<_>>(), records.next().is_some())
+        };
+        let mut cost = cost.lock().expect("no test panics with the lock");
+        cost.round_trips += 1;
+        let read = |need: Need| {
+            let (records, is_cut) = match &need {
+                Need::Key(at) => {
+                    cost.records += 1;
+                    let value = self.0.get(at).map(|bytes| Value { bytes: bytes.clone(), version, revision });
+                    return Reading::Key(at.clone(), value);
+                }
+                Need::After { db, prefix, from, count } => {
+                    row(&mut self.0.range((*db, from.clone())..), prefix, *count)
+                }
+                Need::Before { db, prefix, before, count } => {
+                    let end = (*db, before.clone().expect("views name the end"));
+                    row(&mut self.0.range(..end).rev(), prefix, *count)
+                }
+            };
+            cost.records += records.len();
+            Reading::Row(need, records, is_cut)
+        };
+        needs.into_iter().map(read).collect()
+    }
+
+    /// Executes commands as one unit, as an isolated lane does, without committing it.
+    fn execute(&self, commands: &[Vec<Bytes>], renews: &BTreeSet<At>) -> Execution {
+        let (mut known, cost) = (Known::default(), Arc::new(Mutex::new(Cost::default())));
+        let (store, counted) = (self.clone(), cost.clone());
+        let read = move |needs| Some(store.fetch(needs, &counted));
+        for runs in 1.. {
+            let mut view = View::blocking(&mut known, &read, ClusterTime::exactly(1_000));
+            (view.script_time_left, view.renews) = (Duration::from_secs(600), renews.clone());
+            let execute = |words: &Vec<Bytes>| {
+                let entry = find(&words[0]).expect("the command exists");
+                carry_out(&mut view, &Asked { db: 0, entry, words: words.clone() })
+            };
+            let replies: Vec<_> = commands.iter().map(execute).collect();
+            let viewed = view.end();
+            if viewed.needs.is_empty() {
+                let cost = Cost { runs, ..*cost.lock().expect("no test panics with the lock") };
+                return Execution { replies: replies.into_iter().flatten().collect(), viewed, cost };
+            }
+            known.learn_all(self.fetch(viewed.needs, &cost));
+        }
+        unreachable!("there is always another run")
+    }
+
+    fn try_out(&self, line: &str) -> Execution {
+        self.execute(&[words(line)], &BTreeSet::new())
+    }
+
+    fn commit(&mut self, execution: Execution) -> Reply {
+        let records = Arc::make_mut(&mut self.0);
+        for (at, change) in execution.viewed.changes {
+            match change.value {
+                Some(value) => records.insert(at, value),
+                None => records.remove(&at),
+            };
+        }
+        execution.replies.into_iter().next().expect("each command has a reply")
+    }
+
+    fn call(&mut self, line: &str) -> Reply {
+        self.commit(self.try_out(line))
+    }
+
+    /// A list, a set, a hash, a sorted set by scores and one by names, and a stream of which half is pending.
+    fn filled() -> Self {
+        let mut store = Self::default();
+        store.call(&format!("rpush l {}", joined(SIZE, |n| format!("m{n:05}"))));
+        store.call(&format!("sadd s {}", joined(SIZE, |n| format!("m{n:05}"))));
+        store.call(&format!("hset h {}", joined(SIZE, |n| format!("m{n:05} v"))));
+        store.call(&format!("zadd z {}", joined(SIZE, |n| format!("{n} m{n:05}"))));
+        store.call(&format!("zadd lex {}", joined(SIZE, |n| format!("0 m{n:05}"))));
+        let entries: Vec<_> = (1..=SIZE).map(|n| words(&format!("xadd x {n}-0 f v"))).collect();
+        store.commit(store.execute(&entries, &BTreeSet::new()));
+        store.call("xgroup create x g 0");
+        store.call(&format!("xreadgroup group g c count {} streams x >", SIZE / 2));
+        store
+    }
+}
+
+fn words(line: &str) -> Vec<Bytes> {
+    line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
+}
+
+fn joined(count: usize, word: impl Fn(usize) -> String) -> String {
+    (0..count).map(word).collect::<Vec<_>>().join(" ")
+}
+
+/// Commands that return or remove about `n` items.
+fn counted_commands(n: usize) -> Vec<String> {
+    let (members, ids) = (joined(n, |n| format!("m{:05}", 7 * n)), joined(n, |n| format!("{}-0", 7 * n + 1)));
+    let (kept, last) = (SIZE - n, SIZE - 1);
+    let lines = format!(
+        "lpop l {n}; rpop l {n}; lmpop 1 l right count {n}; blmpop 0 1 l left count {n}; lrange l 5000 {middle}; \
+         lrange l -{n} -1; ltrim l {n} -1; ltrim l 0 -{n}; ltrim l 0 {n}; lrem l 1 m{n:05}; lrem l -1 m{kept:05}; \
+         lpos l m{n:05}; lpos l m{kept:05} rank -1; lpos l none count 0 maxlen {n}; linsert l after m{n:05} new; \
+         spop s {n}; srandmember s {n}; srandmember s -{n}; hrandfield h {n} withvalues; zrandmember z -{n}; \
+         zpopmin z {n}; zpopmax z {n}; zmpop 1 z max count {n}; bzmpop 0 1 z min count {n}; zrange z 0 {n}; \
+         zrange z -{n} -1; zrevrange z 0 {n}; zrange z 5000 +inf byscore limit 0 {n}; \
+         zrange z 5000 -inf byscore rev limit 0 {n}; zrangebyscore z 5000 {middle}; \
+         zrangebylex lex [m05000 + limit 0 {n}; zrevrangebylex lex (m05000 - limit 0 {n}; \
+         zrank z m{n:05}; zrevrank z m{kept:05}; zcount z -inf +inf; zremrangebyrank z -{n} -1; \
+         zremrangebyscore z 5000 {middle}; zremrangebylex lex [m05000 (m{middle:05}; \
+         xrange x 5000 + count {n}; xrange x 5000 {middle}; xrevrange x {last} - count {n}; xtrim x maxlen {kept}; \
+         xtrim x minid {n}; xtrim x maxlen ~ 0 limit {n}; xadd x maxlen {kept} * f v; xread count {n} streams x 5000; \
+         xreadgroup group g c count {n} streams x >; xreadgroup group g c count {n} streams x 0; \
+         xautoclaim x g d 0 0 count {n}; xpending x g - + {n}; xpending x g - + {n} c; xclaim x g d 0 {ids}; \
+         sscan s 0 count {n}; hscan h 0 count {n}; zscan z 0 count {n}; sort l by nosort limit 5000 {n}; \
+         sort z by nosort desc limit 0 {n}; hmget h {members}; hdel h {members}; srem s {members}; zrem z {members}; \
+         smismember s {members}; zmscore z {members}; xdel x {ids}; xack x g {ids}; memory usage z samples {n}",
+        middle = 5_000 + n
+    );
+    lines.split("; ").map(str::to_owned).collect()
+}
+
+/// A command with a count reads and writes in proportion to it, in a few round trips, whatever the collection's size. So do
+/// single calls in a transaction or a script, where a script is never run twice.
+#[test]
+fn cost_follows_the_count() {
+    let store = FakeStore::filled();
+    for n in [40, 400] {
+        for line in counted_commands(n) {
+            let Execution { replies, viewed, cost } = store.try_out(&line);
+            let name = &line[..line.len().min(60)];
+            // `XAUTOCLAIM` looks at ten pending entries for each that it may claim.
+            let records_max = if line.starts_with("xautoclaim") { 12 * n } else { 6 * n } + 400;
+            assert!(!matches!(replies[0], Reply::Error(_)), "{name}: {replies:?}");
+            assert!(cost.round_trips <= 8 && cost.records <= records_max, "{name}: {cost:?}");
+            assert!(viewed.changes.len() <= 2 * n + 4, "{name}: {} changes", viewed.changes.len());
+        }
+    }
+    let calls = 1_000;
+    for line in [
+        "lpop l",
+        "rpop l",
+        "rpoplpush l other",
+        "zpopmin z",
+        "zpopmax z",
+        "xadd x maxlen 12000 * f v",
+        "xreadgroup group g c count 1 streams x >",
+    ] {
+        let cost = store.execute(&vec![words(line); calls], &BTreeSet::new()).cost;
+        assert!(cost.runs <= 12 && cost.records <= 3 * calls, "{line} in a transaction: {cost:?}");
+    }
+    for (call, round_trips_max) in [
+        ("'rpop','l'", 10),
+        ("'zpopmin','z'", 10),
+        ("'lindex','l',i", 30),
+        ("'hget','h',string.format('m%05d',i)", calls * 3 / 5),
+        ("'get','key'..i", calls),
+    ] {
+        let script = format!("for i=1,{calls} do redis.call({call}) end return 1");
+        let Execution { replies, cost, .. } =
+            store.execute(&[vec!["eval".into(), script.into(), "0".into()]], &BTreeSet::new());
+        assert_eq!((replies, cost.runs), (vec![Reply::Integer(1)], 1), "{call}");
+        assert!(cost.round_trips <= round_trips_max, "{call} in a script: {cost:?}");
+    }
+}
+
+/// Many items leave a list at the left by a commit of two keys. Those that stay in the store are never seen again, and the last
+/// stored item is the last of the list after any pop, as earlier builds expect.
+#[test]
+fn popped_items_stay_out_of_sight() {
+    let mut store = FakeStore::default();
+    let items = |range: std::ops::Range<usize>| Reply::bulks(range.map(|n| Bytes::from(n.to_string())));
+    store.call(&format!("rpush l {}", joined(3_000, |n| n.to_string())));
+    let popping = store.try_out("lpop l 1000");
+    assert_eq!(popping.viewed.changes.len(), 2, "the head and a marker");
+    assert_eq!(store.commit(popping), items(0..1_000));
+    store.call("rpop l 1000");
+    let stored = store.0.iter().filter(|((_, key), _)| key[0].is_ascii_hexdigit());
+    assert_eq!(stored.map(|(_, value)| value).next_back(), Some(&Bytes::from("1999")));
+    store.call("lpush l 999");
+    store.call("copy l copied");
+    assert_eq!(store.call("lrange l 0 -1"), items(999..2_000));
+    assert_eq!(store.call("lrange copied 0 -1"), items(999..2_000));
+    assert_eq!(store.call("lpos l 5 rank -1"), Reply::Nothing);
+    assert_eq!(store.try_out("rpop l 5000").viewed.changes.len(), 2, "the head and a marker");
+}
+
+/// Samples have the size asked for, repeat no member unless the count is negative, and reach every member in time.
+#[test]
+fn samples_cover_the_collection() {
+    let mut store = FakeStore::default();
+    store.call(&format!("sadd s {}", joined(300, |n| n.to_string())));
+    let names = |reply: &Reply| -> Vec<String> {
+        let Reply::Array(names) = reply else { panic!("{reply:?} is no array") };
+        names.iter().map(|name| format!("{name:?}")).collect()
+    };
+    for (count, length, is_distinct) in [(0, 0, true), (149, 149, true), (301, 300, true), (-900, 900, false)]
+    {
+        let drawn = names(&store.call(&format!("srandmember s {count}")));
+        assert_eq!((drawn.len(), BTreeSet::from_iter(&drawn).len() == length), (length, is_distinct));
+    }
+    let draws = store.execute(&vec![words("srandmember s 5"); 1_500], &BTreeSet::new()).replies;
+    assert_eq!(draws.iter().flat_map(names).collect::<BTreeSet<_>>().len(), 300);
+}
+
+/// Many keys are one commit up to the limit, and refused beyond it. A collection whose changes exceed a log entry is written anew.
+#[test]
+fn commits_are_planned_by_size() {
+    let mut store = FakeStore::default();
+    let plan = |execution: &Execution| CommitPlan::of(&execution.viewed);
+    let whole = CommitPlan::Commit { ahead: BTreeSet::new() };
+    assert_eq!(
+        plan(&store.try_out(&format!("mset {}", joined(10_000, |n| format!("k{n} {n:0200}"))))),
+        whole
+    );
+    let tagged = store.try_out(&format!("mset {}", joined(10_000, |n| format!("{{t}}{n} {n:0200}"))));
+    assert_eq!(plan(&tagged), CommitPlan::TooLarge);
+    let refused = store.try_out(&format!("msetnx {}", joined(KEYS_MAX + 1, |_| "k v".to_owned())));
+    assert_eq!((refused.replies, refused.cost.round_trips), (vec![TOO_LARGE], 0));
+
+    store.call(&format!("zadd z {}", joined(1_000, |n| format!("{n} {n:01000}"))));
+    let CommitPlan::Renew(renews) = plan(&store.try_out("zpopmin z 900")) else {
+        panic!("it fits a log entry")
+    };
+    let renewing = store.execute(&[words("zpopmin z 900")], &renews);
+    assert!(matches!(plan(&renewing), CommitPlan::Commit { .. }) && renewing.viewed.changes.len() == 202);
+    store.commit(renewing);
+    assert_eq!(store.call("zcount z 0 999"), Reply::Integer(100));
+}

@@ -1,0 +1,57 @@
+//! Notices a client that gives up while a command that removes items for it is still under way. The items then stay.
+//!
+//! A client that closes its side right behind its commands may still read, as `nc` does, or may not care for replies. Redis executes
+//! such commands, so only a later end counts.
+
+use crate::request::{Reader, is};
+use bytes::Bytes;
+use service_host::Connection;
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::io::AsyncReadExt;
+use tokio::time::Instant;
+
+/// An end of the input within so long after the commands belongs to them.
+const HALF_CLOSE_TIME: Duration = Duration::from_millis(50);
+
+/// The commands whose reply is the only copy of what they remove, or after which a transaction's reply is. Blocking commands watch
+/// their connection themselves.
+const REMOVING: [&str; 11] = [
+    "lpop",
+    "rpop",
+    "lmpop",
+    "spop",
+    "zpopmin",
+    "zpopmax",
+    "zmpop",
+    "getdel",
+    "ltrim",
+    "xreadgroup",
+    "lmove",
+];
+
+/// Whether one of the commands removes items for its client.
+pub(crate) fn removes_items(commands: &VecDeque<Vec<Bytes>>) -> bool {
+    commands.iter().any(|command| REMOVING.iter().any(|name| is(&command[0], name)))
+}
+
+/// Sets `has_departed` when the client closes its connection. What it sends instead is kept.
+pub(crate) async fn watch(
+    connection: &mut Connection,
+    reader: &mut Reader,
+    has_departed: &AtomicBool,
+) -> Infallible {
+    let begun = Instant::now();
+    let is_gone = match connection.read_buf(reader.buffer(true)).await {
+        Ok(0) => begun.elapsed() > HALF_CLOSE_TIME,
+        Ok(_) => false,
+        Err(error) => {
+            tracing::debug!(%error, "the connection broke while a command was under way");
+            true
+        }
+    };
+    has_departed.fetch_or(is_gone, Ordering::Relaxed);
+    std::future::pending().await
+}

@@ -1,0 +1,228 @@
+//! Commits what units have changed, as one transaction.
+//!
+//! No command takes effect twice. Each transaction also counts up a key of the lane's own, from the number that it was at: once that key
+//! has gone on in another way, a transaction that was not answered cannot take effect any more.
+//!
+//! A transaction is conditional on the heads that it has read, but the store cannot check the time that it has used. So the lane
+//! computes a batch again if the process was paused, or a deadline in the batch has passed, before the commit. A batch that starts
+//! a duration first takes a fresh reading of the clock, which also finds a pause that the machine's clocks have not shown.
+
+use super::PAUSE;
+use super::evaluation::Tried;
+use crate::known::At;
+use crate::marker::{UNCLAIMED, marker};
+use crate::reservation;
+use crate::size::{PIECE_CHANGES_MAX, TAG_BYTES_MAX, bytes_of, is_within};
+use crate::store::Store;
+use crate::unit::Unit;
+use crate::view::{Change, Viewed};
+use client::{ClusterTime, Error, Expect, Value, Version};
+use service_host::Host;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// A lane that has rested for so long begins anew with another key of its own, which goes after a longer time.
+const REST: Duration = Duration::from_secs(600);
+const STAMP_TIME: Duration = Duration::from_secs(3_600);
+
+/// How long is asked what became of a transaction that was not answered.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// What the lane's key holds after a transaction, and after it was kept from taking effect.
+const DONE: &str = "done";
+const VOID: &str = "void";
+
+/// The transactions of one lane.
+pub(super) struct Committer {
+    host: Host,
+    store: Store,
+    /// The key that counts them, and its version.
+    stamp: String,
+    version: u64,
+    last: Instant,
+}
+
+/// What became of a transaction.
+pub(super) enum Committed {
+    Yes,
+    /// Something was not as it was read, or is reserved.
+    No,
+    /// It was not sent, because the time that it used is out of date.
+    Outdated,
+    /// It was not sent, because the client of one of its units has left.
+    Abandoned,
+}
+
+impl Committer {
+    pub(super) fn new(host: Host, store: Store) -> Self {
+        let stamp = format!("lane/{:016x}", rand::random::<u64>());
+        Self { host, store, stamp, version: 0, last: Instant::now() }
+    }
+
+    /// Commits what `units` came to, after the items of the new collections `ahead`. If it `yields`, a reserved head is a conflict.
+    pub(super) async fn commit(
+        &mut self,
+        tried: &Tried,
+        ahead: &BTreeSet<At>,
+        units: &[Unit],
+        recomputes: u32,
+        yields: bool,
+    ) -> Result<Committed, Error> {
+        match self.try_commit(tried, ahead, units, recomputes, yields).await {
+            // A read creates a database's space, but a transaction that enters it from another space does not.
+            Err(Error::Rejected { code: client::Code::UnknownSpace, .. }) => {
+                for db in tried.viewed.changes.keys().map(|at| at.0).collect::<BTreeSet<_>>() {
+                    self.store.database(db).get(&self.stamp).await?;
+                }
+                self.try_commit(tried, ahead, units, recomputes, yields).await
+            }
+            result => result,
+        }
+    }
+
+    async fn try_commit(
+        &mut self,
+        tried: &Tried,
+        ahead: &BTreeSet<At>,
+        units: &[Unit],
+        recomputes: u32,
+        yields: bool,
+    ) -> Result<Committed, Error> {
+        let Tried { viewed: Viewed { changes, heads, .. }, known, time, .. } = tried;
+        if changes.is_empty() {
+            let is_so = known.readings <= 1 || self.store.changed(heads, known).await?.is_empty();
+            return Ok(if is_so { Committed::Yes } else { Committed::No });
+        }
+        let mut markers = BTreeMap::new();
+        if !ahead.is_empty() {
+            let items: Vec<(&At, &Change)> = changes.iter().filter(|(at, _)| is_within(ahead, at)).collect();
+            markers = self.write_ahead(&items, ahead, *time).await?;
+        }
+        let now = match tried.viewed.starts_duration {
+            true => self.host.fresh_time().await?,
+            false => self.host.time().await?,
+        };
+        if tried.must_be_recomputed(now, self.host.pause_count(), recomputes)? {
+            return Ok(Committed::Outdated);
+        }
+        if units.iter().any(Unit::is_abandoned) {
+            return Ok(Committed::Abandoned);
+        }
+        if self.last.elapsed() > REST {
+            *self = Self::new(self.host.clone(), self.store.clone());
+        }
+        let mut db = 0;
+        let mut transaction = self.store.database(0).transaction();
+        let expected =
+            if self.version == 0 { Expect::Absent } else { Expect::Version(Version(self.version)) };
+        transaction = transaction.when(&self.stamp, expected).put_for(&self.stamp, DONE, STAMP_TIME);
+        for (of, marker) in &markers {
+            transaction = self.store.turn(transaction, &mut db, *of).when(marker, UNCLAIMED);
+        }
+        for at in heads {
+            transaction = self.store.turn(transaction, &mut db, at.0);
+            transaction = transaction.when(&at.1, Value::unchanged(known.get(at).flatten()));
+        }
+        for at in if yields { tried.guarded_heads() } else { Vec::new() } {
+            transaction =
+                self.store.turn(transaction, &mut db, at.0).when(reservation::key(&at), Expect::Absent);
+        }
+        for (at, change) in changes.iter().filter(|(at, _)| !is_within(ahead, at)) {
+            transaction = self.store.put(transaction, &mut db, (at, change), now);
+        }
+        let held = match transaction.commit().await {
+            Ok(done) => done.held,
+            Err(Error::Indeterminate { .. }) => self.has_happened().await?,
+            Err(error) => return Err(error),
+        };
+        if held {
+            (self.version, self.last) = (self.version + 1, Instant::now());
+        }
+        Ok(if held { Committed::Yes } else { Committed::No })
+    }
+
+    /// Writes what is in collections that nobody can see yet. Returns the first marker of each database, on which the commit must
+    /// depend: the sweep claims markers in the order of their keys, and before it removes any item.
+    async fn write_ahead(
+        &self,
+        ahead: &[(&At, &Change)],
+        begun: &BTreeSet<At>,
+        time: ClusterTime,
+    ) -> Result<BTreeMap<u16, Vec<u8>>, Error> {
+        const HOUR_MS: u64 = 3_600_000;
+        let (mut db, mut first_markers) = (0, BTreeMap::<u16, Vec<u8>>::new());
+        let mut marking = self.store.database(0).transaction();
+        for (of, base) in begun {
+            let (place, id) = base.split_at(base.len() - 9);
+            let id = id.last_chunk::<8>().map_or(0, |id| u64::from_be_bytes(*id));
+            // Should it never be seen.
+            let (key, value) = marker(place, id, time.latest_ms() + HOUR_MS);
+            if first_markers.get(of).is_none_or(|first| key < *first) {
+                first_markers.insert(*of, key.clone());
+            }
+            marking = self.store.put(
+                marking,
+                &mut db,
+                (&(*of, key), &Change { value: Some(value), until: 0 }),
+                time,
+            );
+        }
+        marking.commit().await?;
+        let mut rest = ahead;
+        while !rest.is_empty() {
+            let (mut count, mut bytes) = (0, 0);
+            for change in rest.iter().take(PIECE_CHANGES_MAX) {
+                bytes += bytes_of(*change);
+                if bytes > TAG_BYTES_MAX && count > 0 {
+                    break;
+                }
+                count += 1;
+            }
+            let (part, others) = rest.split_at(count);
+            let mut db = 0;
+            let writing = part.iter().fold(self.store.database(0).transaction(), |writing, change| {
+                self.store.put(writing, &mut db, *change, time)
+            });
+            writing.commit().await?;
+            rest = others;
+        }
+        Ok(first_markers)
+    }
+
+    /// Whether the transaction has taken effect that was not answered; where it has not, it cannot any more.
+    async fn has_happened(&mut self) -> Result<bool, Error> {
+        let until = Instant::now() + PATIENCE;
+        loop {
+            let error = match self.look_or_void().await {
+                Ok(Some(has_happened)) => {
+                    self.version += u64::from(!has_happened);
+                    return Ok(has_happened);
+                }
+                Ok(None) => continue,
+                Err(error) => error,
+            };
+            let may_pass = error.retryable() || matches!(error, Error::Indeterminate { .. });
+            if !may_pass || Instant::now() > until {
+                *self = Self::new(self.host.clone(), self.store.clone());
+                return Err(Error::Indeterminate { attempts: 1, last: error.to_string() });
+            }
+            sleep(100 * PAUSE).await;
+        }
+    }
+
+    /// What the lane's key says of the last transaction. Where it says nothing, it goes on in another way.
+    async fn look_or_void(&self) -> Result<Option<bool>, Error> {
+        let keys = self.store.database(0);
+        let found = keys.get(&self.stamp).await?;
+        if let Some(found) = found.filter(|found| found.version.0 == self.version + 1) {
+            return Ok(Some(found.bytes == DONE));
+        }
+        match keys.compare_and_set(&self.stamp, Version(self.version), VOID).await {
+            Ok(_) => Ok(Some(false)),
+            // One of the two was faster: the key says which.
+            Err(Error::VersionMismatch { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Commands outside of transactions. They need not take effect together, so none fails for the size of its neighbours, and those that
+//! only count their keys run in parts, between which other clients have their turn.
+
+use crate::engine::Engine;
+use crate::reply::Reply;
+use crate::size::TOO_LARGE;
+use crate::unit::Asked;
+use bytes::Bytes;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+/// The most keys in one part of `DEL`, `UNLINK`, `EXISTS` or `TOUCH`.
+const PART_KEYS_MAX: usize = 1_000;
+
+/// The most words and bytes of pipelined commands that are executed together. A larger command runs by itself.
+const BATCH_WORDS_MAX: usize = PART_KEYS_MAX;
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// The size of a batch of pipelined commands.
+#[derive(Debug, Default)]
+pub(crate) struct BatchSize {
+    words: usize,
+    bytes: usize,
+}
+
+impl BatchSize {
+    /// Adds a command; whether the batch is still within its limits.
+    pub(crate) fn add(&mut self, command: &[Bytes]) -> bool {
+        self.words += command.len();
+        self.bytes += command.iter().map(Bytes::len).sum::<usize>();
+        self.words <= BATCH_WORDS_MAX && self.bytes <= BATCH_BYTES_MAX
+    }
+}
+
+/// Answers a command that changes nothing.
+pub(crate) async fn read(engine: &Engine, asked: &Asked) -> Reply {
+    match is_split(asked) {
+        true => sum_of_parts(asked, |part| async move { engine.read(&part).await }).await,
+        false => engine.read(asked).await,
+    }
+}
+
+/// Executes a batch of writes in their order, unless `has_departed` is set first.
+pub(crate) async fn write(engine: &Engine, batch: Vec<Asked>, has_departed: &Arc<AtomicBool>) -> Vec<Reply> {
+    let write = |batch| async move {
+        engine.write_unless(Some(has_departed.clone()), batch, Vec::new()).await.unwrap_or_default()
+    };
+    match batch.as_slice() {
+        [one] if is_split(one) => {
+            let write_part = |part| async move { write(vec![part]).await.pop().unwrap_or(Reply::Nothing) };
+            vec![sum_of_parts(one, write_part).await]
+        }
+        [_] => write(batch).await,
+        _ => {
+            let mut replies = write(batch.clone()).await;
+            if replies.iter().all(|reply| *reply == TOO_LARGE) {
+                replies.clear();
+                for one in batch {
+                    replies.extend(write(vec![one]).await);
+                }
+            }
+            replies
+        }
+    }
+}
+
+fn is_split(asked: &Asked) -> bool {
+    asked.arguments().len() > PART_KEYS_MAX
+        && matches!(asked.entry.name, "del" | "unlink" | "exists" | "touch")
+}
+
+/// Executes a command for one part of its keys after the other. The first error ends it.
+async fn sum_of_parts<F: Future<Output = Reply>>(asked: &Asked, execute: impl Fn(Asked) -> F) -> Reply {
+    let mut sum = 0;
+    for keys in asked.arguments().chunks(PART_KEYS_MAX) {
+        let words = [&asked.words[..1], keys].concat();
+        match execute(Asked { db: asked.db, entry: asked.entry, words }).await {
+            Reply::Integer(count) => sum += count,
+            Reply::Error(why) if sum > 0 && !asked.reads() => {
+                return Reply::Error(format!("{why}; {sum} keys were removed before").into());
+            }
+            error => return error,
+        }
+    }
+    Reply::Integer(sum)
+}

@@ -1,0 +1,109 @@
+//! Reservations let a lane finish slow work on keys that other lanes change all the time.
+//!
+//! A lane that loses against others writes a reservation beside each contended head. Commits of other lanes are conditional on its
+//! absence, so their commands wait. A reservation only decides who goes first: every commit still checks the heads that it has read,
+//! so one that expires, is not written, or is ignored by an older node costs an attempt and nothing else.
+
+use crate::known::{At, Need, Reading};
+use crate::store::Store;
+use client::{Error, Expect, Transaction};
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// How long a reservation outlasts a node that hangs, and how often its holder renews it.
+const TTL: Duration = Duration::from_millis(1_500);
+const RENEW_INTERVAL: Duration = Duration::from_millis(400);
+
+/// How often a waiting command looks whether a reservation has ended.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(3);
+
+/// The most heads that a lane reserves. A commit that changes more ignores the reservations of others.
+pub(crate) const RESERVED_HEADS_MAX: usize = 2_048;
+
+/// The heads that one lane has reserved.
+#[derive(Clone, Debug)]
+pub(crate) struct Reservations {
+    store: Store,
+    holder: [u8; 8],
+    heads: BTreeSet<At>,
+}
+
+/// The key of a head's reservation. It has the head's hash tag, so both are in one shard.
+pub(crate) fn key(head: &At) -> Vec<u8> {
+    [PREFIX, &head.1].concat()
+}
+
+const PREFIX: &[u8] = b"lane/reserved/";
+
+/// Those of `heads` that a lane has reserved.
+///
+/// # Errors
+/// Those of the client.
+pub(crate) async fn reserved(store: &Store, heads: &[At]) -> Result<BTreeSet<At>, Error> {
+    let readings = store.fetch(heads.iter().map(|head| Need::Key((head.0, key(head)))).collect()).await?;
+    let found = readings.into_iter().filter_map(|reading| match reading {
+        Reading::Key((db, key), Some(_)) => Some((db, key[PREFIX.len()..].to_vec())),
+        _ => None,
+    });
+    Ok(found.collect())
+}
+
+impl Reservations {
+    pub(crate) fn new(store: Store) -> Self {
+        Self { store, holder: rand::random::<u64>().to_be_bytes(), heads: BTreeSet::new() }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.heads.is_empty()
+    }
+
+    /// Reserves these heads too, unless another lane has one of them.
+    pub(crate) async fn extend(&mut self, heads: Vec<At>) {
+        let room = RESERVED_HEADS_MAX - self.heads.len();
+        let new: BTreeSet<At> =
+            heads.into_iter().filter(|head| !self.heads.contains(head)).take(room).collect();
+        let reserve = |transaction: Transaction, key: &[u8]| {
+            transaction.when(key, Expect::Absent).put_for(key, self.holder, TTL)
+        };
+        if self.commit(&new, reserve).await {
+            self.heads.extend(new);
+        }
+    }
+
+    /// Renews the reservations for as long as it is polled.
+    pub(crate) async fn keep(&self) -> Infallible {
+        let renew = |transaction: Transaction, key: &[u8]| {
+            transaction.when_value(key, self.holder).put_for(key, self.holder, TTL)
+        };
+        while !self.is_empty() {
+            sleep(RENEW_INTERVAL).await;
+            self.commit(&self.heads, renew).await;
+        }
+        std::future::pending().await
+    }
+
+    pub(crate) async fn release(&mut self) {
+        let heads = std::mem::take(&mut self.heads);
+        self.commit(&heads, |transaction, key| transaction.when_value(key, self.holder).delete(key)).await;
+    }
+
+    /// Does `add` for the reservation of each head in one transaction; whether that has taken effect.
+    async fn commit(&self, heads: &BTreeSet<At>, add: impl Fn(Transaction, &[u8]) -> Transaction) -> bool {
+        if heads.is_empty() {
+            return false;
+        }
+        let (mut transaction, mut db) = (self.store.database(0).transaction(), 0);
+        for head in heads {
+            transaction = add(self.store.turn(transaction, &mut db, head.0), &key(head));
+        }
+        match transaction.commit().await {
+            Ok(done) => done.held,
+            Err(error) => {
+                tracing::debug!(%error, "a reservation was not written; its keys stay contended or it expires");
+                false
+            }
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! The global `redis`.
+
+use super::failure::{ErrorReply, error_table};
+use super::meter::{Abort, Meter};
+use super::native::{NativeCall, function};
+use super::number::truncated;
+use super::values::{Protocol, ValueReader, to_lua};
+use crate::reply::Reply;
+use crate::script_context::{LOG_LINE_BYTES_MAX, MESSAGE_BYTES_MAX, TOO_SLOW};
+use crate::stop::Stop;
+use crate::view::View;
+use mlua::{Lua, LuaString, MultiValue, Scope, Table, Value};
+use sha1::{Digest, Sha1};
+use std::cell::{Cell, RefCell};
+use std::fmt::Write;
+use std::rc::Rc;
+use tracing::Level;
+
+/// The version of Redis that flotilla answers like: clients decide by it what they may ask.
+pub(crate) const REDIS_VERSION: &str = "7.0.15";
+
+/// The most bytes that a script's commands write, those that it overwrites again included. They are held outside of Lua's memory.
+const WRITTEN_BYTES_MAX: usize = 256 << 20;
+
+const CONSTANTS: [(&str, u32); 10] = [
+    ("LOG_DEBUG", 0),
+    ("LOG_VERBOSE", 1),
+    ("LOG_NOTICE", 2),
+    ("LOG_WARNING", 3),
+    ("REPL_NONE", 0),
+    ("REPL_AOF", 1),
+    ("REPL_SLAVE", 2),
+    ("REPL_REPLICA", 2),
+    ("REPL_ALL", 3),
+    ("REDIS_VERSION_NUM", 0x07_00_0f),
+];
+
+const WRONG_ARGUMENTS: &str = "ERR wrong number or type of arguments";
+
+/// Executes the commands of one run.
+pub(super) struct CommandBridge<'a, 'v> {
+    view: RefCell<&'a mut View<'v>>,
+    meter: &'a Rc<Meter>,
+    protocol: Cell<Protocol>,
+    written_bytes_max: usize,
+}
+
+pub(crate) fn sha1_hex(bytes: &[u8]) -> String {
+    Sha1::digest(bytes).iter().fold(String::new(), |mut text, byte| {
+        write!(text, "{byte:02x}").expect("text can be written to a string");
+        text
+    })
+}
+
+impl<'a, 'v> CommandBridge<'a, 'v> {
+    pub(super) fn new(view: &'a mut View<'v>, meter: &'a Rc<Meter>) -> Self {
+        let written_bytes_max = view.written_bytes + WRITTEN_BYTES_MAX;
+        Self { view: RefCell::new(view), meter, protocol: Cell::new(Protocol::Resp2), written_bytes_max }
+    }
+
+    pub(super) fn protocol(&self) -> Protocol {
+        self.protocol.get()
+    }
+
+    pub(super) fn redis_table<'s>(&'s self, lua: &Lua, scope: &'s Scope<'s, '_>) -> mlua::Result<Table> {
+        let meter = self.meter;
+        let call = |lua: &Lua, words| self.execute(lua, words)?.map_err(|why| ErrorReply::raise(&why));
+        let pcall = |lua: &Lua, words| self.execute(lua, words)?.or_else(|why| error_table(lua, &why));
+        let redis = lua.create_table_from([
+            ("call", scope.create_function(call)?),
+            ("pcall", scope.create_function(pcall)?),
+            ("acl_check_cmd", scope.create_function(|_, words| self.is_permitted(words))?),
+            ("log", scope.create_function(|lua, arguments| self.log(lua, arguments))?),
+            ("setresp", scope.create_function(|lua, arguments| self.set_protocol(lua, arguments))?),
+            ("error_reply", function(lua, meter, error_reply)?),
+            ("status_reply", function(lua, meter, status_reply)?),
+            ("sha1hex", function(lua, meter, sha1hex)?),
+            ("set_repl", function(lua, meter, check_replication_flags)?),
+            // Effects are replicated, never scripts.
+            ("replicate_commands", lua.create_function(|_, ()| Ok(true))?),
+            // As in Redis outside of its debugger.
+            ("breakpoint", lua.create_function(|_, ()| Ok(false))?),
+            ("debug", lua.create_function(|_, ()| Ok(()))?),
+        ])?;
+        CONSTANTS.into_iter().try_for_each(|(name, value)| redis.raw_set(name, value))?;
+        redis.raw_set("REDIS_VERSION", REDIS_VERSION)?;
+        Ok(redis)
+    }
+
+    /// A command's reply, or its error.
+    fn execute(&self, lua: &Lua, words: MultiValue) -> mlua::Result<Result<Value, String>> {
+        let words = match ValueReader::new(self.meter).command(words)? {
+            Ok(words) => words,
+            Err(why) => return Ok(Err(why.to_owned())),
+        };
+        let mut view = self.view.borrow_mut();
+        let done = view.call(&words);
+        self.meter.credit_wait(std::mem::take(&mut view.read_wait));
+        view.script.deadline = Some(self.meter.deadline());
+        match done {
+            _ if view.written_bytes > self.written_bytes_max => {
+                Err(self.meter.abort(Abort::Limit("ERR this script writes too much")))
+            }
+            _ if view.script.message_bytes() > MESSAGE_BYTES_MAX => {
+                Err(self.meter.abort(Abort::Limit("ERR this script publishes too much")))
+            }
+            Err(Stop::Refused(why)) if why == TOO_SLOW => Err(self.meter.abort(Abort::Limit(TOO_SLOW))),
+            Ok(Reply::Error(why)) | Err(Stop::Refused(why)) => Ok(Err(why.into_owned())),
+            Ok(reply) => Ok(Ok(to_lua(lua, reply, self.protocol())?)),
+            Err(Stop::Missing) => Err(self.meter.abort(Abort::MissingData)),
+        }
+    }
+
+    fn is_permitted(&self, words: MultiValue) -> mlua::Result<bool> {
+        let words = ValueReader::new(self.meter).command(words)?.map_err(ErrorReply::raise)?;
+        let is_permitted = self.view.borrow().script.check_permission.and_then(|check| check(&words));
+        is_permitted.ok_or_else(|| ErrorReply::raise("ERR Invalid command passed to redis.acl_check_cmd()"))
+    }
+
+    fn log(&self, lua: &Lua, mut arguments: MultiValue) -> mlua::Result<()> {
+        let Some(level) = arguments.pop_front().filter(|_| !arguments.is_empty()) else {
+            return Err(ErrorReply::raise("ERR redis.log() requires two arguments or more."));
+        };
+        let level = match lua.coerce_number(level)?.map(truncated) {
+            Some(0 | 1) => Level::DEBUG,
+            Some(2) => Level::INFO,
+            Some(3) => Level::WARN,
+            Some(_) => return Err(ErrorReply::raise("ERR Invalid debug level.")),
+            None => return Err(ErrorReply::raise("ERR First argument must be a number (log level).")),
+        };
+        let mut line = Vec::new();
+        for argument in arguments {
+            let Some(text) = lua.coerce_string(argument)? else { continue };
+            let (separator, room) = ((!line.is_empty()).then_some(b' '), LOG_LINE_BYTES_MAX - line.len());
+            line.extend(separator.iter().chain(text.as_bytes().iter()).take(room));
+        }
+        self.view.borrow_mut().script.log(level, line);
+        Ok(())
+    }
+
+    fn set_protocol(&self, lua: &Lua, mut arguments: MultiValue) -> mlua::Result<()> {
+        let Some(version) = arguments.pop_front().filter(|_| arguments.is_empty()) else {
+            return Err(ErrorReply::raise("ERR redis.setresp() requires one argument."));
+        };
+        self.protocol.set(match lua.coerce_number(version)?.map(truncated) {
+            Some(2) => Protocol::Resp2,
+            Some(3) => Protocol::Resp3,
+            _ => return Err(ErrorReply::raise("ERR RESP version must be 2 or 3.")),
+        });
+        Ok(())
+    }
+}
+
+fn only_string<'a>(call: &'a NativeCall<'_>) -> Option<&'a LuaString> {
+    call.get(1).filter(|_| call.arguments.len() == 1)?.as_string()
+}
+
+/// The first word of the text is the error's code, unless it is the only one.
+fn error_reply(call: &NativeCall<'_>) -> mlua::Result<Value> {
+    let Some(text) = only_string(call) else { return error_table(call.lua, WRONG_ARGUMENTS) };
+    let text = text.to_string_lossy();
+    let text = text.strip_prefix('-').unwrap_or(&text);
+    let (code, message) = text.split_once(' ').unwrap_or(("ERR", text));
+    error_table(call.lua, &format!("{code} {}", message.trim_matches(['\r', '\n'])))
+}
+
+fn status_reply(call: &NativeCall<'_>) -> mlua::Result<Value> {
+    match only_string(call) {
+        Some(text) => call.lua.create_table_from([("ok", text)]).map(Value::Table),
+        None => error_table(call.lua, WRONG_ARGUMENTS),
+    }
+}
+
+fn sha1hex(call: &NativeCall<'_>) -> mlua::Result<String> {
+    let Some(value) = call.get(1).filter(|_| call.arguments.len() == 1) else {
+        return Err(ErrorReply::raise("ERR wrong number of arguments"));
+    };
+    let Some(text) = call.lua.coerce_string(value.clone())? else { return Ok(sha1_hex(b"")) };
+    call.charge_value(text.as_bytes().len())?;
+    Ok(sha1_hex(&text.as_bytes()))
+}
+
+/// `redis.set_repl` has no effect: every write is replicated.
+fn check_replication_flags(call: &NativeCall<'_>) -> mlua::Result<()> {
+    let Some(flags) = call.get(1).filter(|_| call.arguments.len() == 1) else {
+        return Err(ErrorReply::raise("ERR redis.set_repl() requires one argument."));
+    };
+    match call.lua.coerce_number(flags.clone())?.map_or(0, truncated) {
+        0..=3 => Ok(()),
+        _ => Err(ErrorReply::raise(
+            "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
+        )),
+    }
+}

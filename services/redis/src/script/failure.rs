@@ -1,0 +1,151 @@
+//! Errors in scripts: what `pcall` returns for them, and what the client gets if nothing catches them.
+//!
+//! mlua raises the errors of Rust functions as userdata. A script must see what Redis raises: a string, or a table with `err`.
+
+use super::native::{script_line, type_name};
+use crate::reply::Reply;
+use mlua::{Error, Function, Lua, Value};
+use std::cell::Cell;
+use std::fmt;
+use std::rc::Rc;
+
+/// An error message is cut after so many bytes.
+const ERROR_BYTES_MAX: usize = 4_096;
+
+/// So many frames above an error are searched for the script's own code.
+const FRAMES_SEARCHED_MAX: usize = 16;
+
+const OUT_OF_MEMORY: &str = "not enough memory";
+
+/// An error that starts with its code, such as `WRONGTYPE`. Redis raises these as tables.
+#[derive(Debug)]
+pub(super) struct ErrorReply(String);
+
+/// An error that has ended a script.
+pub(super) struct ScriptFailure {
+    /// With its code.
+    text: String,
+    line: Option<usize>,
+}
+
+impl ErrorReply {
+    pub(super) fn raise(text: &str) -> Error {
+        Error::external(Self(shortened(text.as_bytes())))
+    }
+}
+
+impl fmt::Display for ErrorReply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for ErrorReply {}
+
+impl ScriptFailure {
+    pub(super) fn is_out_of_memory(&self) -> bool {
+        self.text.strip_prefix("ERR ") == Some(OUT_OF_MEMORY)
+    }
+
+    pub(super) fn into_reply(self, sha: &str) -> Reply {
+        let text = self.text;
+        Reply::Error(match self.line {
+            Some(line) => format!("{text} script: {sha}, on @user_script:{line}.").into(),
+            // A tail call has replaced the script's frame.
+            None => format!("{text} script: {sha}.").into(),
+        })
+    }
+}
+
+/// Calls a script, and returns its first result.
+pub(super) fn call(
+    lua: &Lua,
+    xpcall: &Function,
+    script: Function,
+) -> mlua::Result<Result<Value, ScriptFailure>> {
+    let line = Rc::new(Cell::new(None));
+    let found_line = line.clone();
+    let handler = lua.create_function(move |lua, error: Value| {
+        found_line.set((1..=FRAMES_SEARCHED_MAX).find_map(|level| script_line(lua, level)));
+        Ok(error)
+    })?;
+    Ok(match xpcall.call((script, handler))? {
+        (true, value) => Ok(value),
+        (false, error) => {
+            Err(ScriptFailure { text: uncaught_text(lua, error, line.get())?, line: line.get() })
+        }
+    })
+}
+
+/// What a script sees of an error that it catches.
+pub(super) fn caught_value(lua: &Lua, error: Value) -> mlua::Result<Value> {
+    let text = match &error {
+        Value::Error(error) => match root_cause(error).downcast_ref::<ErrorReply>() {
+            Some(ErrorReply(text)) => return error_table(lua, text),
+            None => message(error).into_bytes(),
+        },
+        Value::String(text) => match without_sandbox_line(&text.as_bytes()) {
+            Some(rest) => rest.to_vec(),
+            None => return Ok(error),
+        },
+        _ => return Ok(error),
+    };
+    lua.create_string(text).map(Value::String)
+}
+
+pub(super) fn error_table(lua: &Lua, text: &str) -> mlua::Result<Value> {
+    lua.create_table_from([("err", text)]).map(Value::Table)
+}
+
+/// The error reply for an error from Rust.
+pub(super) fn reply_text(error: &Error) -> String {
+    match root_cause(error).downcast_ref::<ErrorReply>() {
+        Some(ErrorReply(text)) => text.clone(),
+        None => format!("ERR {}", shortened(message(error).as_bytes())),
+    }
+}
+
+fn uncaught_text(lua: &Lua, error: Value, line: Option<usize>) -> mlua::Result<String> {
+    Ok(match error {
+        Value::Error(error) => reply_text(&error),
+        Value::Table(table) => match lua.coerce_string(table.raw_get("err")?)? {
+            Some(text) => shortened(&text.as_bytes()),
+            None => "ERR unknown error".to_owned(),
+        },
+        Value::Boolean(is_true) => format!("ERR {is_true}"),
+        other => {
+            let name = type_name(&other);
+            let Some(text) = lua.coerce_string(other)? else { return Ok(format!("ERR {name}")) };
+            let text = text.as_bytes();
+            match (without_sandbox_line(&text), line) {
+                (Some(rest), Some(line)) => format!("ERR user_script:{line}: {}", shortened(rest)),
+                (rest, _) => format!("ERR {}", shortened(rest.unwrap_or(&text))),
+            }
+        }
+    })
+}
+
+/// Lua's C functions name the line of their caller, which is the wrapper for those that the sandbox wraps.
+fn without_sandbox_line(text: &[u8]) -> Option<&[u8]> {
+    let rest = text.strip_prefix(b"sandbox:")?;
+    rest[rest.iter().take_while(|byte| byte.is_ascii_digit()).count()..].strip_prefix(b": ")
+}
+
+fn root_cause(mut error: &Error) -> &Error {
+    while let Error::CallbackError { cause, .. } = error {
+        error = cause;
+    }
+    error
+}
+
+fn message(error: &Error) -> String {
+    match root_cause(error) {
+        Error::RuntimeError(text) => text.clone(),
+        Error::MemoryError(_) => OUT_OF_MEMORY.to_owned(),
+        other => other.to_string(),
+    }
+}
+
+fn shortened(text: &[u8]) -> String {
+    String::from_utf8_lossy(&text[..text.len().min(ERROR_BYTES_MAX)]).into_owned()
+}

@@ -1,0 +1,144 @@
+//! The library `cjson`, as version 2.1.0 in Redis 7. Settings last for one run of a script.
+
+mod decode;
+mod encode;
+
+use super::meter::Meter;
+use super::native::{DEPTH_MAX, NativeCall, function};
+use mlua::{Lua, MultiValue, Table, Value};
+use std::cell::Cell;
+use std::rc::Rc;
+
+/// The values of a setting that is a switch. Only `encode_invalid_numbers` has the third.
+const SWITCH_NAMES: [&str; 3] = ["off", "on", "null"];
+const OFF: usize = 0;
+const ON: usize = 1;
+
+const INTEGER_MAX: usize = i32::MAX as usize;
+
+/// What the setters of one `cjson` table have set. Switches are indexes into [`SWITCH_NAMES`].
+#[derive(Clone, Copy)]
+struct Settings {
+    /// An array is sparse if its highest index exceeds both `sparse_safe` and `sparse_ratio` times its number of values. The
+    /// switch makes it an object and not an error.
+    sparse_convert: usize,
+    sparse_ratio: usize,
+    sparse_safe: usize,
+    /// Neither takes effect beyond [`DEPTH_MAX`].
+    encode_max_depth: usize,
+    decode_max_depth: usize,
+    number_precision: usize,
+    /// Has no effect.
+    keep_buffer: usize,
+    encode_invalid_numbers: usize,
+    decode_invalid_numbers: usize,
+}
+
+const DEFAULTS: Settings = Settings {
+    sparse_convert: OFF,
+    sparse_ratio: 2,
+    sparse_safe: 10,
+    encode_max_depth: DEPTH_MAX,
+    decode_max_depth: DEPTH_MAX,
+    number_precision: 14,
+    keep_buffer: ON,
+    encode_invalid_numbers: OFF,
+    decode_invalid_numbers: ON,
+};
+
+#[derive(Clone, Copy)]
+enum Domain {
+    /// So many of [`SWITCH_NAMES`], or a boolean.
+    Switch(usize),
+    /// From the first to the second.
+    Integer(usize, usize),
+}
+
+/// One argument of a setter.
+type Parameter = (fn(&mut Settings) -> &mut usize, Domain);
+
+const SETTERS: [(&str, &[Parameter]); 7] = [
+    (
+        "encode_sparse_array",
+        &[
+            (|settings| &mut settings.sparse_convert, Domain::Switch(2)),
+            (|settings| &mut settings.sparse_ratio, Domain::Integer(0, INTEGER_MAX)),
+            (|settings| &mut settings.sparse_safe, Domain::Integer(0, INTEGER_MAX)),
+        ],
+    ),
+    ("encode_max_depth", &[(|settings| &mut settings.encode_max_depth, Domain::Integer(1, INTEGER_MAX))]),
+    ("decode_max_depth", &[(|settings| &mut settings.decode_max_depth, Domain::Integer(1, INTEGER_MAX))]),
+    ("encode_number_precision", &[(|settings| &mut settings.number_precision, Domain::Integer(1, 14))]),
+    ("encode_keep_buffer", &[(|settings| &mut settings.keep_buffer, Domain::Switch(2))]),
+    ("encode_invalid_numbers", &[(|settings| &mut settings.encode_invalid_numbers, Domain::Switch(3))]),
+    ("decode_invalid_numbers", &[(|settings| &mut settings.decode_invalid_numbers, Domain::Switch(2))]),
+];
+
+pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
+    let (library, settings) = (lua.create_table()?, Rc::new(Cell::new(DEFAULTS)));
+    let (for_encode, for_decode, for_new) = (settings.clone(), settings.clone(), meter.clone());
+    let encode = move |call: &NativeCall<'_>| encode::encode(call, only_argument(call)?, for_encode.get());
+    let decode = move |call: &NativeCall<'_>| {
+        only_argument(call)?;
+        decode::decode(call, &call.string(1)?.as_bytes(), for_decode.get())
+    };
+    library.set("encode", function(lua, meter, encode)?)?;
+    library.set("decode", function(lua, meter, decode)?)?;
+    library.set("new", function(lua, meter, move |call| self::library(call.lua, &for_new))?)?;
+    for (name, parameters) in SETTERS {
+        let settings = settings.clone();
+        library.set(name, function(lua, meter, move |call| configure(call, &settings, parameters))?)?;
+    }
+    library.set("null", Value::NULL)?;
+    library.set("_NAME", "cjson")?;
+    library.set("_VERSION", "2.1.0")?;
+    Ok(library)
+}
+
+fn only_argument<'a>(call: &'a NativeCall<'_>) -> mlua::Result<&'a Value> {
+    call.get(1)
+        .filter(|_| call.arguments.len() == 1)
+        .ok_or_else(|| call.bad_argument(1, "expected 1 argument"))
+}
+
+/// Sets the parameters whose arguments are not `nil`, and returns the values of all.
+fn configure(
+    call: &NativeCall<'_>,
+    shared: &Cell<Settings>,
+    parameters: &[Parameter],
+) -> mlua::Result<MultiValue> {
+    if call.arguments.len() > parameters.len() {
+        return Err(call.bad_argument(parameters.len() + 1, "found too many arguments"));
+    }
+    let (mut settings, mut values) = (shared.get(), MultiValue::new());
+    for (position, (field, domain)) in (1..).zip(parameters) {
+        let field = field(&mut settings);
+        if call.has(position) {
+            *field = domain.parse(call, position)?;
+        }
+        values.push_back(match (domain, *field) {
+            (Domain::Integer(..), number) => Value::Number(number as f64),
+            (Domain::Switch(_), state @ (OFF | ON)) => Value::Boolean(state == ON),
+            (Domain::Switch(_), state) => Value::String(call.lua.create_string(SWITCH_NAMES[state])?),
+        });
+    }
+    shared.set(settings);
+    Ok(values)
+}
+
+impl Domain {
+    fn parse(self, call: &NativeCall<'_>, position: usize) -> mlua::Result<usize> {
+        match (self, call.get(position)) {
+            (Self::Switch(_), Some(Value::Boolean(is_on))) => Ok(usize::from(*is_on)),
+            (Self::Switch(count), _) => {
+                let name = call.string(position)?.to_string_lossy();
+                let state = SWITCH_NAMES[..count].iter().position(|known| *known == name);
+                state.ok_or_else(|| call.bad_argument(position, format!("invalid option '{name}'")))
+            }
+            (Self::Integer(low, high), _) => usize::try_from(call.integer(position)?)
+                .ok()
+                .filter(|number| (low..=high).contains(number))
+                .ok_or_else(|| call.bad_argument(1, format!("expected integer between {low} and {high}"))),
+        }
+    }
+}

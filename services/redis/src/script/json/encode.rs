@@ -1,0 +1,158 @@
+//! `cjson.encode`. Open tables are on a stack of its own, because a thousand levels might not fit the thread's.
+
+use super::{OFF, ON, Settings};
+use crate::script::native::{DEPTH_MAX, NativeCall, OutputBuffer, number_of, type_name};
+use crate::script::number::format_general;
+use mlua::{LuaString, Table, Value};
+
+struct Encoder<'a> {
+    call: &'a NativeCall<'a>,
+    settings: Settings,
+    output: OutputBuffer<'a>,
+    open: Vec<OpenTable>,
+}
+
+/// An array or object that is being written.
+struct OpenTable {
+    /// The array itself, or a sequence of the object's keys and values by turns.
+    items: Table,
+    is_object: bool,
+    length: u64,
+    written: u64,
+}
+
+pub(super) fn encode(call: &NativeCall<'_>, value: &Value, settings: Settings) -> mlua::Result<LuaString> {
+    let mut encoder = Encoder { call, settings, output: OutputBuffer::new(call), open: Vec::new() };
+    encoder.value(value)?;
+    while let Some(table) = encoder.open.last_mut() {
+        if table.written == table.length {
+            encoder.output.push(if table.is_object { b"}" } else { b"]" })?;
+            encoder.open.pop();
+            continue;
+        }
+        if table.written > 0 {
+            encoder.output.push(b",")?;
+        }
+        let key = if table.is_object { Some(table.next_item()?) } else { None };
+        let value = table.next_item()?;
+        if let Some(key) = key {
+            encoder.key(&key)?;
+        }
+        encoder.value(&value)?;
+    }
+    encoder.output.finish()
+}
+
+impl OpenTable {
+    fn next_item(&mut self) -> mlua::Result<Value> {
+        self.written += 1;
+        self.items.raw_get(self.written)
+    }
+}
+
+impl Encoder<'_> {
+    /// Writes a value, or opens it if it is a table.
+    fn value(&mut self, value: &Value) -> mlua::Result<()> {
+        self.call.charge_value(0)?;
+        match (value, number_of(value)) {
+            (_, Some(number)) => self.number(number),
+            (Value::String(text), _) => self.string(&text.as_bytes()),
+            (Value::Boolean(true), _) => self.output.push(b"true"),
+            (Value::Boolean(false), _) => self.output.push(b"false"),
+            (Value::Table(table), _) => self.open_table(table),
+            _ if value.is_nil() || value.is_null() => self.output.push(b"null"),
+            _ => Err(self.refusal(type_name(value), "type not supported")),
+        }
+    }
+
+    fn key(&mut self, key: &Value) -> mlua::Result<()> {
+        match (key, number_of(key)) {
+            (Value::String(text), _) => self.string(&text.as_bytes())?,
+            (_, Some(number)) => {
+                self.output.push(b"\"")?;
+                self.number(number)?;
+                self.output.push(b"\"")?;
+            }
+            _ => return Err(self.refusal(type_name(key), "table key must be a number or string")),
+        }
+        self.output.push(b":")
+    }
+
+    fn number(&mut self, number: f64) -> mlua::Result<()> {
+        match self.settings.encode_invalid_numbers {
+            OFF if !number.is_finite() => Err(self.refusal("number", "must not be NaN or Inf")),
+            ON if number.is_nan() => self.output.push(b"nan"),
+            mode if mode == ON || number.is_finite() => {
+                self.output.push(format_general(number, self.settings.number_precision).as_bytes())
+            }
+            _ => self.output.push(b"null"),
+        }
+    }
+
+    /// Bytes above 127 are written as they are, valid UTF-8 or not.
+    fn string(&mut self, mut text: &[u8]) -> mlua::Result<()> {
+        self.output.push(b"\"")?;
+        while let Some(at) = text.iter().position(|byte| matches!(byte, ..b' ' | b'"' | b'/' | b'\\' | 0x7f))
+        {
+            self.call.charge_value(at)?;
+            self.output.push(&text[..at])?;
+            match text[at] {
+                byte @ (b'"' | b'/' | b'\\') => self.output.push(&[b'\\', byte])?,
+                0x08 => self.output.push(b"\\b")?,
+                0x0c => self.output.push(b"\\f")?,
+                b'\t' => self.output.push(b"\\t")?,
+                b'\n' => self.output.push(b"\\n")?,
+                b'\r' => self.output.push(b"\\r")?,
+                byte => self.output.push(format!("\\u{byte:04x}").as_bytes())?,
+            }
+            text = &text[at + 1..];
+        }
+        self.call.charge_value(text.len())?;
+        self.output.push(text)?;
+        self.output.push(b"\"")
+    }
+
+    fn open_table(&mut self, table: &Table) -> mlua::Result<()> {
+        let depth = self.open.len() + 1;
+        if depth > self.settings.encode_max_depth.min(DEPTH_MAX) {
+            return Err(self.call.error(format!("Cannot serialise, excessive nesting ({depth})")));
+        }
+        if let Some(length) = self.array_length(table)? {
+            self.open.push(OpenTable { items: table.clone(), is_object: false, length, written: 0 });
+            return self.output.push(b"[");
+        }
+        let (items, mut length) = (self.call.lua.create_table()?, 0);
+        table.for_each(|key: Value, value: Value| {
+            length += 2;
+            items.raw_set(length - 1, key)?;
+            items.raw_set(length, value)
+        })?;
+        self.open.push(OpenTable { items, is_object: true, length, written: 0 });
+        self.output.push(b"{")
+    }
+
+    /// The highest index of a table that is written as an array. An empty table is an object.
+    fn array_length(&self, table: &Table) -> mlua::Result<Option<u64>> {
+        let (mut count, mut highest, mut has_other_keys) = (0_u64, 0, false);
+        table.for_each(|key: Value, _: Value| {
+            match key.as_u64() {
+                Some(index @ 1..) => (count, highest) = (count + 1, highest.max(index)),
+                _ => has_other_keys = true,
+            }
+            self.call.meter.charge(1)
+        })?;
+        if has_other_keys || count == 0 {
+            return Ok(None);
+        }
+        let (ratio, safe) = (self.settings.sparse_ratio as u64, self.settings.sparse_safe as u64);
+        match ratio > 0 && highest > count * ratio && highest > safe {
+            false => Ok(Some(highest)),
+            true if self.settings.sparse_convert == ON => Ok(None),
+            true => Err(self.refusal("table", "excessively sparse array")),
+        }
+    }
+
+    fn refusal(&self, type_name: &str, why: &str) -> mlua::Error {
+        self.call.error(format!("Cannot serialise {type_name}: {why}"))
+    }
+}

@@ -1,0 +1,156 @@
+//! What the library functions in Rust share: their arguments, checked and reported as Lua's C functions do it, and a bounded
+//! buffer for their results.
+
+use super::meter::{Abort, Meter};
+use mlua::{Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value};
+use std::fmt::Display;
+use std::rc::Rc;
+
+/// The deepest nesting of tables that a library encodes or decodes. No codec recurses that deep.
+pub(super) const DEPTH_MAX: usize = 1_000;
+
+/// The most values that one call returns. Lua's own limit is 8,000, arguments included.
+pub(super) const RESULTS_MAX: usize = 7_900;
+
+/// The longest string that a library builds outside of Lua's memory.
+const OUTPUT_BYTES_MAX: usize = 64 << 20;
+
+/// What a value costs that is encoded or decoded, in steps of the meter, and how many of its bytes cost one more.
+const VALUE_STEPS: usize = 4;
+const BYTES_PER_STEP: usize = 32;
+
+/// One call of a library function. Arguments count from 1.
+pub(super) struct NativeCall<'a> {
+    pub(super) lua: &'a Lua,
+    pub(super) meter: &'a Meter,
+    pub(super) arguments: MultiValue,
+}
+
+/// The string that an encoder builds.
+pub(super) struct OutputBuffer<'a> {
+    call: &'a NativeCall<'a>,
+    bytes: Vec<u8>,
+}
+
+/// Makes `body` a Lua function.
+pub(super) fn function<R: IntoLuaMulti>(
+    lua: &Lua,
+    meter: &Rc<Meter>,
+    body: impl Fn(&NativeCall<'_>) -> mlua::Result<R> + 'static,
+) -> mlua::Result<Function> {
+    let meter = meter.clone();
+    lua.create_function(move |lua, arguments| body(&NativeCall { lua, meter: &meter, arguments }))
+}
+
+/// The value of a number; a string is none.
+pub(super) fn number_of(value: &Value) -> Option<f64> {
+    match value {
+        Value::Integer(number) => Some(*number as f64),
+        Value::Number(number) => Some(*number),
+        _ => None,
+    }
+}
+
+/// What Lua's `type` returns.
+pub(super) fn type_name(value: &Value) -> &'static str {
+    match value {
+        Value::Integer(_) => "number",
+        Value::LightUserData(_) | Value::Error(_) => "userdata",
+        other => other.type_name(),
+    }
+}
+
+/// The line at which the function `level` calls up the stack stands, if it is the script's own code.
+pub(super) fn script_line(lua: &Lua, level: usize) -> Option<usize> {
+    lua.inspect_stack(level, |frame| {
+        frame.current_line().filter(|_| frame.source().short_src.as_deref() == Some("user_script"))
+    })?
+}
+
+impl NativeCall<'_> {
+    pub(super) fn get(&self, position: usize) -> Option<&Value> {
+        self.arguments.get(position - 1)
+    }
+
+    /// Whether the argument is there and not `nil`.
+    pub(super) fn has(&self, position: usize) -> bool {
+        self.get(position).is_some_and(|value| !value.is_nil())
+    }
+
+    /// A string, or a number as one.
+    pub(super) fn string(&self, position: usize) -> mlua::Result<LuaString> {
+        let text = self.lua.coerce_string(self.get(position).cloned().unwrap_or_default())?;
+        text.ok_or_else(|| self.wrong_type(position, "string"))
+    }
+
+    /// A number, or a string that spells one.
+    pub(super) fn number(&self, position: usize) -> mlua::Result<f64> {
+        let number = self.lua.coerce_number(self.get(position).cloned().unwrap_or_default())?;
+        number.ok_or_else(|| self.wrong_type(position, "number"))
+    }
+
+    /// A number without its fraction.
+    pub(super) fn integer(&self, position: usize) -> mlua::Result<i64> {
+        self.number(position).map(super::number::truncated)
+    }
+
+    pub(super) fn integer_or(&self, position: usize, default: i64) -> mlua::Result<i64> {
+        if self.has(position) { self.integer(position) } else { Ok(default) }
+    }
+
+    /// Charges the meter for one value of so many bytes.
+    pub(super) fn charge_value(&self, bytes: usize) -> mlua::Result<()> {
+        self.meter.charge(VALUE_STEPS + bytes / BYTES_PER_STEP)
+    }
+
+    /// An error that starts with the caller's line.
+    pub(super) fn error(&self, message: impl Display) -> mlua::Error {
+        match script_line(self.lua, 1) {
+            Some(line) => mlua::Error::runtime(format!("user_script:{line}: {message}")),
+            None => mlua::Error::runtime(message),
+        }
+    }
+
+    pub(super) fn bad_argument(&self, position: usize, why: impl Display) -> mlua::Error {
+        let name = self.lua.inspect_stack(0, |frame| frame.names().name.map(String::from)).flatten();
+        self.error(format_args!("bad argument #{position} to '{}' ({why})", name.as_deref().unwrap_or("?")))
+    }
+
+    fn wrong_type(&self, position: usize, expected: &str) -> mlua::Error {
+        let found = self.get(position).map_or("no value", type_name);
+        self.bad_argument(position, format_args!("{expected} expected, got {found}"))
+    }
+}
+
+impl<'a> OutputBuffer<'a> {
+    pub(super) fn new(call: &'a NativeCall<'a>) -> Self {
+        Self { call, bytes: Vec::new() }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(super) fn push(&mut self, bytes: &[u8]) -> mlua::Result<()> {
+        self.reserve(bytes.len())?;
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    pub(super) fn push_zeros(&mut self, count: usize) -> mlua::Result<()> {
+        self.reserve(count)?;
+        self.bytes.resize(self.bytes.len() + count, 0);
+        Ok(())
+    }
+
+    pub(super) fn finish(self) -> mlua::Result<LuaString> {
+        self.call.lua.create_string(self.bytes)
+    }
+
+    fn reserve(&self, count: usize) -> mlua::Result<()> {
+        match self.bytes.len() + count {
+            ..=OUTPUT_BYTES_MAX => Ok(()),
+            _ => Err(self.call.meter.abort(Abort::OUT_OF_MEMORY)),
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The Lua state of one run: its limits, its libraries, and `sandbox.lua`, which guards its globals.
+
+use super::failure::{self, ErrorReply};
+use super::meter::{Abort, Meter};
+use super::native::{NativeCall, function};
+use super::{bit, json, msgpack, pattern, structs};
+use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
+use std::rc::Rc;
+use std::sync::LazyLock;
+
+const MEMORY_BYTES_MAX: usize = 64 << 20;
+
+/// As bytecode: every run of a script loads it.
+static SANDBOX: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let lua = Lua::new();
+    let sandbox = lua.load(include_str!("sandbox.lua")).set_name("=sandbox").into_function();
+    sandbox.expect("the sandbox is valid Lua").dump(false)
+});
+
+pub(super) fn new_state() -> mlua::Result<Lua> {
+    Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())
+}
+
+/// Makes the globals read-only, starts the meter, and compiles `code`.
+pub(super) fn load(lua: &Lua, meter: &Rc<Meter>, code: &[u8]) -> mlua::Result<Function> {
+    let (check_find, check_match, check_gmatch, check_gsub) = pattern::checks(lua, meter)?;
+    let abort_gsub = function(lua, meter, |call| -> mlua::Result<()> {
+        Err(call.meter.abort(Abort::Limit("ERR string.gsub is nested too deeply")))
+    })?;
+    let for_library = meter.clone();
+    let load_library = function(lua, meter, move |call| library(call, &for_library))?;
+    let caught_value = lua.create_function(failure::caught_value)?;
+    let natives = (check_find, check_match, check_gmatch, check_gsub, abort_gsub, load_library, caught_value);
+    let compile: Function = lua.load(SANDBOX.as_slice()).call(natives)?;
+    let code = lua.create_string(code)?;
+    lua.set_memory_limit(MEMORY_BYTES_MAX)?;
+    meter.attach(lua)?;
+    match compile.call(code)? {
+        (Some(script), _) => Ok(script),
+        (None, why) => {
+            let why: Value = why;
+            let why = why.as_string().map(LuaString::to_string_lossy).unwrap_or_default();
+            Err(ErrorReply::raise(&format!("ERR Error compiling script (new function): {why}")))
+        }
+    }
+}
+
+/// The library that the first argument names. Most scripts use none, so each is built on first use.
+fn library(call: &NativeCall<'_>, meter: &Rc<Meter>) -> mlua::Result<Option<Table>> {
+    let build = match call.get(1).and_then(Value::as_string).map(LuaString::as_bytes).as_deref() {
+        Some(b"bit") => bit::library,
+        Some(b"cjson") => json::library,
+        Some(b"cmsgpack") => msgpack::library,
+        Some(b"struct") => structs::library,
+        _ => return Ok(None),
+    };
+    build(call.lua, meter).map(Some)
+}

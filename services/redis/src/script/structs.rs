@@ -1,0 +1,217 @@
+//! The library `struct`: packs numbers and strings into bytes by a format, with the sizes of a 64-bit little-endian machine.
+
+use super::meter::Meter;
+use super::native::{NativeCall, OutputBuffer, RESULTS_MAX, function};
+use super::number::truncated;
+use mlua::{Lua, LuaString, MultiValue, Table, Value};
+use std::rc::Rc;
+
+/// The widest integer of a format, in bytes. Only the low eight hold a value.
+const INTEGER_BYTES_MAX: usize = 32;
+
+/// What `!` aligns to without a number.
+const DEFAULT_ALIGNMENT: usize = 8;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FieldKind {
+    Signed,
+    Unsigned,
+    Float,
+    Double,
+    Padding,
+    /// A string of the field's size; with size 0, of any.
+    Characters,
+    /// A string that ends with a zero byte.
+    Terminated,
+}
+
+#[derive(Clone, Copy)]
+struct Field {
+    kind: FieldKind,
+    size: usize,
+    /// The bytes before it that align it.
+    gap: usize,
+}
+
+/// The rest of a format, and the options that it has set so far.
+struct Format<'a> {
+    call: &'a NativeCall<'a>,
+    rest: &'a [u8],
+    is_big_endian: bool,
+    alignment: usize,
+    /// `struct.size` passes over letters and digits that it does not know.
+    skips_unknown: bool,
+}
+
+pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
+    lua.create_table_from([
+        ("pack", function(lua, meter, pack)?),
+        ("unpack", function(lua, meter, unpack)?),
+        ("size", function(lua, meter, size)?),
+    ])
+}
+
+fn pack(call: &NativeCall<'_>) -> mlua::Result<LuaString> {
+    let format = call.string(1)?.as_bytes();
+    let (mut format, mut output, mut position) = (Format::new(call, &format), OutputBuffer::new(call), 1);
+    while let Some(Field { kind, size, gap }) = format.next_field(output.len())? {
+        output.push_zeros(gap)?;
+        position += usize::from(kind != FieldKind::Padding);
+        let bits = match kind {
+            FieldKind::Padding => 0,
+            FieldKind::Float => (call.number(position)? as f32).to_bits().into(),
+            FieldKind::Double => call.number(position)?.to_bits(),
+            FieldKind::Signed | FieldKind::Unsigned => match call.number(position)? {
+                number if number < 0.0 => truncated(number).cast_unsigned(),
+                number => number as u64,
+            },
+            FieldKind::Characters | FieldKind::Terminated => {
+                let text = call.string(position)?.as_bytes();
+                let text = text.get(..if size == 0 { text.len() } else { size });
+                // Redis names the next argument.
+                let text = text.ok_or_else(|| call.bad_argument(position + 1, "string too short"))?;
+                call.charge_value(text.len())?;
+                output.push(text)?;
+                output.push_zeros(usize::from(kind == FieldKind::Terminated))?;
+                continue;
+            }
+        };
+        let mut bytes = [0; INTEGER_BYTES_MAX];
+        bytes[..8].copy_from_slice(&bits.to_le_bytes());
+        if format.is_big_endian {
+            bytes[..size].reverse();
+        }
+        output.push(&bytes[..size])?;
+    }
+    output.finish()
+}
+
+/// The values, and the position of the first byte that was not read.
+fn unpack(call: &NativeCall<'_>) -> mlua::Result<MultiValue> {
+    let (format, data) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
+    let too_short = || call.bad_argument(2, "data string too short");
+    let mut offset = match call.integer_or(3, 1)? {
+        0 => return Err(call.bad_argument(3, "offset must be 1 or greater")),
+        start => usize::try_from(start).map_err(|_| too_short())? - 1,
+    };
+    let (mut format, mut values) = (Format::new(call, &format), MultiValue::new());
+    while let Some(Field { kind, mut size, gap }) = format.next_field(offset)? {
+        offset += gap;
+        let rest = data.get(offset..).ok_or_else(too_short)?;
+        if kind == FieldKind::Characters && size == 0 {
+            let previous = call.lua.coerce_number(values.pop_back().unwrap_or_default())?;
+            let previous = previous.ok_or_else(|| call.error("format 'c0' needs a previous size"))?;
+            size = usize::try_from(truncated(previous)).map_err(|_| too_short())?;
+        } else if kind == FieldKind::Terminated {
+            size = rest
+                .iter()
+                .position(|byte| *byte == 0)
+                .ok_or_else(|| call.error("unfinished string in data"))?;
+        }
+        let bytes = rest.get(..size).ok_or_else(too_short)?;
+        call.charge_value(size)?;
+        offset += size + usize::from(kind == FieldKind::Terminated);
+        if values.len() >= RESULTS_MAX {
+            return Err(call.error("stack overflow (too many results)"));
+        }
+        values.push_back(match kind {
+            FieldKind::Padding => continue,
+            FieldKind::Characters | FieldKind::Terminated => Value::String(call.lua.create_string(bytes)?),
+            FieldKind::Float => Value::Number(f32::from_bits(format.bits(bytes) as u32).into()),
+            FieldKind::Double => Value::Number(f64::from_bits(format.bits(bytes))),
+            FieldKind::Unsigned => Value::Number(format.bits(bytes) as f64),
+            FieldKind::Signed => {
+                let unused_bits = 64 - 8 * size.clamp(1, 8);
+                Value::Integer((format.bits(bytes) << unused_bits).cast_signed() >> unused_bits)
+            }
+        });
+    }
+    values.push_back(Value::Number((offset + 1) as f64));
+    Ok(values)
+}
+
+fn size(call: &NativeCall<'_>) -> mlua::Result<usize> {
+    let format = call.string(1)?.as_bytes();
+    let (mut format, mut total) = (Format { skips_unknown: true, ..Format::new(call, &format) }, 0);
+    while let Some(field) = format.next_field(total)? {
+        total += match (field.kind, field.size) {
+            (FieldKind::Terminated, _) => return Err(call.bad_argument(1, "option 's' has no fixed size")),
+            (FieldKind::Characters, 0) => return Err(call.bad_argument(1, "option 'c0' has no fixed size")),
+            (_, size) => field.gap + size,
+        };
+    }
+    Ok(total)
+}
+
+impl<'a> Format<'a> {
+    fn new(call: &'a NativeCall<'a>, rest: &'a [u8]) -> Self {
+        Self { call, rest, is_big_endian: false, alignment: 1, skips_unknown: false }
+    }
+
+    /// The next field, which follows `offset` bytes of data.
+    fn next_field(&mut self, offset: usize) -> mlua::Result<Option<Field>> {
+        let (kind, size) = loop {
+            self.call.meter.charge(1)?;
+            let Some(&letter @ 1..) = self.rest.split_off_first() else { return Ok(None) };
+            let integer = if letter.is_ascii_lowercase() { FieldKind::Signed } else { FieldKind::Unsigned };
+            match letter {
+                b'b' | b'B' => break (integer, 1),
+                b'h' | b'H' => break (integer, 2),
+                b'l' | b'L' | b'T' => break (integer, 8),
+                b'i' | b'I' => break (integer, self.integer_size()?),
+                b'f' => break (FieldKind::Float, 4),
+                b'd' => break (FieldKind::Double, 8),
+                b'x' => break (FieldKind::Padding, 1),
+                b'c' => break (FieldKind::Characters, self.count(1)?),
+                b's' => break (FieldKind::Terminated, 0),
+                option => self.set_option(option)?,
+            }
+        };
+        let mask = if kind == FieldKind::Characters { 0 } else { size.min(self.alignment).saturating_sub(1) };
+        Ok(Some(Field { kind, size, gap: (mask + 1 - (offset & mask)) & mask }))
+    }
+
+    fn set_option(&mut self, option: u8) -> mlua::Result<()> {
+        match option {
+            b' ' => {}
+            b'<' | b'>' => self.is_big_endian = option == b'>',
+            b'!' => match self.count(DEFAULT_ALIGNMENT)? {
+                alignment if alignment.is_power_of_two() => self.alignment = alignment,
+                other => return Err(self.call.error(format_args!("alignment {other} is not a power of 2"))),
+            },
+            _ if self.skips_unknown && option.is_ascii_alphanumeric() => {}
+            _ => {
+                let why = format!("invalid format option '{}'", char::from(option));
+                return Err(self.call.bad_argument(1, why));
+            }
+        }
+        Ok(())
+    }
+
+    fn integer_size(&mut self) -> mlua::Result<usize> {
+        match self.count(4)? {
+            size @ ..=INTEGER_BYTES_MAX => Ok(size),
+            size => Err(self
+                .call
+                .error(format!("integral size {size} is larger than limit of {INTEGER_BYTES_MAX}"))),
+        }
+    }
+
+    /// The number that follows a letter.
+    fn count(&mut self, default: usize) -> mlua::Result<usize> {
+        let length = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+        let (digits, rest) = self.rest.split_at(length);
+        self.rest = rest;
+        if digits.is_empty() {
+            return Ok(default);
+        }
+        let count = String::from_utf8_lossy(digits).parse::<i32>();
+        count.map(|count| count as usize).map_err(|_| self.call.error("integral size overflow"))
+    }
+
+    /// The low 64 bits of an integer.
+    fn bits(&self, bytes: &[u8]) -> u64 {
+        let add = |bits: u64, byte: &u8| bits << 8 | u64::from(*byte);
+        if self.is_big_endian { bytes.iter().fold(0, add) } else { bytes.iter().rev().fold(0, add) }
+    }
+}

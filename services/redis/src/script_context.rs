@@ -1,0 +1,143 @@
+//! What scripts need beside their keys, and what they cause beside writes.
+//!
+//! A script may run several times before one run commits. Its inputs stay the same for all of these runs; its messages and log lines
+//! wait here, and [`crate::script_host`] sends those of the run that has committed.
+
+use crate::reply::Reply;
+use crate::stop::{Stop, refused};
+use bytes::Bytes;
+use service_bus::{Bus, Message};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tokio::time::Instant;
+use tracing::Level;
+
+pub(crate) const TOO_SLOW: &str = "ERR this script takes too long";
+
+/// The most bytes that one transaction publishes. Each message counts [`MESSAGE_OVERHEAD_BYTES`] more.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
+const MESSAGE_OVERHEAD_BYTES: usize = 128;
+
+/// `redis.log` cuts longer lines, and drops further lines of one transaction.
+pub(crate) const LOG_LINE_BYTES_MAX: usize = 1_024;
+const LOG_LINES_MAX: usize = 1_000;
+
+/// Whether a client may execute a command; `None` for an unknown one.
+type PermissionCheck = fn(&[Bytes]) -> Option<bool>;
+
+/// Something that the lane must find out before a script runs again.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ScriptQuery {
+    /// At least `count` keys of a database, from the [order](crate::place) `from` on.
+    Keys { db: u16, from: u64, count: usize },
+    /// The reply to a command about the node, such as `INFO`.
+    Node(Vec<Bytes>),
+}
+
+/// All keys from some order on, as the store had them.
+#[derive(Debug, Default)]
+pub(crate) struct KeyListing {
+    /// The place of each key's head, and its type.
+    pub(crate) keys: BTreeMap<Vec<u8>, &'static str>,
+    /// The first order that is not listed; `None` where the listing reaches the end.
+    pub(crate) next: Option<u64>,
+}
+
+/// What is the same in all runs of one attempt. Clones are cheap.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ScriptInputs {
+    /// What the first `TIME` returns, in µs of the time of day, and the host's count of pauses when that was read.
+    pub(crate) time: Option<(u64, u64)>,
+    /// Counts the receivers of messages.
+    pub(crate) bus: Option<Arc<Bus>>,
+    /// By database and first order.
+    pub(crate) listings: BTreeMap<(u16, u64), Arc<KeyListing>>,
+    pub(crate) node_replies: BTreeMap<Vec<Bytes>, Arc<Reply>>,
+}
+
+/// See the module. One serves all commands of an evaluation.
+#[derive(Debug, Default)]
+pub(crate) struct ScriptContext {
+    pub(crate) inputs: ScriptInputs,
+    pub(crate) queries: BTreeSet<ScriptQuery>,
+    /// Whether the script that is running may neither write nor publish.
+    pub(crate) is_read_only: bool,
+    /// When the time of that script is up; `None` between scripts.
+    pub(crate) deadline: Option<Instant>,
+    pub(crate) check_permission: Option<PermissionCheck>,
+    /// What `TIME` has returned last.
+    pub(crate) last_time_us: Option<u64>,
+    messages: Vec<Message>,
+    message_bytes: usize,
+    log_lines: Vec<(Level, Vec<u8>)>,
+}
+
+/// The messages and log lines before a script.
+#[derive(Clone, Copy)]
+pub(crate) struct OutputMark {
+    messages: usize,
+    message_bytes: usize,
+    log_lines: usize,
+}
+
+impl ScriptContext {
+    pub(crate) fn new(inputs: ScriptInputs) -> Self {
+        Self { inputs, ..Self::default() }
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.deadline.is_some()
+    }
+
+    /// Stops a long command, with an error that aborts the script.
+    pub(crate) fn check_deadline(&self) -> Result<(), Stop> {
+        if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            refused(TOO_SLOW)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The time for `TIME`, in µs. No two calls get the same: rate limiters use it as a unique member.
+    pub(crate) fn next_time_us(&mut self) -> u64 {
+        let first_us = self.inputs.time.map_or(0, |(time_us, _)| time_us);
+        *self.last_time_us.insert(self.last_time_us.map_or(first_us, |last_us| last_us + 1))
+    }
+
+    /// Keeps a message until the commit, and returns how many receivers it has now.
+    pub(crate) fn publish(&mut self, topic: Bytes, payload: Bytes) -> usize {
+        let receivers = self.inputs.bus.as_ref().map_or(0, |bus| bus.receiver_count(&topic));
+        self.message_bytes += topic.len() + payload.len() + MESSAGE_OVERHEAD_BYTES;
+        self.messages.push(Message { topic, payload, ..Message::default() });
+        receivers
+    }
+
+    pub(crate) fn message_bytes(&self) -> usize {
+        self.message_bytes
+    }
+
+    pub(crate) fn log(&mut self, level: Level, line: Vec<u8>) {
+        if self.log_lines.len() < LOG_LINES_MAX {
+            self.log_lines.push((level, line));
+        }
+    }
+
+    pub(crate) fn mark(&self) -> OutputMark {
+        OutputMark {
+            messages: self.messages.len(),
+            message_bytes: self.message_bytes,
+            log_lines: self.log_lines.len(),
+        }
+    }
+
+    pub(crate) fn roll_back(&mut self, mark: OutputMark) {
+        self.messages.truncate(mark.messages);
+        self.message_bytes = mark.message_bytes;
+        self.log_lines.truncate(mark.log_lines);
+    }
+
+    /// The messages and the log lines, each in their order.
+    pub(crate) fn into_output(self) -> (Vec<Message>, Vec<(Level, Vec<u8>)>) {
+        (self.messages, self.log_lines)
+    }
+}

@@ -1,0 +1,142 @@
+//! The lane's part in scripts: it supplies their [inputs](ScriptInputs), and sends their messages after the commit.
+
+use crate::reply::Reply;
+use crate::script_context::{ScriptContext, ScriptInputs, ScriptQuery};
+use crate::store::Store;
+use crate::walk;
+use bytes::Bytes;
+use client::{ClusterTime, Code, Error};
+use futures_util::future::BoxFuture;
+use service_bus::{Bus, escape_controls};
+use service_host::Host;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+use tracing::Level;
+
+/// The most keys that the scripts of one transaction list, and the most commands about the node that they call.
+const LISTED_KEYS_MAX: usize = 250_000;
+const NODE_REPLIES_MAX: usize = 1_000;
+
+/// `TIME` follows the time of day back if that steps by more, in µs.
+const TIME_LEAD_US_MAX: u64 = 1_000_000;
+
+/// Answers a command about the node.
+type NodeCommands = dyn Fn(Vec<Bytes>) -> BoxFuture<'static, Reply> + Send + Sync;
+
+/// What the scripts of a node share.
+#[derive(Default)]
+pub(crate) struct ScriptHost {
+    node_commands: Mutex<Option<Arc<NodeCommands>>>,
+    /// What `TIME` has returned last in a run that has committed.
+    last_time_us: AtomicU64,
+}
+
+impl ScriptHost {
+    pub(crate) fn of(host: &Host) -> Arc<Self> {
+        host.shared()
+    }
+
+    pub(crate) fn set_node_commands(&self, answer: Arc<NodeCommands>) {
+        *self.node_commands.lock().unwrap_or_else(PoisonError::into_inner) = Some(answer);
+    }
+
+    /// Prepares a run. The time stays that of the first run, unless the process was paused since: a script that makes a key or a
+    /// member from it would otherwise need another one in every run.
+    pub(crate) fn prepare(
+        &self,
+        host: &Host,
+        inputs: &mut ScriptInputs,
+        time: ClusterTime,
+        pause_count: u64,
+    ) {
+        inputs.bus.get_or_insert_with(|| Bus::of(host));
+        if inputs.time.is_none_or(|(_, pauses_before)| pauses_before != pause_count) {
+            // The cluster's clock counts ms. Random µs keep the times of different nodes apart.
+            let time_us = time.wall_ms() * 1_000 + rand::random_range(0..1_000);
+            inputs.time = Some((after(self.last_time_us.load(Relaxed), time_us), pause_count));
+        }
+    }
+
+    /// Adds the answers to `queries` to `inputs`.
+    pub(crate) async fn resolve(
+        &self,
+        (host, store): (&Host, &Store),
+        queries: BTreeSet<ScriptQuery>,
+        inputs: &mut ScriptInputs,
+    ) -> Result<(), Error> {
+        for query in queries {
+            match query {
+                ScriptQuery::Keys { db, from, count } => {
+                    let keys = &store.all(host)[usize::from(db)];
+                    let listing = walk::list(keys, from, count.min(LISTED_KEYS_MAX + 1)).await?;
+                    inputs.listings.insert((db, from), Arc::new(listing));
+                    if inputs.listings.values().map(|listing| listing.keys.len()).sum::<usize>()
+                        > LISTED_KEYS_MAX
+                    {
+                        return Err(rejected(format!(
+                            "this script lists too many keys, limit is {LISTED_KEYS_MAX}"
+                        )));
+                    }
+                }
+                ScriptQuery::Node(_) if inputs.node_replies.len() >= NODE_REPLIES_MAX => {
+                    let why =
+                        format!("this script calls too many server commands, limit is {NODE_REPLIES_MAX}");
+                    return Err(rejected(why));
+                }
+                ScriptQuery::Node(command) => {
+                    let answer = self.node_commands.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                    let answer =
+                        answer.ok_or_else(|| rejected("the Redis service is not enabled".to_owned()))?;
+                    inputs.node_replies.insert(command.clone(), Arc::new(answer(command).await));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the messages and writes the log lines of a run that has committed.
+    pub(crate) fn complete(&self, host: &Host, context: ScriptContext) {
+        if let Some(time_us) = context.last_time_us {
+            self.last_time_us.store(time_us, Relaxed);
+        }
+        let (messages, log_lines) = context.into_output();
+        let bus = Bus::of(host);
+        for message in messages {
+            bus.say(message);
+        }
+        for (level, line) in log_lines {
+            let line = escape_controls(&line);
+            match level {
+                Level::WARN => tracing::warn!("Redis script: {line}"),
+                Level::INFO => tracing::info!("Redis script: {line}"),
+                _ => tracing::debug!("Redis script: {line}"),
+            }
+        }
+    }
+}
+
+/// `time_us`, or the µs after `last_us` where that is slightly ahead.
+fn after(last_us: u64, time_us: u64) -> u64 {
+    if (time_us..time_us + TIME_LEAD_US_MAX).contains(&last_us) { last_us + 1 } else { time_us }
+}
+
+/// The lane splits a batch that is rejected, so only a unit that exceeds a limit by itself fails.
+fn rejected(message: String) -> Error {
+    Error::Rejected { code: Code::BadRequest, message }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A node's scripts never see the same time twice, and do not stick to a time of day that has stepped back.
+    #[test]
+    fn time_advances() {
+        let now = 5_000_000;
+        assert_eq!(
+            [now - 1, now, now + 900, now + 2_000_000].map(|last| after(last, now)),
+            [now, now + 1, now + 901, now]
+        );
+    }
+}
