@@ -7,7 +7,7 @@ use crate::queue::Queue;
 use bytes::Bytes;
 use client::NodeId;
 use service_host::Host;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// How long other nodes may take to hear of a new wish. Who does not answer by then is cut off, and its messages would not arrive either.
-const PATIENCE: Duration = Duration::from_millis(500);
+const PATIENCE: Duration = Duration::from_millis(1_500);
 
 /// The live messages of a node.
 #[derive(Debug, Default)]
@@ -37,6 +37,10 @@ struct State {
     pub(crate) feeds: HashMap<u64, Arc<Feed>>,
     /// The nodes that are listened to, and the last wish that each has heard of.
     links: HashMap<NodeId, u64>,
+    /// The feed for which each node last reported its subscriptions. After a partition, its earlier feed can stay open for a while.
+    current_feeds: HashMap<NodeId, u64>,
+    /// The nodes whose heartbeats have stopped.
+    silent: BTreeSet<NodeId>,
 }
 
 #[derive(Clone, Debug)]
@@ -93,7 +97,7 @@ impl Bus {
                     None => {
                         let to = sent.entry(*id).or_insert_with(|| Sent::of(&message));
                         to.is_for_all = true;
-                        count += ears as usize;
+                        count += if state.is_counted(*id, feed) { ears as usize } else { 0 };
                     }
                     Some(group) => {
                         let members = groups.entry(group).or_default();
@@ -104,6 +108,9 @@ impl Bus {
         }
         for (group, mut members) in groups {
             count += 1;
+            if members.iter().any(|member| !state.is_silent(member)) {
+                members.retain(|member| !state.is_silent(member));
+            }
             match members.swap_remove(rand::random_range(0..members.len())) {
                 Member::Ear(queue, interest) => queue.push(&interest, &message),
                 Member::Feed(id) => sent.entry(id).or_insert_with(|| Sent::of(&message)).groups.push(group),
@@ -112,6 +119,24 @@ impl Bus {
         for (id, sent) in sent {
             if let Some(feed) = state.feeds.get(&id) {
                 feed.push(&sent.write());
+            }
+        }
+        count
+    }
+
+    /// What [`say`](Self::say) would return for a topic; nothing is sent.
+    pub fn receiver_count(&self, topic: &Bytes) -> usize {
+        let (state, mut count, mut groups) = (self.lock(), 0, BTreeSet::new());
+        state.each_wish(topic, |wish, _| {
+            count += usize::from(wish.group.as_ref().is_none_or(|group| groups.insert(group.clone())));
+        });
+        for (id, feed) in &state.feeds {
+            for Wanted { group, ears, .. } in feed.wanted(topic) {
+                count += match group {
+                    Some(group) => usize::from(groups.insert(group)),
+                    None if state.is_counted(*id, feed) => ears as usize,
+                    None => 0,
+                };
             }
         }
         count
@@ -154,6 +179,11 @@ impl Bus {
             known.push(wish);
         }
         self.wishes.send_modify(|wishes| *wishes += 1);
+        self.propagated().await;
+    }
+
+    /// Waits until the other nodes know this node's subscriptions as they are now. A silent node delays that by 1.5 s at most.
+    pub async fn propagated(&self) {
         let own = *self.wishes.borrow();
         let mut told = self.told.subscribe();
         let all_know = async {
@@ -213,6 +243,16 @@ impl Bus {
         self.told.send_modify(|told| *told += 1);
     }
 
+    /// A silent node gets no messages of a group that has a member elsewhere: they would wait until it wakes.
+    pub(crate) fn set_silent(&self, node: NodeId, is_silent: bool) {
+        let silent = &mut self.lock().silent;
+        if is_silent {
+            silent.insert(node);
+        } else {
+            silent.remove(&node);
+        }
+    }
+
     pub(crate) fn feed(&self, id: u64) -> Option<Arc<Feed>> {
         self.lock().feeds.get(&id).cloned()
     }
@@ -221,8 +261,29 @@ impl Bus {
         self.lock().feeds.insert(id, feed);
     }
 
+    /// Replaces the subscriptions of the node that listens to a feed.
+    pub(crate) fn report(&self, id: u64, feed: &Feed, subscriptions: Vec<Wanted>) {
+        let mut state = self.lock();
+        feed.want(subscriptions);
+        state.current_feeds.extend(feed.listener.map(|node| (node, id)));
+    }
+
     pub(crate) fn close_feed(&self, id: u64) {
         self.lock().feeds.remove(&id);
+    }
+
+    /// The topics and patterns that have subscribers at any node, with their number. It asks no other node, for they report their
+    /// changes, and leaves silent nodes out.
+    pub fn subscriptions(&self) -> HashMap<Interest, usize> {
+        let (state, mut all) = (self.lock(), HashMap::new());
+        for wish in state.topics.values().flatten().chain(&state.patterns) {
+            *all.entry(wish.interest.clone()).or_default() += 1;
+        }
+        let feeds = state.feeds.iter().filter(|(id, feed)| state.is_counted(**id, feed));
+        for Wanted { interest, ears, .. } in feeds.flat_map(|(_, feed)| feed.all_wanted()) {
+            *all.entry(interest).or_default() += ears as usize;
+        }
+        all
     }
 
     /// The topics that somebody here listens to, with how many do; and the number of patterns.
@@ -234,6 +295,17 @@ impl Bus {
 }
 
 impl State {
+    /// Whether the subscribers behind a feed count: its node is not silent, and has not replaced it.
+    fn is_counted(&self, id: u64, feed: &Feed) -> bool {
+        feed.listener
+            .is_none_or(|node| !self.silent.contains(&node) && self.current_feeds.get(&node) == Some(&id))
+    }
+
+    fn is_silent(&self, member: &Member) -> bool {
+        let Member::Feed(id) = member else { return false };
+        self.feeds.get(id).and_then(|feed| feed.listener).is_some_and(|node| self.silent.contains(&node))
+    }
+
     /// Has `tell` see each wish for a topic, with the queue of who has it.
     fn each_wish(&self, topic: &Bytes, mut tell: impl FnMut(&Wish, &Arc<Queue>)) {
         let patterns = self.patterns.iter().filter(|wish| wish.interest.wants(topic));

@@ -82,10 +82,45 @@ impl fmt::Debug for Ear {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::feed::{Feed, Wanted};
     use crate::message::Message;
+    use client::NodeId;
 
     fn message(topic: &'static str) -> Message {
         Message { topic: Bytes::from_static(topic.as_bytes()), ..Message::default() }
+    }
+
+    /// A group's messages go to members at nodes that respond; a silent node gets them only if it has the last member.
+    #[tokio::test]
+    async fn a_group_passes_over_a_silent_node() {
+        let (bus, interest) = (Arc::new(Bus::default()), Interest::Topic("a".into()));
+        let feed = Arc::new(Feed::new(Some(NodeId(2))));
+        feed.want(vec![Wanted { interest: interest.clone(), group: Some("g".into()), ears: 9 }]);
+        bus.open_feed(1, feed);
+        bus.set_silent(NodeId(2), true);
+        assert_eq!(bus.say(message("a")), 1);
+        let ear = bus.listen(Bounds::default());
+        ear.want_with(interest, "g".into()).await;
+        let is_received_here = |_| bus.say(message("a")) == 1 && ear.try_next().is_some();
+        assert!((0..50).all(is_received_here));
+        bus.set_silent(NodeId(2), false);
+        assert!(!(0..50).all(is_received_here));
+    }
+
+    /// Another node's subscribers count once, though its earlier feed is still open, and not at all while it is silent.
+    #[test]
+    fn remote_subscribers_count_once() {
+        let (bus, interest) = (Bus::default(), Interest::Topic("a".into()));
+        for (id, ears) in [(1, 5), (2, 3)] {
+            let feed = Arc::new(Feed::new(Some(NodeId(2))));
+            bus.open_feed(id, feed.clone());
+            bus.report(id, &feed, vec![Wanted { interest: interest.clone(), group: None, ears }]);
+        }
+        for (is_silent, count) in [(false, 3), (true, 0)] {
+            bus.set_silent(NodeId(2), is_silent);
+            assert_eq!(bus.subscriptions().get(&interest).copied().unwrap_or_default(), count);
+            assert_eq!((bus.say(message("a")), bus.receiver_count(&"a".into())), (count, count));
+        }
     }
 
     /// All hear what they want, and one of each group.

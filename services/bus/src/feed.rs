@@ -3,6 +3,7 @@
 use crate::interest::Interest;
 use crate::message::put;
 use bytes::Bytes;
+use client::NodeId;
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -26,6 +27,8 @@ pub(crate) struct Wanted {
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Feed {
+    /// The node that listens; earlier releases do not say it.
+    pub(crate) listener: Option<NodeId>,
     wanted: Mutex<Vec<Wanted>>,
     waiting: Mutex<Waiting>,
     ready: Notify,
@@ -39,6 +42,10 @@ struct Waiting {
 }
 
 impl Feed {
+    pub(crate) fn new(listener: Option<NodeId>) -> Self {
+        Self { listener, ..Self::default() }
+    }
+
     fn lock(&self) -> MutexGuard<'_, Waiting> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -47,6 +54,11 @@ impl Feed {
     pub(crate) fn wanted(&self, topic: &[u8]) -> Vec<Wanted> {
         let wanted = self.wanted.lock().unwrap_or_else(PoisonError::into_inner);
         wanted.iter().filter(|wanted| wanted.interest.wants(topic)).cloned().collect()
+    }
+
+    /// The other node's subscriptions.
+    pub(crate) fn all_wanted(&self) -> Vec<Wanted> {
+        self.wanted.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// All that is wanted there from now on.

@@ -19,6 +19,10 @@ const ROLL_CALL: Duration = Duration::from_secs(2);
 /// The pause before a node is asked again that did not answer.
 const PAUSE: Duration = Duration::from_millis(300);
 
+/// A node whose feed is quiet for this long counts as silent. The link stays for [`LINK_TIMEOUT`], so that a short pause loses nothing.
+const SILENCE_TIMEOUT: Duration = HEARTBEAT.saturating_mul(2);
+const LINK_TIMEOUT: Duration = HEARTBEAT.saturating_mul(4);
+
 /// Listens to all other nodes.
 pub(crate) async fn keep(host: Host) -> Result<(), Failure> {
     let (bus, mut links) = (Bus::of(&host), HashMap::<NodeId, (String, AbortHandle)>::new());
@@ -36,7 +40,7 @@ pub(crate) async fn keep(host: Host) -> Result<(), Failure> {
         });
         for node in others {
             links.entry(node.id).or_insert_with(|| {
-                let listening = listen_to(host.transport(), bus.clone(), node.clone());
+                let listening = listen_to(host.transport(), bus.clone(), host.node(), node.clone());
                 (node.http.clone(), tasks.spawn(listening))
             });
         }
@@ -44,9 +48,9 @@ pub(crate) async fn keep(host: Host) -> Result<(), Failure> {
     }
 }
 
-async fn listen_to(transport: Arc<dyn Transport>, bus: Arc<Bus>, node: Node) {
+async fn listen_to(transport: Arc<dyn Transport>, bus: Arc<Bus>, own: NodeId, node: Node) {
     loop {
-        if let Err(error) = listen_once(&*transport, &bus, &node).await {
+        if let Err(error) = listen_once(&*transport, &bus, own, &node).await {
             tracing::debug!(node = %node.id, %error, "another node is not heard");
         }
         bus.link(node.id, None);
@@ -54,9 +58,14 @@ async fn listen_to(transport: Arc<dyn Transport>, bus: Arc<Bus>, node: Node) {
     }
 }
 
-async fn listen_once(transport: &dyn Transport, bus: &Arc<Bus>, node: &Node) -> Result<(), Failure> {
+async fn listen_once(
+    transport: &dyn Transport,
+    bus: &Arc<Bus>,
+    own: NodeId,
+    node: &Node,
+) -> Result<(), Failure> {
     let path = format!("/v1/bus/feeds/{}", rand::random::<u64>());
-    let (status, mut pieces) = transport.listen(&node.http, &path).await?;
+    let (status, mut pieces) = transport.listen(&node.http, &format!("{path}?node={}", own.0)).await?;
     check_status(status)?;
     let tell = async {
         let mut wishes = bus.wishes.subscribe();
@@ -70,7 +79,8 @@ async fn listen_once(transport: &dyn Transport, bus: &Arc<Bus>, node: &Node) -> 
                 request_id: rand::random(),
                 timeout: 2 * HEARTBEAT,
             };
-            check_status(timeout(request.timeout, transport.send(request)).await??.status)?;
+            let response = timeout(request.timeout, transport.send(request)).await;
+            check_status(response.inspect_err(|_| bus.set_silent(node.id, true))??.status)?;
             bus.link(node.id, Some(number));
             wishes.changed().await?;
         }
@@ -78,7 +88,14 @@ async fn listen_once(transport: &dyn Transport, bus: &Arc<Bus>, node: &Node) -> 
     let hear = async {
         let mut arrived = BytesMut::new();
         loop {
-            let piece = timeout(4 * HEARTBEAT, pieces.next()).await?;
+            let piece = match timeout(SILENCE_TIMEOUT, pieces.next()).await {
+                Ok(piece) => piece,
+                Err(_) => {
+                    bus.set_silent(node.id, true);
+                    timeout(LINK_TIMEOUT.saturating_sub(SILENCE_TIMEOUT), pieces.next()).await?
+                }
+            };
+            bus.set_silent(node.id, false);
             arrived.extend_from_slice(&piece.ok_or("the other node has ended it")??);
             while let Some(frame) = frame(&mut arrived)? {
                 match frame {

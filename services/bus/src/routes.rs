@@ -5,9 +5,10 @@ use crate::feed::{Feed, Wanted};
 use crate::interest::Interest;
 use crate::message::Cursor;
 use axum::body::Body;
-use axum::extract::{Path, State};
+use axum::extract::{Path, RawQuery, State};
 use axum::response::Response;
 use bytes::Bytes;
+use client::NodeId;
 use futures_util::stream;
 use service_host::{Host, Problem};
 use std::io;
@@ -22,9 +23,14 @@ impl Drop for Open {
     }
 }
 
-/// `GET /v1/bus/feeds/{feed}`: what another node wants to hear, for as long as it listens.
-pub(crate) async fn listen(State(host): State<Host>, Path(id): Path<u64>) -> Response {
-    let (bus, feed) = (Bus::of(&host), Arc::new(Feed::default()));
+/// `GET /v1/bus/feeds/{feed}?node=2`: what another node wants to hear, for as long as it listens.
+pub(crate) async fn listen(
+    State(host): State<Host>,
+    Path(id): Path<u64>,
+    RawQuery(query): RawQuery,
+) -> Response {
+    let listener = query.and_then(|query| query.strip_prefix("node=")?.parse().ok()).map(NodeId);
+    let (bus, feed) = (Bus::of(&host), Arc::new(Feed::new(listener)));
     bus.open_feed(id, feed.clone());
     let frames = stream::unfold((feed, Open(bus, id)), async |(feed, open)| {
         Some((Ok::<_, io::Error>(feed.next().await), (feed, open)))
@@ -43,6 +49,6 @@ pub(crate) async fn want(State(host): State<Host>, Path(id): Path<u64>, body: By
         let ears = ears.first_chunk::<4>().map_or(1, |ears| u32::from_be_bytes(*ears));
         all.push(Wanted { interest, group: (has_group == 1).then_some(group), ears });
     }
-    feed.want(all);
+    Bus::of(&host).report(id, &feed, all);
     Ok(())
 }
