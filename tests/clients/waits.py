@@ -1,4 +1,5 @@
-"""What clients' own suites do not ask of Redis' commands: waits that end while something comes, and transactions called off.
+"""What clients' own suites do not ask of Redis' commands: waits that end while something comes or outlast a key of the wrong type,
+and transactions called off.
 
 python waits.py PORT
 """
@@ -59,6 +60,65 @@ def idle_consumers_are_idle() -> None:
     waiting.join()
 
 
+def block(command: str) -> redis.Connection:
+    """Sends a command that blocks, and returns its connection once the server lists it as blocked."""
+    connection, observer = redis.Connection(port=port, db=8, decode_responses=True, socket_timeout=120), caller()
+    connection.send_command("CLIENT ID")
+    client_id = str(connection.read_response())
+    connection.send_command(*command.split())
+    while observer.client_list(client_id=[client_id])[0]["flags"] != "b":
+        assert not connection.can_read(0.01), (command, connection.read_response())
+    return connection
+
+
+def fails(connection: redis.Connection, code: str) -> bool:
+    try:
+        connection.read_response()
+    except redis.ResponseError as error:
+        return str(error).startswith(code)
+    return False
+
+
+def wrong_types_do_not_end_a_wait() -> None:
+    """A blocked client passes over a key that has become a string, and is served by its other key, or by that key later."""
+    other = caller()
+    for command, fill in [
+        ("BLPOP a b 0", "RPUSH b item"),
+        ("BRPOP a b 0", "RPUSH b item"),
+        ("BLMPOP 0 2 a b LEFT COUNT 2", "RPUSH b item"),
+        ("BZPOPMIN a b 0", "ZADD b 1 item"),
+        ("BZPOPMAX a b 0", "ZADD b 1 item"),
+        ("BZMPOP 0 2 a b MIN", "ZADD b 1 item"),
+        ("XREAD COUNT 1 BLOCK 0 STREAMS a b 9-9 $", "XADD b 1-1 item 1"),
+        ("BLPOP a 0", "RPUSH a item"),
+        ("BLMOVE a b LEFT LEFT 0", "RPUSH a item"),
+        ("BRPOPLPUSH a b 0", "RPUSH a item"),
+    ]:
+        other.delete("a", "b")
+        # The second one queues behind the first.
+        waiters = [block(command), block(command)]
+        other.set("a", "text")
+        if fill.split()[1] == "a":
+            assert not waiters[0].can_read(0.2), command
+            late = redis.Connection(port=port, db=8, socket_timeout=120)
+            late.send_command(*command.split())
+            assert fails(late, "WRONGTYPE"), f"{command} is refused when it arrives, also behind others"
+            other.delete("a")
+        other.execute_command(*fill.split())
+        if not command.startswith("XREAD"):
+            # A sorted set holds the item only once, so the first must have left before it is added again.
+            while other.exists(fill.split()[1]):
+                time.sleep(0.01)
+            other.execute_command(*fill.split())
+        assert all("item" in repr(waiter.read_response()) for waiter in waiters), command
+
+    other.delete("a", "b")
+    mover = block("BLMOVE a b LEFT LEFT 0")
+    other.set("b", "text")
+    other.rpush("a", "item")
+    assert fails(mover, "WRONGTYPE") and other.lrange("a", 0, -1) == ["item"], "a wrong destination ends the wait"
+
+
 def transactions_called_off() -> None:
     """Where a watched key has changed, nothing of a transaction happens; else all of it, in its order."""
     one, other = caller(), caller()
@@ -84,6 +144,7 @@ caller().flushdb()
 pops_lose_nothing()
 readers_do_not_queue()
 idle_consumers_are_idle()
+wrong_types_do_not_end_a_wait()
 transactions_called_off()
 caller().flushdb()
 print("redis: waits and transactions come to their right ends")
