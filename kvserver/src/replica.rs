@@ -8,6 +8,7 @@ mod appends;
 mod backup;
 mod gate;
 mod local;
+mod stall;
 mod waiting_writers;
 
 pub(crate) use backup::BACKUP_SERVICE;
@@ -31,6 +32,7 @@ use proto::{
 };
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{Admitted, Group, Machine, ReadError, Role, Took};
+use stall::StallDetector;
 use std::collections::BTreeSet;
 use std::mem;
 use std::pin::pin;
@@ -68,12 +70,22 @@ pub(crate) struct Replica {
     gate: Gate,
     waiting: WaitingWriters,
     copies: Copies,
+    stalls: StallDetector,
 }
 
 impl Replica {
     pub(crate) fn new(group: Group<KvMachine>, born: ShardSet, bounds: Bounds) -> Self {
         let (appends, gate, copies) = (Appends::default(), Gate::default(), Copies::default());
-        Self { group, born, bounds, appends, gate, waiting: WaitingWriters::default(), copies }
+        Self {
+            group,
+            born,
+            bounds,
+            appends,
+            gate,
+            waiting: WaitingWriters::default(),
+            copies,
+            stalls: StallDetector::default(),
+        }
     }
 
     /// Gives the group the shards that it is born with: its leader says so in its log, as often as need be,
@@ -394,7 +406,7 @@ impl Replica {
                 answers[*at] = Some(answer);
             }
         };
-        if timeout_at(terms.deadline, all).await.is_err() {
+        if !self.stalls.wait_for(&self.group, all, terms.deadline).await {
             tracing::debug!(group = %self.group.id(), "writes were not confirmed in time");
         }
         let late = || Encoded::refused(Error::unknown(Code::Timeout, "write was not confirmed in time"));

@@ -20,7 +20,7 @@ pub(crate) use traced::{TRACED_SERVICE, Traceless};
 
 use crate::encoded::{self, Encoded};
 use crate::machine::KvMachine;
-use crate::refusal::{not_leader, within};
+use crate::refusal::{lost, not_leader, within};
 use crate::replica::{LocalReplicas, Replica};
 use crate::request::{ITEMS_MAX, RequestOptions, Routed};
 use crate::routing::routes::Routes;
@@ -311,11 +311,18 @@ impl Router {
         // A replica that is still catching up has nothing to show, for as long as a snapshot takes.
         let local_reads = terms.consistency != Consistency::Linearizable && replica.group.has_recovered();
         let leader = replica.group.leader();
-        let is_local_read = local_reads && items.iter().all(|item| item.operation.is_read());
-        // A leader whose disk stalls cannot store its successor's vote, and goes on believing that it leads.
-        let is_deposed = || terms.forward && replica.group.lag().is_some_and(|lag| lag > self.touch_max);
-        if is_local_read || (leader == Some(node) && !is_deposed()) {
+        if local_reads && items.iter().all(|item| item.operation.is_read()) {
             return (self.here(map, replica, items, terms).await, false);
+        }
+        if leader == Some(node) && !(terms.forward && self.has_lost_quorum(replica)) {
+            let routed = tokio::select! {
+                biased;
+                routed = self.here(map, replica, items, terms) => routed,
+                () = self.quorum_loss(replica), if terms.forward => {
+                    Routed::refused(items, |item| lost(item, format!("no quorum confirms that {node} leads {id}")))
+                }
+            };
+            return (routed, false);
         }
         // A replica that is no member any more hears of no leader, and of no other than it last had.
         if !terms.forward || (leader.is_none() && Routes::is_member(map, id, node)) {
@@ -326,6 +333,22 @@ impl Router {
         let first = leader.zip(address.map(|address| address.peer));
         let routed = self.ask(map, id, first, items, terms).await;
         (here_instead(replica, items, routed, terms).await, true)
+    }
+
+    /// Whether a leader may have been replaced. One whose disk stalls cannot store its successor's vote, and never finds out.
+    fn has_lost_quorum(&self, replica: &Replica) -> bool {
+        // That mutation shows only at a replaced leader.
+        replica.group.lag().is_some_and(|lag| lag > self.touch_max) && !is_on(Mutation::ReadWithoutReadIndex)
+    }
+
+    /// Resolves once a leader [has lost its quorum](Self::has_lost_quorum).
+    async fn quorum_loss(&self, replica: &Replica) {
+        loop {
+            tokio::time::sleep(self.touch_max / 4).await;
+            if self.has_lost_quorum(replica) {
+                return;
+            }
+        }
     }
 
     /// Answers items at a replica of this node.

@@ -8,7 +8,7 @@ use proto::{NodeId, ShardId, shard_of};
 use raftstore::mutation::Mutation;
 use raftstore::{Address, Link, SimulatedClock, SimulatedDisk, SimulatedNetwork};
 use serde_json::Value;
-use simulated_http::{Http, Message};
+use simulated_http::{Http, Message, Reply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,12 +57,14 @@ pub struct ClusterShape {
     /// How long messages take.
     pub delays: (Duration, Duration),
     pub sync_delay: Duration,
+    /// Changes each node's settings.
+    pub configure: fn(&mut NodeConfig),
 }
 
 impl Default for ClusterShape {
     fn default() -> Self {
         let delays = (Duration::ZERO, Duration::from_millis(1));
-        Self { groups: 1, shards: 16, delays, sync_delay: Duration::ZERO }
+        Self { groups: 1, shards: 16, delays, sync_delay: Duration::ZERO, configure: |_| {} }
     }
 }
 
@@ -112,7 +114,7 @@ impl Cluster {
         let seeds = FOUNDERS.map(|node| address(node).peer).to_vec();
         let join = (!is_founder).then(|| Join { seeds, address: address(node) });
         let Address { peer, http } = address(node);
-        let config = NodeConfig {
+        let mut config = NodeConfig {
             peer_listen: peer,
             http_listen: http,
             groups: self.shape.groups,
@@ -120,6 +122,7 @@ impl Cluster {
             join,
             ..NodeConfig::founder("orders", NodeId(node), members.collect())
         };
+        (self.shape.configure)(&mut config);
         let (host, disk) =
             (self.network.host(&format!("10.0.0.{node}")), Arc::new(self.disks[&node].clone()));
         let clock = Arc::new(self.clock);
@@ -153,6 +156,14 @@ impl Cluster {
         &self.disks[&node]
     }
 
+    /// Cuts a node off from its peers and from all clients, to which it then looks frozen.
+    pub fn freeze(&self, node: u64) {
+        let peers = self.nodes.keys().filter(|peer| **peer != node).map(|peer| format!("10.0.0.{peer}"));
+        for other in peers.chain((0..=u8::MAX).map(|client| format!("10.0.2.{client}"))) {
+            self.network.partition(&[&format!("10.0.0.{node}")], &[&other]);
+        }
+    }
+
     pub async fn connect(&self, number: u64) -> Client {
         let seeds = self.nodes.keys().map(|node| address(*node).http).collect();
         let config = Config { seeds, seed: Some(number), ..Config::default() };
@@ -170,15 +181,20 @@ impl Cluster {
 
     /// Asks the first node; the status and the answer.
     pub async fn ask(&self, method: Method, path: &str, body: &'static str) -> (u16, Value) {
+        let reply = self.exchange(1, method, path, body).await;
+        (reply.status.as_u16(), serde_json::from_slice(&reply.body).unwrap_or_default())
+    }
+
+    /// One request to one node.
+    pub async fn exchange(&self, node: u64, method: Method, path: &str, body: &'static str) -> Reply {
         let message = Message {
-            address: address(1).http,
+            address: address(node).http,
             method,
             path: path.to_owned(),
             headers: vec![("content-type", "application/json".to_owned())],
             body: Bytes::from_static(body.as_bytes()),
         };
-        let reply = self.operator.exchange(&message).await.unwrap();
-        (reply.status.as_u16(), serde_json::from_slice(&reply.body).unwrap_or_default())
+        self.operator.exchange(&message).await.unwrap()
     }
 
     /// Has a node drained, or taken back.

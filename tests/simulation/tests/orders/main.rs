@@ -5,6 +5,7 @@
 
 mod cluster;
 mod fairness;
+mod hangs;
 mod membership;
 mod session;
 mod time;

@@ -1,0 +1,75 @@
+//! Hands leadership over when a leader cannot append to its log.
+//!
+//! Flow control holds writes back while a snapshot is made. If the disk stalls then, the snapshot never ends, yet heartbeats go
+//! on, so no election would replace the leader.
+
+use crate::machine::KvMachine;
+use raftstore::{Group, GroupStatus, Role};
+use std::pin::pin;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// How often a write that waits looks at the log. Two looks that find no progress are a stall.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a handover is waited for; it goes on after that.
+const HANDOVER_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The shortest time between two handovers by one replica: where all disks are slow, another leader is no better.
+const HANDOVER_INTERVAL_MIN: Duration = Duration::from_secs(30);
+
+/// See the [module](self).
+#[derive(Default)]
+pub(super) struct StallDetector {
+    last_handover: Mutex<Option<Instant>>,
+}
+
+impl StallDetector {
+    /// Waits for `proposals` until `deadline`; whether they ended.
+    pub(super) async fn wait_for(
+        &self,
+        group: &Group<KvMachine>,
+        proposals: impl Future<Output = ()>,
+        deadline: Instant,
+    ) -> bool {
+        let (mut proposals, mut idle_at) = (pin!(proposals), None);
+        loop {
+            let check_at = deadline.min(Instant::now() + CHECK_INTERVAL);
+            if timeout_at(check_at, &mut proposals).await.is_ok() {
+                return true;
+            }
+            if check_at == deadline {
+                return false;
+            }
+            let before = std::mem::replace(&mut idle_at, idle_index(&group.status()));
+            if before.is_some() && before == idle_at && self.take_turn() {
+                tokio::spawn(hand_over(group.clone()));
+            }
+        }
+    }
+
+    fn take_turn(&self) -> bool {
+        let mut last = self.last_handover.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = last.is_none_or(|at| at.elapsed() >= HANDOVER_INTERVAL_MIN);
+        if is_due {
+            *last = Some(Instant::now());
+        }
+        is_due
+    }
+}
+
+/// The last index of a leader that has applied its whole log and hears another voter: a write that waits there has not reached the log.
+fn idle_index(status: &GroupStatus) -> Option<u64> {
+    let has_successor = status.voters.iter().any(|voter| status.heard.contains(voter));
+    let is_idle = status.role == Role::Leader && status.applied_index == status.last_index;
+    status.last_index.filter(|_| is_idle && has_successor)
+}
+
+async fn hand_over(group: Group<KvMachine>) {
+    let id = group.id();
+    tracing::warn!(group = %id, "no write has reached the log for a second: handing leadership over; check the disk");
+    if let Err(error) = group.hand_over(None, HANDOVER_TIMEOUT).await {
+        tracing::debug!(group = %id, %error, "the handover is not confirmed");
+    }
+}
