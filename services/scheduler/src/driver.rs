@@ -1,4 +1,4 @@
-//! Has runs begin at their time. Each schedule is looked after by one node, and by another some seconds after that one has died. While
+//! Has runs begin at their time. Each schedule is looked after by one node, and by another within 2 s after that one has died or hangs. While
 //! nodes have heard different things of each other, two may do it: each decision is a change of the schedule's state as it was found, so
 //! that one of them decides.
 //!
@@ -10,6 +10,7 @@
 use crate::clock::{Reading, StepDetector};
 use crate::hands::{Asking, Mapping, Telling, WAITERS_MAX};
 use crate::model::{Decided, Ended, Fate, Outcome, Run};
+use crate::peers;
 use crate::schedule::{Program, Schedule, Target};
 use crate::store::{
     Found, KNOWN, NODES, SCHEDULES, STATES, Schedules, TASK, job, name_in, read, schedule_key, state_key,
@@ -23,6 +24,7 @@ use service_host::{Failure, Host};
 use service_recipes::{Mirror, draw};
 use service_work::{Hand, JobWatch, Known, Order, State, Worker, WorkerConfig};
 use std::collections::{BTreeSet, HashMap};
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,19 +92,22 @@ struct Desk {
     known: Mirror<Item>,
     /// One watch for the jobs of all runs.
     jobs: JobWatch,
+    /// The nodes that have a key but do not answer.
+    unresponsive: watch::Sender<BTreeSet<u64>>,
 }
 
 /// Looks after this node's schedules. After a pause the host starts it again, with nothing read before.
 pub(crate) async fn drive(host: Host, shared: Arc<NodeState>) -> Result<(), Failure> {
     // A cluster without schedules needs no space for them.
     let schedules = Schedules::new(host.client());
-    let desk =
-        Arc::new(Desk { host, shared, schedules, known: Mirror::new(item), jobs: JobWatch::default() });
+    let (known, jobs, unresponsive) = (Mirror::new(item), JobWatch::default(), watch::Sender::default());
+    let desk = Arc::new(Desk { host, shared, schedules, known, jobs, unresponsive });
     let space = desk.schedules.space.clone();
     tokio::select! {
         error = desk.known.follow(&space, KNOWN) => Err(error.into()),
         error = desk.be_there(&space) => Err(error.into()),
         error = desk.follow_jobs() => Err(error.into()),
+        never = desk.probe_peers() => match never {},
         ended = desk.clone().share() => ended,
     }
 }
@@ -151,6 +156,18 @@ impl Desk {
         }
     }
 
+    async fn probe_peers(&self) -> Infallible {
+        loop {
+            self.until_there_are_some().await;
+            match peers::unresponsive(&self.host, &self.nodes()).await {
+                Ok(found) if found == *self.unresponsive.borrow() => {}
+                Ok(found) => drop(self.unresponsive.send_replace(found)),
+                Err(error) => tracing::debug!(%error, "cannot probe the other nodes"),
+            }
+            sleep(peers::PROBE_INTERVAL).await;
+        }
+    }
+
     async fn follow_jobs(&self) -> Error {
         self.until_there_are_some().await;
         self.jobs.follow(self.host.client(), &format!("{}/", crate::SPACE)).await
@@ -163,9 +180,10 @@ impl Desk {
     /// Looks after those schedules that are this node's.
     async fn share(self: Arc<Self>) -> Result<(), Failure> {
         let (mut running, mut tasks) = (HashMap::<String, AbortHandle>::new(), JoinSet::new());
-        let mut changes = self.known.changes();
+        let (mut changes, mut unresponsive) = (self.known.changes(), self.unresponsive.subscribe());
         loop {
             changes.borrow_and_update();
+            unresponsive.borrow_and_update();
             let own = self.own();
             running.retain(|name, task| {
                 let goes_on = own.contains(name) && !task.is_finished();
@@ -182,17 +200,28 @@ impl Desk {
                 });
             }
             while tasks.try_join_next().is_some() {}
-            changes.changed().await?;
+            tokio::select! {
+                biased;
+                changed = changes.changed() => changed?,
+                changed = unresponsive.changed() => changed?,
+            }
             sleep(GATHERING_TIME).await;
         }
     }
 
-    /// The schedules that are this node's: those for which it draws the highest number, so that only a lost node's change hands.
-    fn own(&self) -> BTreeSet<String> {
+    /// The nodes that say that they look after schedules.
+    fn nodes(&self) -> Vec<u64> {
         let mut nodes = Vec::new();
         self.known.each(NODES, |key, _| {
             nodes.extend(str::from_utf8(&key[NODES.len()..]).ok().and_then(|node| node.parse::<u64>().ok()))
         });
+        nodes
+    }
+
+    /// The schedules that are this node's: those for which it draws the highest number, so that only a lost node's change hands.
+    fn own(&self) -> BTreeSet<String> {
+        let mut nodes = self.nodes();
+        nodes.retain(|node| !self.unresponsive.borrow().contains(node));
         let mut own = BTreeSet::new();
         self.known.each(SCHEDULES, |key, _| {
             let owner = nodes.iter().copied().max_by_key(|node| draw(key, *node));

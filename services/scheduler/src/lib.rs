@@ -27,6 +27,7 @@ mod driver;
 mod hands;
 mod model;
 mod page;
+mod peers;
 mod preview;
 mod routes;
 mod schedule;
