@@ -27,10 +27,10 @@ pub struct Config {
     /// it where a late answer is worthless, lengthen it to sit out longer faults.
     pub deadline: Duration,
     /// The time for one batch to be answered by one node before another node is tried, and a second more for each
-    /// 256 KiB of keys and values in it. Default 2 s, at most [`ATTEMPT_TIMEOUT_MAX`]. A node that answers nothing
-    /// at all is left after half of it, 1 s at least. Lengthen it over slow links.
+    /// 256 KiB of keys and values in it. Default 2 s, at most [`ATTEMPT_TIMEOUT_MAX`]. Lengthen it over slow links.
     pub attempt_timeout: Duration,
-    /// The time to open a connection. Default 1 s, at most `attempt_timeout`.
+    /// The time to open a connection, and for a node to show that it does not hang (1 s at least). Default 1 s, at most
+    /// `attempt_timeout`. Lengthen it where a round trip takes a good part of it.
     pub connect_timeout: Duration,
     /// The first wait between two attempts of one call; it doubles from there. Default 20 ms.
     pub backoff_min: Duration,

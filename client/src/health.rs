@@ -20,9 +20,13 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 /// Any answer shows that the process runs; a status below 500 shows that its replicas are current, too.
 const PROBE_PATH: &str = "/readyz";
 
-/// The shortest step of the detector. A step is an eighth of [`Config::attempt_timeout`] where that is longer.
+/// The shortest step of the detector. A step is a quarter of [`Config::connect_timeout`] where that is longer: both
+/// allow for the link's round trip, not for the work that a request takes.
 const STEP_MIN: Duration = Duration::from_millis(250);
-const STEPS_PER_ATTEMPT: u32 = 8;
+const STEPS_PER_CONNECT: u32 = 4;
+
+/// After how many steps a request without any sign of life is given up for good.
+const GIVE_UP_STEPS: u32 = 8;
 
 /// For how many steps a node may ignore a probe.
 const PROBE_STEPS: u32 = 3;
@@ -78,9 +82,14 @@ pub(crate) enum Wait<'a> {
 
 impl FailureDetector {
     pub(crate) fn new(transport: Arc<dyn Transport>, config: &Config) -> Arc<Self> {
-        let step = (config.attempt_timeout / STEPS_PER_ATTEMPT).max(STEP_MIN);
+        let step = (config.connect_timeout / STEPS_PER_CONNECT).max(STEP_MIN);
         let random = Random::new(config.seed.map(|seed| !seed));
         Arc::new(Self { transport, random, step, nodes: Mutex::default() })
+    }
+
+    /// How long a probe, or a write that cannot be repeated, waits for a silent node.
+    pub(crate) fn give_up_time(&self) -> Duration {
+        self.step * GIVE_UP_STEPS
     }
 
     /// Tracks the node at `address` for as long as the result lives.
@@ -197,7 +206,7 @@ impl NodeHealth {
 
     /// Starts a probe, unless one is in flight or began less than a step ago.
     fn probe(self: &Arc<Self>) {
-        let (began, time_max) = (Instant::now(), self.detector.step * STEPS_PER_ATTEMPT);
+        let (began, time_max) = (Instant::now(), self.detector.give_up_time());
         {
             let mut state = lock(&self.state);
             if state.next_probe_at > Some(began) {

@@ -62,7 +62,7 @@
 //! A request that waits for 250 ms without a sign of life from its node has the node probed. If the node ignores the probe for
 //! 750 ms while another node answers, the request moves on, and all calls avoid that node until a probe finds it ready. Watches
 //! and subscriptions leave after 2 s. A write that cannot be repeated, such as a transaction, goes only to a node that has just
-//! answered, and ends as [`Outcome::Unknown`] after 2 s of silence. These times grow with [`Config::attempt_timeout`].
+//! answered, and ends as [`Outcome::Unknown`] after 2 s of silence. These times grow with [`Config::connect_timeout`].
 //!
 //! # Spaces
 //! Keys live in spaces, each with limits and permissions of its own; those of a client as it connects are in

@@ -122,7 +122,7 @@ impl Core {
             Twice::Harmless(most) | Twice::Idempotent(most) => {
                 (left().min(most), ANSWER_GRACE, Duration::ZERO)
             }
-            Twice::Harmful => (left(), shared.answer_timeout(), shared.config.attempt_timeout),
+            Twice::Harmful => (left(), shared.answer_timeout(), shared.detector.give_up_time()),
         };
         let (path, body) = message(time);
         // The node answers by then, and says what became of it.

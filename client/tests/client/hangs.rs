@@ -49,7 +49,9 @@ impl Nodes {
             latency: Mutex::default(),
             requests: Mutex::default(),
         });
-        let builder = nodes.network.builder(Config { seed: Some(seed), ..Config::default() });
+        // As the command line has it with a long `--timeout`: that must not slow the detector.
+        let config = Config { seed: Some(seed), attempt_timeout: 6 * SECOND, ..Config::default() };
+        let builder = nodes.network.builder(config);
         (builder.transport(nodes.clone()).connect().await.expect("a calm network answers"), nodes)
     }
 
