@@ -123,7 +123,7 @@ impl Program {
         if has_group {
             command.process_group(0);
         }
-        let mut descendants = (daemons == DaemonPolicy::Terminate).then(Descendants::track);
+        let mut descendants = (daemons == DaemonPolicy::Terminate).then(|| Descendants::track(has_group));
         let child = command.spawn().map_err(|error| {
             let code = if error.kind() == ErrorKind::NotFound { 127 } else { 126 };
             Unfinished { code, why: format!("cannot start {}: {error}", program.to_string_lossy()) }

@@ -48,7 +48,7 @@ impl Signals {
     /// Catches all three from now on; SIGHUP only where it would end the process: a user who started it with
     /// `nohup` wants it to go on.
     pub(crate) fn catch() -> Result<Self, Error> {
-        let hangup = match is_hangup_ignored() {
+        let hangup = match is_ignored(SignalKind::hangup()) {
             true => None,
             false => Some(catch(SignalKind::hangup())?),
         };
@@ -93,15 +93,16 @@ pub(crate) fn catch(kind: SignalKind) -> Result<unix::Signal, Error> {
     unix::signal(kind).map_err(|error| Error::Failed(format!("cannot catch signals: {error}")))
 }
 
-/// Whether this process was started with SIGHUP ignored, as Linux tells; other systems do not.
-pub(crate) fn is_hangup_ignored() -> bool {
-    std::fs::read_to_string("/proc/self/status").is_ok_and(|status| ignores_hangup(&status))
+/// Whether this process ignores a signal, as under `nohup`. Linux tells; other systems do not.
+pub(crate) fn is_ignored(kind: SignalKind) -> bool {
+    std::fs::read_to_string("/proc/self/status").is_ok_and(|status| ignores(&status, kind))
 }
 
 /// Reads the mask of ignored signals, whose lowest bit is that of signal 1.
-fn ignores_hangup(status: &str) -> bool {
+fn ignores(status: &str, kind: SignalKind) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
+    let mask = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());
+    mask.is_some_and(|mask| (mask >> (kind.as_raw_value() - 1)) & 1 == 1)
 }
 
 #[cfg(test)]
@@ -111,6 +112,7 @@ mod tests {
     /// What `nohup` does is read off the mask of ignored signals.
     #[test]
     fn nohup_is_noticed() {
+        let ignores_hangup = |status| ignores(status, SignalKind::hangup());
         assert!(ignores_hangup("Name:\tflotilla\nSigIgn:\t0000000000001001\nSigCgt:\t0000000000000000\n"));
         for other in ["SigIgn:\t0000000000001000\n", "SigCgt:\t0000000000000001\n", "SigIgn:\t?\n", ""] {
             assert!(!ignores_hangup(other), "{other}");

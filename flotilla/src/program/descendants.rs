@@ -3,7 +3,7 @@
 //! On Linux this process becomes a subreaper: a process whose parent exits becomes its child instead of init's, so neither `setsid`
 //! nor a double fork takes it out of the tree in `/proc`. On other systems the tree is empty, and only the process group is known.
 
-use rustix::process::{Pid, WaitOptions, getpid, waitpid};
+use rustix::process::{Pid, WaitOptions, getpgrp, getpid, waitpid};
 use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
@@ -49,19 +49,21 @@ pub(super) struct Process {
 
 /// See the module.
 pub(super) struct Descendants {
-    /// Children that are not the program's: a shell that ends in `exec flotilla` passes on its own.
+    /// Processes that are not the program's: a shell that ends in `exec flotilla` passes on its own children.
     unrelated: HashSet<Pid>,
+    /// This process's group, if the program has another. What the unrelated ones start later is in it.
+    unrelated_group: Option<Pid>,
 }
 
 impl Descendants {
-    /// Tracks the processes that are started from now on.
-    pub(super) fn track() -> Self {
+    /// Tracks the processes of a program that is about to start, in a process group of its own or not.
+    pub(super) fn track(has_own_group: bool) -> Self {
         #[cfg(target_os = "linux")]
         if let Err(error) = rustix::process::set_child_subreaper(Some(getpid())) {
             tracing::warn!(%error, "cannot become a subreaper: a program that daemonizes will not be noticed");
         }
-        let children = processes().filter(|process| process.parent == getpid());
-        Self { unrelated: children.map(|child| child.pid).collect() }
+        let unrelated = tree(|_| true).iter().map(|process| process.pid).collect();
+        Self { unrelated, unrelated_group: has_own_group.then(getpgrp) }
     }
 
     /// Leaves `child`, and what it starts, out of the tree.
@@ -69,33 +71,42 @@ impl Descendants {
         self.unrelated.insert(child);
     }
 
-    /// Reaps the adopted children that have exited, and returns all remaining descendants.
+    /// Reaps the adopted children that have exited, and returns the program's remaining processes.
     pub(super) fn reap(&self) -> Vec<Process> {
         loop {
-            let mut remaining = self.list();
-            let listed = remaining.len();
-            remaining.retain(|process| process.parent != getpid() || !try_reap(process.pid));
-            // One that was reaped may have forked after the list was read.
-            if listed == 0 || !remaining.is_empty() {
+            let mut has_reaped = false;
+            let remaining = tree(|child| {
+                let is_reaped = try_reap(child.pid);
+                has_reaped |= is_reaped;
+                !is_reaped && self.is_related(child)
+            });
+            // One that was reaped may have left children, which the next round finds adopted.
+            if !has_reaped || !remaining.is_empty() {
                 return remaining;
             }
         }
     }
 
-    fn list(&self) -> Vec<Process> {
-        let mut by_parent: HashMap<Pid, Vec<Process>> = HashMap::new();
-        for process in processes() {
-            by_parent.entry(process.parent).or_default().push(process);
-        }
-        let mut pending = by_parent.remove(&getpid()).unwrap_or_default();
-        pending.retain(|child| !self.unrelated.contains(&child.pid));
-        let mut listed = Vec::new();
-        while let Some(process) = pending.pop() {
-            pending.extend(by_parent.remove(&process.pid).unwrap_or_default());
-            listed.push(process);
-        }
-        listed
+    fn is_related(&self, child: &Process) -> bool {
+        !self.unrelated.contains(&child.pid)
+            && self.unrelated_group.is_none_or(|group| child.group != Some(group))
     }
+}
+
+/// This process's children that `is_wanted` accepts, and all their descendants.
+fn tree(is_wanted: impl FnMut(&Process) -> bool) -> Vec<Process> {
+    let mut by_parent: HashMap<Pid, Vec<Process>> = HashMap::new();
+    for process in processes() {
+        by_parent.entry(process.parent).or_default().push(process);
+    }
+    let mut pending = by_parent.remove(&getpid()).unwrap_or_default();
+    pending.retain(is_wanted);
+    let mut listed = Vec::new();
+    while let Some(process) = pending.pop() {
+        pending.extend(by_parent.remove(&process.pid).unwrap_or_default());
+        listed.push(process);
+    }
+    listed
 }
 
 /// Whether `child` has exited and is gone now.

@@ -2,7 +2,7 @@
 //! that a process can survive. The [watchdog](super::watchdog) covers SIGKILL and the signals that report faults.
 
 use crate::error::Error;
-use crate::signals::{catch, is_hangup_ignored};
+use crate::signals::{catch, is_ignored};
 use rustix::process::Signal;
 use std::future::poll_fn;
 use std::io::IsTerminal;
@@ -35,12 +35,14 @@ const JOB_CONTROL: [Signal; 5] = [Signal::TSTP, Signal::TTIN, Signal::TTOU, Sign
 pub(crate) struct ForwardedSignals(Vec<(Signal, unix::Signal)>);
 
 impl ForwardedSignals {
-    /// Catches them all, except SIGHUP under `nohup`: the child must inherit that it is ignored.
+    /// Catches them all, except those that the caller has set to be ignored, like SIGHUP under `nohup`: the child inherits that.
     pub(crate) fn catch() -> Result<Self, Error> {
         let job_control = JOB_CONTROL.into_iter().filter(|_| !is_at_terminal());
         let signals = TERMINATING.into_iter().chain(NOTIFYING).chain(job_control).chain(linux_signals());
         let caught = signals
-            .filter(|signal| *signal != Signal::HUP || !is_hangup_ignored())
+            .filter(|signal| {
+                is_shutdown_request(*signal) || !is_ignored(SignalKind::from_raw(signal.as_raw()))
+            })
             .map(|signal| Ok((signal, catch(SignalKind::from_raw(signal.as_raw()))?)));
         caught.collect::<Result<_, _>>().map(Self)
     }

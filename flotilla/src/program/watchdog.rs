@@ -9,9 +9,18 @@ use std::io;
 use std::process::Stdio;
 use tokio::process::{Child, Command};
 
-/// `$1` is what `kill` takes. The child has as long to exit as after a lost lock.
-const SCRIPT: &str =
-    r#"trap '' HUP INT QUIT TERM; read -r _; kill -s TERM -- "$1" || exit; sleep 1; kill -s KILL -- "$1""#;
+/// `$1` is the child, and `$2` its process group as `kill` takes it, if it has one. Descendants in other groups are found in `/proc`.
+/// They have as long to exit as after a lost lock.
+const SCRIPT: &str = r#"trap '' HUP INT QUIT TERM
+read -r _
+tree() {
+    echo "$1"
+    for status in $(grep -l "^PPid:.$1\$" /proc/[0-9]*/status); do pid=${status#/proc/}; tree "${pid%/*}"; done
+}
+targets="$2 $(tree "$1")"
+kill -s TERM -- $targets
+sleep 1
+kill -s KILL -- $targets"#;
 
 /// See the module. Dropping it kills the shell before it can act.
 pub(super) struct Watchdog {
@@ -20,11 +29,12 @@ pub(super) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Watches over the process `child`, and over its whole process group if it leads one.
+    /// Watches over the process `child` and its descendants, and over its process group if it leads one.
     pub(super) fn start(child: Pid, leads_group: bool) -> io::Result<Self> {
-        let target = if leads_group { -child.as_raw_pid() } else { child.as_raw_pid() };
+        let pid = child.as_raw_pid().to_string();
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", SCRIPT, "watchdog", &target.to_string()]).process_group(0).kill_on_drop(true);
+        command.args(["-c", SCRIPT, "watchdog", &pid]).args(leads_group.then(|| format!("-{pid}")));
+        command.process_group(0).kill_on_drop(true);
         let shell = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         Ok(Self { _awaited: AwaitedChild::new(&shell), shell })
     }

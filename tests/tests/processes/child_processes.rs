@@ -20,8 +20,15 @@ struct Wrapper {
 
 impl Wrapper {
     fn start(cluster: &Cluster, command: &str, script: &str) -> Self {
+        Self::start_after("", cluster, command, script)
+    }
+
+    /// The command replaces a shell that has run `prelude`. That shell ignores no signal, however the tests were started.
+    fn start_after(prelude: &str, cluster: &Cluster, command: &str, script: &str) -> Self {
         let folder = tempfile::tempdir().expect("a directory");
-        let process = Command::new(binary())
+        let process = Command::new("env")
+            .args(["--default-signal", "sh", "-c", &format!("{prelude} exec \"$@\""), "sh"])
+            .arg(binary())
             .args(command.split(' '))
             .args(["--nodes", &cluster.seeds().join(","), "--", "sh", "-c", script])
             .current_dir(folder.path())
@@ -64,12 +71,13 @@ async fn one_node() -> Cluster {
 }
 
 /// Signals that would end or stop a command reach its child instead, and not the child's workers. After SIGKILL, which no command
-/// can catch, the child and its workers are ended.
+/// can catch, the child and its workers are ended, also those in another process group.
 #[tokio::test(flavor = "multi_thread")]
 async fn signals_reach_the_child() {
     let cluster = one_node().await;
     let traps: String = FORWARDED.iter().map(|name| format!("trap 'echo >{name}' {name}; ")).collect();
-    let script = format!("{traps} sleep 600 & echo $! >worker; echo $$ >child; while :; do wait; done");
+    let script =
+        format!("{traps} setsid sleep 600 & echo $! >worker; echo $$ >child; while :; do wait; done");
     for command in COMMANDS {
         let mut wrapper = Wrapper::start(&cluster, command, &script);
         let (child, worker) = (wrapper.line_in("child").await, wrapper.line_in("worker").await);
@@ -103,4 +111,17 @@ async fn daemons_end_with_the_command() {
     let daemon = wrapper.line_in("daemon").await;
     assert!(is_running(&daemon));
     kill("KILL", &daemon).await;
+}
+
+/// A command spares what its caller had started, also when that is orphaned, and passes on which signals its caller ignores.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_callers_setup_is_kept() {
+    let cluster = one_node().await;
+    let prelude = "trap '' USR1; (until [ -e started ]; do sleep 0.02; done; sleep 600 & echo $! >sidecar) &";
+    let script = "kill -s USR1 $$; touch started; until [ -s sidecar ]; do sleep 0.02; done; exit 7";
+    let mut wrapper = Wrapper::start_after(prelude, &cluster, "lock job", script);
+    assert_eq!(wrapper.exit_code().await, Some(7));
+    let sidecar = wrapper.line_in("sidecar").await;
+    assert!(is_running(&sidecar));
+    kill("KILL", &sidecar).await;
 }
