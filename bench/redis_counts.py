@@ -24,7 +24,7 @@ from pathlib import Path
 
 from redis import DOORS, REDIS, leader, running, start  # bench/redis.py, which is first on the path
 
-# The key's first letter says which collection a command needs.
+# A key's letter says which collection it holds. Each has 10 n items, and the last three commands take 10 n keys.
 COMMANDS = """
 LPOP l {n}; RPOP l {n}; LMPOP 1 l RIGHT COUNT {n}; BLMPOP 1 1 l LEFT COUNT {n}; LRANGE l -{n} -1; LTRIM l {n} -1; LTRIM l 0 -{n};
 LREM l 1 m{n:07}; LPOS l m{n:07}; SORT l BY nosort LIMIT 0 {n}; SPOP s {n}; SRANDMEMBER s {n}; SSCAN s 0 COUNT {n}; SREM s {members};
@@ -32,7 +32,8 @@ SMISMEMBER s {members}; HRANDFIELD h {n}; HSCAN h 0 COUNT {n}; HMGET h {members}
 ZMPOP 1 z MAX COUNT {n}; ZRANDMEMBER z {n}; ZRANGE z -{n} -1; ZRANGE z +inf -inf BYSCORE REV LIMIT 0 {n}; ZREMRANGEBYRANK z 0 {n};
 ZREMRANGEBYSCORE z 0 {n}; ZREM z {members}; ZMSCORE z {members}; XRANGE x - + COUNT {n}; XREVRANGE x + - COUNT {n};
 XREAD COUNT {n} STREAMS x 0; XREADGROUP GROUP g c COUNT {n} STREAMS x >; XPENDING x g - + {n}; XAUTOCLAIM x g d 0 0 COUNT {n};
-XACK x g {ids}; XDEL x {ids}; XTRIM x MINID {twice}; EVAL "for i=1,{n} do redis.call('rpop',KEYS[1]) end" 1 l
+XACK x g {ids}; XDEL x {ids}; XTRIM x MINID {twice}; EVAL "for i=1,{n} do redis.call('rpop',KEYS[1]) end" 1 l;
+MSET {pairs}; MGET {keys}; DEL {keys}
 """
 
 
@@ -103,12 +104,14 @@ def compare_all(ours: Connection, theirs: Connection, count: int) -> None:
     readings: dict[str, list[float]] = {template: [] for template in templates}
     for n in (count, 10 * count):
         members, ids = " ".join(f"m{i:07}" for i in range(n)), " ".join(f"{i + 1}-0" for i in range(n))
+        keys = " ".join(f"key:{i}" for i in range(10 * n))
+        pairs = keys.replace(" ", " value ") + " value"
         for connection in (ours, theirs):
             connection.time_ms([["DEL", *"lshzx"]])
             for key in "lshzx":
                 connection.fill(key, 10 * n)
         for template in templates:
-            words = shlex.split(template.format(n=n, twice=2 * n, members=members, ids=ids))
+            words = shlex.split(template.format(n=n, twice=2 * n, members=members, ids=ids, keys=keys, pairs=pairs))
             readings[template] += [connection.time_ms([words]) for connection in (ours, theirs)]
     print(f"{'ms for flotilla, Redis':48}{count:>18,}{10 * count:>18,}")
     for template, row in readings.items():
