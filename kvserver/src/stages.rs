@@ -158,10 +158,14 @@ impl Idle {
 /// Also where the waiting is given up.
 impl Drop for Idle {
     fn drop(&mut self) {
-        let note = |noted: &Stages| noted.idle.set(noted.idle.get() + self.began.elapsed());
-        // An error means that nobody asked.
-        NOTED.try_with(note).unwrap_or_default();
+        note_idle(self.began.elapsed());
     }
+}
+
+/// Notes that the request that is worked on here has been [idle](Idle) for so long.
+pub(crate) fn note_idle(time: Duration) {
+    // An error means that nobody asked.
+    NOTED.try_with(|noted| noted.idle.set(noted.idle.get() + time)).unwrap_or_default();
 }
 
 /// Begins a span for what the leader of a group does for the request that is worked on here, where that is traced.

@@ -13,6 +13,7 @@ use crate::http::problem::Problem;
 use crate::http::route::{Endpoint, Route};
 use crate::http::target::Query;
 use crate::service::{KeyChange, Told, Wanted, Watch, Watched};
+use crate::stages;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -210,6 +211,8 @@ async fn watch(asked: Asked<'_>) -> Result<Telling, Problem> {
     if let Some(answer) = front.as_long_as_known(&asked.caller, Outcome::None, early).await? {
         return Ok(Telling::Whole(front.counted_body(json::TYPE, answer, Outcome::None)?));
     }
+    // The watch's own note of its wait comes only when the body ends.
+    stages::note_idle(began.elapsed());
     let (revoked, memory) = (front.authenticator.revoked(asked.caller.clone()), front.answers.clone());
     let answer = Box::pin(async move {
         let answer = tokio::select! {

@@ -105,8 +105,7 @@ async fn check(fault: Fault, hits_leader: bool) {
     for heard in watched.iter().chain(&polled) {
         assert_eq!(heard.len(), ROUNDS, "each change arrives once");
         let delay = heard.iter().zip(&written).map(|(heard, written)| *heard - *written).max().unwrap();
-        println!("{fault:?} of n{sick}, n{leader} led: {delay:?}");
-        assert!(delay <= DELAY_MAX, "a change arrived {delay:?} after its write began");
+        assert!(delay <= DELAY_MAX, "{fault:?} of n{sick}: a change took {delay:?}");
     }
     assert_eq!(writer.get("log").await.unwrap().unwrap().bytes.len(), ROUNDS);
 }
