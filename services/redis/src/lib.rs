@@ -8,6 +8,7 @@
 //! need, and commits what they have changed.
 
 mod about;
+mod bitfield;
 mod blocking;
 mod caller;
 mod change_feed;

@@ -2,7 +2,9 @@
 
 use crate::stop::{Done, refused};
 use crate::view::View;
-use crate::{groups, hashes, keys, lists, memory, ranges, script, sets, sort, sorted, streams, strings};
+use crate::{
+    bitfield, groups, hashes, keys, lists, memory, ranges, script, sets, sort, sorted, streams, strings,
+};
 use bytes::Bytes;
 
 /// What carries a command out, given its arguments without its name.
@@ -46,6 +48,8 @@ use Effect::{Reads, Waits, Writes};
 pub(crate) static COMMANDS: &[Entry] = &[
     entry("append", 3, Writes, ONE, strings::append),
     entry("bitcount", -2, Reads, ONE, strings::bitcount),
+    entry("bitfield", -2, Writes, ONE, bitfield::bitfield),
+    entry("bitfield_ro", -2, Reads, ONE, bitfield::bitfield_ro),
     entry("bitop", -4, Writes, (2, -1, 1), strings::bitop),
     entry("bitpos", -3, Reads, ONE, strings::bitpos),
     entry("blmove", 6, Waits, TWO, lists::lmove),
