@@ -2,7 +2,7 @@
 
 use crate::known::{At, Known, Need, Reading};
 use crate::reply::Reply;
-use crate::size::{CommitPlan, KEYS_MAX, TOO_LARGE};
+use crate::size::{CommitPlan, KEYS_MAX, TOO_LARGE, is_head};
 use crate::table::find;
 use crate::unit::{Asked, carry_out};
 use crate::view::{View, Viewed};
@@ -226,6 +226,39 @@ fn popped_items_stay_out_of_sight() {
     assert_eq!(store.call("lrange copied 0 -1"), items(999..2_000));
     assert_eq!(store.call("lpos l 5 rank -1"), Reply::Nothing);
     assert_eq!(store.try_out("rpop l 5000").viewed.changes.len(), 2, "the head and a marker");
+}
+
+/// A command reads a head and then its items, and another node may change the collection in between. No command panics on such a
+/// view, and each depends on the head, so that the lane discards its result.
+#[test]
+fn outdated_heads_cause_a_conflict() {
+    let fill = |store: &mut FakeStore, count: usize| {
+        for (command, item) in [
+            ("rpush l", "m#"),
+            ("sadd s", "m#"),
+            ("hset h", "m# v"),
+            ("zadd z", "# m#"),
+            ("zadd lex", "0 m#"),
+        ] {
+            store.call(&format!("{command} {}", joined(count, |n| item.replace('#', &format!("{n:05}")))));
+        }
+        store.call("xgroup create x g 0 mkstream");
+        let entries: Vec<_> = (1..=count).map(|n| words(&format!("xadd x {n}-0 f v"))).collect();
+        store.commit(store.execute(&entries, &BTreeSet::new()));
+        store.call("xreadgroup group g c count 30 streams x >");
+    };
+    let mut small = FakeStore::default();
+    fill(&mut small, 1);
+    let mut large = small.clone();
+    fill(&mut large, 60);
+    for (heads, items) in [(&small, &large), (&large, &small)] {
+        let heads = heads.0.iter().filter(|(at, _)| is_head(at));
+        let records = items.0.iter().chain(heads).map(|(at, value)| (at.clone(), value.clone()));
+        let store = FakeStore(Arc::new(records.collect()));
+        for line in counted_commands(5) {
+            assert!(!store.try_out(&line).viewed.heads.is_empty(), "{line}");
+        }
+    }
 }
 
 /// Samples have the size asked for, repeat no member unless the count is negative, and reach every member in time.

@@ -103,7 +103,8 @@ pub(crate) fn take_names(
         }
     }
     if count > 0 {
-        of.many.count -= count as u64;
+        // Items that were read after their head has changed can be more; such a view is never committed.
+        of.many.count = of.many.count.saturating_sub(count as u64);
         view.save(&of);
     }
     Ok(Reply::count(count))
