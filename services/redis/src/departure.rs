@@ -3,15 +3,21 @@
 //! A client that closes its side right behind its commands may still read, as `nc` does, or may not care for replies. Redis executes
 //! such commands, so only a later end counts.
 
+use crate::reply::Reply;
 use crate::request::{Reader, is};
 use bytes::Bytes;
 use service_host::Connection;
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::time::Instant;
+
+/// The reply to a command that is dropped, and to all that follow it: none may take effect without those before it.
+pub(crate) const NOT_EXECUTED: Reply =
+    Reply::Error(Cow::Borrowed("ERR not executed, because the connection's input has ended"));
 
 /// An end of the input within so long after the commands belongs to them.
 const HALF_CLOSE_TIME: Duration = Duration::from_millis(50);

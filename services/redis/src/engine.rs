@@ -11,6 +11,7 @@
 //! A unit that reads or changes much, or whose scripts are slow, leaves its batch for a lane that takes such units one at a time. It
 //! holds up only the writers of its own keys, and those only once they have overtaken it.
 
+use crate::departure::NOT_EXECUTED;
 use crate::head::{Head, What};
 use crate::known::{At, Known, Need};
 use crate::lane::{Handback, Lane, Schedule};
@@ -113,11 +114,11 @@ impl Engine {
         let (tell, told) = oneshot::channel();
         let departed = has_departed.clone();
         let stopped = |count| {
-            let why = match departed.is_some_and(|flag| flag.load(Ordering::Relaxed)) {
-                true => "ERR not executed, because the connection's input has ended",
-                false => "CLUSTERDOWN this node is about to stop",
+            let reply = match departed.is_some_and(|flag| flag.load(Ordering::Relaxed)) {
+                true => NOT_EXECUTED,
+                false => Reply::Error("CLUSTERDOWN this node is about to stop".into()),
             };
-            Some(vec![Reply::Error(why.into()); count])
+            Some(vec![reply; count])
         };
         let commands = Commands { asked, watched, script_time_left: BATCHED_SCRIPT_TIME_MAX };
         if self.queue.send(Unit { commands, tell, has_departed }).await.is_err() {

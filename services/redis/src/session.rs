@@ -3,6 +3,7 @@
 use crate::about;
 use crate::caller::Caller;
 use crate::clients::Registered;
+use crate::departure::NOT_EXECUTED;
 use crate::engine::Engine;
 use crate::keys::database;
 use crate::known::At;
@@ -62,6 +63,8 @@ pub(crate) struct Session {
 struct Row {
     watched: Vec<(At, Expect)>,
     asked: Vec<(usize, Asked)>,
+    /// `None` where the transaction takes several steps: a client that leaves must not have only some of them done.
+    has_departed: Option<Arc<AtomicBool>>,
 }
 
 /// How a connection goes on.
@@ -128,6 +131,10 @@ impl Session {
             if is(&command[0], "quit") {
                 Reply::OK.write(self.caller.is_modern, out);
                 return Step::Ends;
+            }
+            if self.has_departed.load(Relaxed) {
+                NOT_EXECUTED.write(self.caller.is_modern, out);
+                continue;
             }
             if !self.caller.pass.is_good() && !is(&command[0], "auth") && !is(&command[0], "hello") {
                 Reply::Error("NOAUTH Authentication required.".into()).write(self.caller.is_modern, out);
@@ -346,7 +353,10 @@ impl Session {
             return Reply::Error("EXECABORT Transaction discarded because of previous errors.".into());
         };
         let db = self.caller.db;
-        let (mut row, mut told, mut rest) = (Row { watched, asked: Vec::new() }, Vec::new(), Vec::new());
+        let is_one_step = !queued.iter().any(|command| walk::is_over_all_keys(&command[0]));
+        let has_departed = is_one_step.then(|| self.has_departed.clone());
+        let mut row = Row { watched, asked: Vec::new(), has_departed };
+        let (mut told, mut rest) = (Vec::new(), Vec::new());
         for (at, command) in queued.into_iter().enumerate() {
             if let Some(entry) = dispatch::publisher(&command) {
                 row.asked.push((at, Asked { db: self.caller.db, entry, words: command }));
@@ -388,8 +398,7 @@ impl Session {
         if asked.is_empty() && watched.is_empty() {
             return true;
         }
-        let has_departed = Some(self.has_departed.clone());
-        let Some(replies) = self.engine().write_unless(has_departed, asked, watched).await else {
+        let Some(replies) = self.engine().write_unless(row.has_departed.clone(), asked, watched).await else {
             return false;
         };
         told.extend(places.into_iter().zip(replies));

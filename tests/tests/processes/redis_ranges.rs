@@ -80,8 +80,9 @@ async fn large_pops_get_past_busy_producers() {
     assert_eq!(redis.integer("LLEN jobs").await, 5_000 + first + second);
 }
 
-/// A pop that waits holds up no writer of another key, and takes nothing once its client has left. The sweep deletes what was popped
-/// at the left, and spares what was pushed into the same places since.
+/// A pop that waits holds up no writer of another key, and takes nothing once its client has left; nor do the commands behind it
+/// run. A transaction that has committed its first step commits the others, too. The sweep deletes what was popped at the left, and
+/// spares what was pushed into the same places since.
 #[tokio::test(flavor = "multi_thread")]
 async fn pops_lose_nothing_and_leave_nothing() {
     let (cluster, ports, _clock) = start(1, Vec::new()).await;
@@ -92,18 +93,32 @@ async fn pops_lose_nothing_and_leave_nothing() {
     store.put(&reservation, "another lane").await.expect("the node answers");
     let mut impatient = RedisConnection::open(&ports.address(0)).await;
     let listing = format!("CLIENT LIST ID {}", impatient.integer("CLIENT ID").await);
-    impatient.send("RPOP user:7 2500").await;
+    impatient.send("RPOP user:7 2500\r\nPING\r\nSET done 1").await;
     let is_running = async || {
         let clients = RedisConnection::open(&ports.address(0)).await.call(&listing).await;
-        clients.contains("cmd=rpop").then_some(())
+        (clients.contains("cmd=rpop") || clients.contains("cmd=set")).then_some(())
     };
     eventually("the node has read the pop", is_running).await;
     assert_eq!(redis.call("INCR visits").await, ":1");
     // The client's timeout. An end right behind a command is a half-close.
     sleep(Duration::from_millis(200)).await;
     impatient.close_input().await;
-    assert!(impatient.reply().await.starts_with('-'));
+    for _ in 0..3 {
+        assert!(impatient.reply().await.starts_with("-ERR not executed"));
+    }
+    assert_eq!(redis.call("EXISTS done").await, ":0");
+
+    let mut stepwise = RedisConnection::open(&ports.address(0)).await;
+    stepwise.send("MULTI\r\nINCR steps\r\nDBSIZE\r\nLMOVE user:7 user:7 LEFT LEFT\r\nEXEC").await;
+    redis.call_until("GET steps", "1").await;
+    sleep(Duration::from_millis(200)).await;
+    stepwise.close_input().await;
+    assert_eq!(redis.call("INCR visits").await, ":2");
     store.delete(&reservation).await.expect("the node answers");
+    for _ in 0..4 {
+        assert!(stepwise.reply().await.starts_with('+'));
+    }
+    assert_eq!(stepwise.reply().await, ":1 :3 0");
 
     redis.send("MULTI\r\nLPOP user:7 2500\r\nLPUSH user:7 b a\r\nEXEC").await;
     for _ in 0..3 {
