@@ -1,5 +1,7 @@
 //! `flotilla run`: run a program that serves something, and have others find it as long as it does.
 
+mod owner_file;
+
 use crate::arguments::{nodes_help, parse_time};
 use crate::kv;
 use crate::program::{
@@ -9,8 +11,7 @@ use crate::program::{
 use crate::script_check::Script;
 use clap::Args;
 use client::{Client, Error};
-use raftstore::random;
-use rand::Rng;
+use owner_file::{OwnerFile, random_owner};
 use rustix::process::Signal;
 use service_registry::{
     Check, Finding, Registration, Registry, Status, Subject, is_owner_conflict, without_brackets,
@@ -31,6 +32,9 @@ const LEAVE_TIME: Duration = Duration::from_secs(2);
 
 /// Of a registration's time to live, the part after which the program is said to be there once more.
 const HEARTBEAT: u32 = 3;
+
+/// How often a registration that never expires is repeated.
+const INTERVAL_WITHOUT_TTL: Duration = Duration::from_secs(3);
 
 /// The name of the check that a script is.
 const SCRIPT: &str = "script";
@@ -92,12 +96,30 @@ struct Place {
     registration: Registration,
     script: Option<Script>,
     drain: Duration,
+    _owner_file: Option<OwnerFile>,
 }
 
 impl RunArgs {
     pub(crate) fn or_nodes(mut self, nodes: Option<String>) -> Self {
         self.nodes = self.nodes.or(nodes);
         self
+    }
+
+    /// The owner to register under, and the file that passes it on to a restart.
+    fn owner(&self, instance: &str) -> (Option<String>, Option<OwnerFile>) {
+        // A restart inherits the script's check, which suits it only with a script and the same TTL.
+        let identity = (&self.nodes, &self.service, instance, self.check.as_ref().map(|_| self.ttl));
+        let file = match OwnerFile::lock(&std::env::temp_dir(), identity) {
+            Ok(None) => return (Some(random_owner()), None),
+            Ok(file) => file,
+            Err(error) => {
+                tracing::debug!(%error, "no owner file: a restart after a crash waits for the TTL");
+                None
+            }
+        };
+        let owner = file.as_ref().map_or_else(random_owner, |file| file.owner.clone());
+        // A registration without a TTL outlives a reboot and the file does not, so any later start must be able to replace it.
+        ((!self.ttl.is_zero()).then_some(owner), file)
     }
 
     async fn place(&self) -> Result<Place, Unfinished> {
@@ -113,15 +135,17 @@ impl RunArgs {
             meta: Default::default(),
             ttl_ms: u64::try_from(self.ttl.as_millis()).unwrap_or(u64::MAX),
         };
+        let instance = self.instance.clone().unwrap_or_else(|| registration.endpoint());
+        let (owner, owner_file) = self.owner(&instance);
         let mut registry = Registry::new(client.space(service_registry::SPACE));
-        // A registration without a TTL outlives a crash, so the next start must be able to replace it.
-        if registration.ttl_ms > 0 {
-            registry = registry.with_owner(format!("run-{:016x}", random().next_u64()))?;
+        if let Some(owner) = owner {
+            registry = registry.with_owner(owner)?;
         }
         Ok(Place {
             registry,
             service: self.service.clone(),
-            instance: self.instance.clone().unwrap_or_else(|| registration.endpoint()),
+            instance,
+            _owner_file: owner_file,
             registration,
             script: self.check.clone().map(Script::new),
             drain: self.drain,
@@ -245,7 +269,10 @@ impl Place {
     }
 
     fn pace(&self) -> Duration {
-        Duration::from_millis(self.registration.ttl_ms) / HEARTBEAT
+        match self.registration.ttl_ms {
+            0 => INTERVAL_WITHOUT_TTL,
+            ttl_ms => Duration::from_millis(ttl_ms) / HEARTBEAT,
+        }
     }
 
     /// Has others find the program no more.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tests::{Cluster, PATIENCE, Ports, Shape, binary, eventually, http};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpListener;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 async fn start() -> (Cluster, Registry) {
@@ -213,7 +213,10 @@ async fn a_second_writer_harms_no_entry() {
     let registry = Registry::new(client.space(SPACE));
     owners_are_kept_apart(&cluster, &registry).await;
     a_check_that_is_set_again_keeps_its_result(&cluster, &registry).await;
-    a_second_run_leaves_the_first_registered(&cluster, &registry).await;
+    for ttl in ["10m", "0s"] {
+        a_second_run_leaves_the_first_registered(&cluster, &registry, ttl).await;
+    }
+    a_restart_replaces_a_killed_run(&cluster, &registry).await;
     a_worker_outlives_its_namesake(&cluster, &client).await;
 }
 
@@ -262,19 +265,38 @@ async fn a_check_that_is_set_again_keeps_its_result(cluster: &Cluster, registry:
     assert_eq!((&shown["output_bytes_max"], &shown["output"]), (&json!(3), &json!("\"fi")));
 }
 
-async fn a_second_run_leaves_the_first_registered(cluster: &Cluster, registry: &Registry) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+/// Runs `cat`, which ends when its input is closed, as the program behind `listener`.
+fn run_cat(cluster: &Cluster, listener: &TcpListener, flags: &[&str]) -> Child {
     let port = listener.local_addr().expect("it has an address").port().to_string();
-    // `cat` runs until its input is closed.
-    let run = || {
-        let mut command = Command::new(binary());
-        command.args(["run", "--service", "job", "--port", &port, "--ttl", "10m"]);
-        command.args(["--nodes", &cluster.seeds().join(","), "--", "cat"]);
-        command.stdin(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn().expect("it starts")
+    let mut command = Command::new(binary());
+    command
+        .args(["run", "--port", &port, "--nodes", &cluster.seeds().join(",")])
+        .args(flags)
+        .args(["--", "cat"]);
+    command.stdin(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn().expect("it starts")
+}
+
+async fn a_restart_replaces_a_killed_run(cluster: &Cluster, registry: &Registry) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let run_as = async |tag: &str| {
+        let run = run_cat(cluster, &listener, &["--service", "shop", "--ttl", "10m", "--tag", tag]);
+        eventually("the tag is registered", || async {
+            registry.instances("shop").await.ok()?.pop().filter(|found| found.registration.tags.contains(tag))
+        })
+        .await;
+        run
     };
+    run_as("v1").await.kill().await.expect("killed");
+    timeout(PATIENCE, run_as("v2").await.wait()).await.expect("it ends in time").expect("it has run");
+}
+
+async fn a_second_run_leaves_the_first_registered(cluster: &Cluster, registry: &Registry, ttl: &str) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let service = format!("job-{ttl}");
+    let run = || run_cat(cluster, &listener, &["--service", &service, "--ttl", ttl]);
     let mut first = run();
     let registered =
-        eventually("it is registered", || async { registry.instances("job").await.ok()?.pop() }).await;
+        eventually("it is registered", || async { registry.instances(&service).await.ok()?.pop() }).await;
     let mut second = run();
     let mut log = BufReader::new(second.stderr.take().expect("it is piped")).lines();
     let mut next_line =
@@ -282,7 +304,7 @@ async fn a_second_run_leaves_the_first_registered(cluster: &Cluster, registry: &
     while !next_line().await.expect("a warning").contains("another process has registered") {}
     // Waiting closes the input.
     timeout(PATIENCE, second.wait()).await.expect("it ends in time").expect("it has run");
-    assert_eq!(registry.instances("job").await.expect("listed"), [registered]);
+    assert_eq!(registry.instances(&service).await.expect("listed"), [registered]);
     timeout(PATIENCE, first.wait()).await.expect("it ends in time").expect("it has run");
 }
 
