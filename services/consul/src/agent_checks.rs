@@ -3,7 +3,7 @@
 use crate::agent_lookup::{cached_check, find_check, find_service, node_checks_of, visible};
 use crate::answer::Refusal;
 use crate::asked::Asked;
-use crate::caller::{CALLER, Caller};
+use crate::caller::{CALLER, Caller, is_agent_entry};
 use crate::check_definition::{agent_check, status_of};
 use crate::fields::Fields;
 use crate::health::{filtered, flag};
@@ -84,8 +84,9 @@ pub(crate) async fn remove_same_id(
     let of_node =
         node_checks_of(&known, caller).into_iter().filter(|check| check.1 == id && machine == caller.node);
     let of_services = visible(&known.programs, caller).into_iter();
-    let of_services =
-        of_services.filter(|program| caller.owns(&program.more) && program.machine() == machine);
+    let of_services = of_services.filter(|program| {
+        is_agent_entry(&program.more) && caller.owns(&program.more) && program.machine() == machine
+    });
     let places: Vec<Place> = of_node
         .map(|check| Place { service: None, of: check.0.to_owned() })
         .chain(of_services.map(Place::of))

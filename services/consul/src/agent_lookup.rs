@@ -4,7 +4,7 @@
 //! `ID@flotilla@ADDRESS`, and all are marked as shared. An ID means the caller's own entry or, unless it is shared, that of
 //! another machine.
 
-use crate::caller::Caller;
+use crate::caller::{Caller, is_agent_entry};
 use crate::place::Place;
 use crate::rows::{NODE, id_of, instance_at, is_maintenance, node_of};
 use crate::state::{Of, State};
@@ -32,7 +32,13 @@ pub(crate) struct FoundCheck {
 pub(crate) fn visible<'a>(programs: &'a [Program], caller: &Caller) -> Vec<&'a Program> {
     let is_visible = |program: &&Program| [NODE, &caller.node].contains(&node_of(program));
     let mut visible: Vec<&Program> = programs.iter().filter(is_visible).collect();
-    visible.sort_by_key(|program| (caller.owns(&program.more), program.instance.instance != id_of(program)));
+    visible.sort_by_key(|program| {
+        (
+            caller.owns(&program.more),
+            is_agent_entry(&program.more),
+            program.instance.instance != id_of(program),
+        )
+    });
     visible
 }
 
@@ -44,7 +50,8 @@ pub(crate) fn cached_services(catalogue: &Catalogue, caller: &Caller, id: &str) 
 
 /// The service with this ID, as the cluster has it.
 pub(crate) async fn find_service(state: &State, caller: &Caller, id: &str) -> Result<Option<Program>, Error> {
-    let choose = |programs: &[Program]| meant(programs, caller, |program| id_of(program) == id).cloned();
+    let choose =
+        |programs: &[Program]| choose_instance(programs, caller, |program| id_of(program) == id).cloned();
     if let Some(cached) =
         state.await_cached(|catalogue| choose(&cached_services(catalogue, caller, id))).await
         && let Some(found) = choose(&read_instances(state, caller, &cached.instance.service, id).await?)
@@ -109,7 +116,7 @@ async fn read_instances(
 }
 
 /// The instance that the caller means among those that `matches` accepts.
-fn meant<'a>(
+fn choose_instance<'a>(
     programs: &'a [Program],
     caller: &Caller,
     matches: impl Fn(&Program) -> bool,
@@ -140,7 +147,7 @@ fn choose_check(known: &Snapshot, caller: &Caller, id: &str) -> Option<FoundChec
         let (place, node) = (Place { service: None, of: machine.to_owned() }, machine.to_owned());
         return Some(FoundCheck { place, node, is_own: true, has_ttl: has_ttl(checked), service_id: None });
     }
-    let program = meant(&known.programs, caller, |program| program.checks.contains_key(id))?;
+    let program = choose_instance(&known.programs, caller, |program| program.checks.contains_key(id))?;
     Some(FoundCheck {
         place: Place::of(program),
         node: node_of(program).to_owned(),

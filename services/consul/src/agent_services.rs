@@ -4,7 +4,7 @@ use crate::agent_checks::{maintain, remove_same_id};
 use crate::agent_lookup::{SHARED, cached_services, find_service, visible};
 use crate::answer::Refusal;
 use crate::asked::{Asked, index_of};
-use crate::caller::{CALLER, Caller};
+use crate::caller::{CALLER, Caller, is_agent_entry};
 use crate::check_definition::{service_checks, take_checks};
 use crate::fields::Fields;
 use crate::health::{filtered, flag};
@@ -18,8 +18,11 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
 use axum::{Json, Router};
+use client::Error;
 use serde_json::{Map, Value, json};
-use service_registry::{CheckSpec, MACHINE_FIELD, MirrorCursor, Program, Registration, Subject, machine_at};
+use service_registry::{
+    CheckSpec, MACHINE_FIELD, MirrorCursor, Program, Registration, Subject, is_owner_conflict, machine_at,
+};
 use tokio::time::{Instant, timeout_at};
 
 pub(crate) fn routes() -> Router<State> {
@@ -61,7 +64,12 @@ impl ServiceRequest {
     }
 
     /// Registers the instance under its ID; false if that is another machine's. With `is_id_taken` it creates none.
-    async fn write_first(&self, state: &State, caller: &Caller, is_id_taken: bool) -> Result<bool, Refusal> {
+    async fn write_under_id(
+        &self,
+        state: &State,
+        caller: &Caller,
+        is_id_taken: bool,
+    ) -> Result<bool, Refusal> {
         let Self { service, id, registration, more, checks } = self;
         let written = state.registry.register_with_checks(service, id, registration, checks, |before| {
             let Some((before, fields)) = before else { return (!is_id_taken).then(|| more.clone()) };
@@ -69,11 +77,11 @@ impl ServiceRequest {
             let is_replaced = !fields.contains_key(ID) && self.replaces(caller, before, fields);
             is_replaced.then(|| more.clone().into_iter().chain(shared).collect())
         });
-        Ok(written.await?.is_some())
+        Ok(written.await.map_err(write_refusal)?.is_some())
     }
 
     /// Registers the instance as `name` on the caller's own node, beside that of another machine.
-    async fn write_further(&self, state: &State, caller: &Caller, name: &str) -> Result<(), Refusal> {
+    async fn write_on_own_node(&self, state: &State, caller: &Caller, name: &str) -> Result<(), Refusal> {
         let Self { service, id, registration, more, checks } = self;
         let mut more = more.clone();
         let identity = [(AT_NODE, json!(caller.node)), (ID, json!(id)), (SHARED, json!(true))];
@@ -91,6 +99,14 @@ pub(crate) fn name_in_use(service: &str, instance: &str) -> Refusal {
     Refusal::new(StatusCode::CONFLICT, why)
 }
 
+/// Clients repeat a request that gets 500, which does not help against another owner.
+fn write_refusal(error: Error) -> Refusal {
+    match is_owner_conflict(&error) {
+        true => Refusal::new(StatusCode::CONFLICT, error.to_string()),
+        false => error.into(),
+    }
+}
+
 async fn register(
     Given(state): Given<State>,
     caller: Caller,
@@ -101,22 +117,22 @@ async fn register(
     let request = ServiceRequest::parse(&body, &caller)?;
     let ServiceRequest { service, id, checks, .. } = &request;
     let mut others = cached_services(&state.catalogue, &caller, id);
-    others.retain(|other| other.instance.service != *service);
+    others.retain(|other| other.instance.service != *service && is_agent_entry(&other.more));
     let (renamed, foreign): (Vec<Program>, Vec<Program>) = others
         .into_iter()
         .partition(|other| request.replaces(&caller, &other.instance.registration, &other.more));
 
-    let further = instance_at(&caller.node, id);
-    let is_further = state
+    let qualified_id = instance_at(&caller.node, id);
+    let has_own_node = state
         .registry
-        .program(service, &further)
+        .program(service, &qualified_id)
         .await?
         .is_some_and(|found| is_at(&found.more, &caller.node, id));
-    let instance = if !is_further && request.write_first(&state, &caller, !foreign.is_empty()).await? {
+    let instance = if !has_own_node && request.write_under_id(&state, &caller, !foreign.is_empty()).await? {
         id
     } else {
-        request.write_further(&state, &caller, &further).await?;
-        &further
+        request.write_on_own_node(&state, &caller, &qualified_id).await?;
+        &qualified_id
     };
     for Program { instance, .. } in &foreign {
         state
@@ -143,7 +159,7 @@ async fn register(
 /// Deregisters an instance, unless another machine has registered its name since it was read.
 async fn remove(state: &State, Program { instance, more, .. }: &Program) -> Result<bool, Refusal> {
     let is_same = |fields: &Map<String, Value>| fields.get(CALLER) == more.get(CALLER);
-    Ok(state.registry.deregister_if(&instance.service, &instance.instance, is_same).await?)
+    state.registry.deregister_if(&instance.service, &instance.instance, is_same).await.map_err(write_refusal)
 }
 
 async fn existing(state: &State, caller: &Caller, id: &str) -> Result<Program, Refusal> {

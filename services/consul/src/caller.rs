@@ -18,6 +18,12 @@ use tokio::sync::OnceCell;
 /// The field beside an instance or a node check that names the machine that registered it. Earlier releases wrote none.
 pub(crate) const CALLER: &str = "Caller";
 
+/// Whether the agent is known to have registered the entry with these fields. `/v1/registry` names instances and checks per
+/// service, so an equal ID there is a coincidence, and no reason to remove the entry.
+pub(crate) fn is_agent_entry(fields: &Map<String, Value>) -> bool {
+    fields.contains_key(CALLER)
+}
+
 /// See the module.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {

@@ -1,7 +1,9 @@
 //! Consul's agent, catalog and health routes with callers on several machines, for which loopback addresses stand.
 
+use client::Client;
 use reqwest::Method;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
+use service_registry::{Check, Finding, Registration, Registry, SPACE, Subject};
 use std::net::Ipv4Addr;
 use tests::{Cluster, PATIENCE, Ports, Shape, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -66,6 +68,7 @@ async fn the_agent_behaves_as_consuls_agents_do() {
     let [local, two, three] = [1, 2, 3].map(|number| Machine::new(number, &address));
     node_checks_affect_only_their_machine(&cluster, &two, &three).await;
     machines_may_use_the_same_id(&two, &three).await;
+    equal_ids_remove_no_entry_of_the_registry(&cluster, &two).await;
     registering_again_keeps_the_status(&local).await;
     any_id_is_accepted(&local).await;
     catalog_checks_are_stored_and_not_run(&local).await;
@@ -119,6 +122,31 @@ async fn machines_may_use_the_same_id(two: &Machine, three: &Machine) {
     three.put("agent/service/deregister/web", Value::Null).await;
     assert_eq!(three.try_put("agent/service/deregister/web", Value::Null).await.0, 404);
     assert_eq!(two.passing("web").await, ["127.0.0.2"]);
+}
+
+async fn equal_ids_remove_no_entry_of_the_registry(cluster: &Cluster, two: &Machine) {
+    let client = Client::connect(cluster.seeds()).await.expect("the node is ready");
+    let registry = Registry::new(client.space(SPACE));
+    let registration: Registration =
+        serde_json::from_value(json!({"address": "127.0.0.2", "port": 80, "ttl_ms": 0})).expect("valid");
+    let owner = registry.clone().with_owner("a").expect("a short name");
+    owner.register("owned", "1", &registration).await.expect("registered");
+    registry.register("plain", "1", &registration).await.expect("registered");
+    let (subject, check) = (Subject::Program("plain", "1"), Check { ttl_ms: Some(1), ..Check::default() });
+    registry.check(subject, "alive", &check, Finding::default(), Map::new()).await.expect("set");
+
+    // The agent looks for equal IDs in its copy of the registry, which has them once it notices a rename.
+    eventually("the old name is gone", || async {
+        for name in ["before", "after"] {
+            two.register(json!({"Name": name, "ID": "1", "Check": {"CheckID": "alive", "TTL": "1h"}})).await;
+        }
+        (two.get("catalog/service/before").await == json!([])).then_some(())
+    })
+    .await;
+    assert_eq!(two.get("agent/services").await["1"]["Service"], "after");
+    assert_eq!(two.try_put("agent/service/register", json!({"Name": "owned", "ID": "1"})).await.0, 409);
+    assert_eq!(registry.instances("owned").await.expect("listed").len(), 1);
+    assert_eq!(two.get("health/checks/plain").await[0]["CheckID"], "alive");
 }
 
 async fn registering_again_keeps_the_status(local: &Machine) {
