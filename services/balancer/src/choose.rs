@@ -64,7 +64,9 @@ impl Chooser {
             Order::Turns(turns) => {
                 // Whose turn it is not gives it to the next one for good, so that nobody gets two.
                 let next = || self.turns.fetch_add(1, Relaxed) % turns.len() as u64;
-                first_free(Box::new(turns.iter().map(|_| turns[usize::try_from(next()).unwrap_or_default()])))
+                let taken = turns.iter().map(|_| turns[usize::try_from(next()).unwrap_or_default()]);
+                // Concurrent requests can take every turn of the free members, so the plain order follows.
+                first_free(Box::new(taken.chain(turns.iter().copied())))
             }
             Order::Ring(points) => {
                 let from = points.partition_point(|(point, _)| *point < key);
@@ -199,6 +201,18 @@ mod tests {
         }
         let equal = counts(Choice::TwoChoices, &[1, 1, 1, 1], |_| true);
         assert!(equal.iter().all(|count| *count > 500), "{equal:?}");
+    }
+
+    /// Round-robin finds the only free member even if concurrent requests take each of its turns.
+    #[test]
+    fn concurrent_requests_hide_no_free_member() {
+        let members = members(&[1, 1]);
+        let chooser = Chooser::new(Choice::RoundRobin, &members);
+        let is_free = |member| {
+            assert!(chooser.choose(&members, 0, |_| true).is_some());
+            member == 1
+        };
+        assert_eq!(chooser.choose(&members, 0, is_free), Some(1));
     }
 
     /// Who has less to do for its weight gets what comes next.
