@@ -1,10 +1,9 @@
 //! One program that requests are sent to: what it has to do, how it fares, and connections that wait for the next request.
 
 use crate::config::Pool;
+use crate::http2_pool::Http2Pool;
 use crate::proxy::announcement;
 use crate::symptom::Symptom;
-use bytes::Bytes;
-use h2::client::SendRequest;
 use rustix::io::Errno;
 use service_host::ConnectionKind;
 use service_http1::Wire;
@@ -41,8 +40,7 @@ pub(crate) struct Backend {
     /// The same, where it is no name.
     place: Option<SocketAddr>,
     idle: Mutex<Vec<(Http1Connection, Instant)>>,
-    /// The connection that carries all HTTP/2 requests.
-    http2: Mutex<Option<SendRequest<Bytes>>>,
+    http2: Mutex<Http2Pool>,
     /// Requests and connections that it has at present.
     at_work: AtomicU32,
     /// Whether its last check was good; where none is made, it is.
@@ -176,7 +174,7 @@ impl Backend {
         tracing::warn!(backend = self.address, "program fails again and again: it rests for {rest:?}");
     }
 
-    pub(crate) fn http2(&self) -> MutexGuard<'_, Option<SendRequest<Bytes>>> {
+    pub(crate) fn http2(&self) -> MutexGuard<'_, Http2Pool> {
         lock(&self.http2)
     }
 

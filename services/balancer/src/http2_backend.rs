@@ -1,4 +1,4 @@
-//! Sends a request to a backend by HTTP/2. All requests of a node share one connection to each backend.
+//! Sends a request to a backend by HTTP/2.
 
 use crate::backend::Backend;
 use crate::body::{Responder, Source, malformed};
@@ -6,6 +6,7 @@ use crate::download::{Download, in_both_directions};
 use crate::exchange::Exchange;
 use crate::http2_body::{Http2Sink, Http2Source};
 use crate::http2_head::{self, HEADER_LIST_BYTES_MAX};
+use crate::http2_pool::Http2Connection;
 use crate::plan::Trouble;
 use axum::http::Request;
 use bytes::Bytes;
@@ -15,28 +16,33 @@ use std::future::poll_fn;
 use std::io;
 use tokio::net::TcpStream;
 
-/// How many bytes of one response, and of all responses on a connection, may wait for their clients.
-const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 5 << 20;
+/// How many bytes of one response may wait for its client.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+
+/// Far more than a stream's window, or a few clients that do not read would stall every response on the connection.
+const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
+
+/// How much memory the bookkeeping of small queued frames may take on a connection. The default would grow with its window.
+const FRAME_OVERHEAD_BYTES_MAX: usize = 16 << 20;
 
 /// How many streams are opened before the backend has stated its own limit.
 const INITIAL_STREAMS_MAX: usize = 100;
 
-/// Sends the request on the shared connection, or on a new one if that takes no more. Returns the status.
+/// Sends the request on a shared connection, or on a new one if none takes more. Returns the status.
 pub(crate) async fn send<S: Source, R: Responder>(
     exchange: &mut Exchange<'_, S, R>,
     backend: &Backend,
 ) -> Result<u16, Trouble> {
-    let mut shared = backend.http2().clone();
+    let mut shared = backend.http2().with_room();
     loop {
         let request =
             http2_head::backend_request(exchange.plan, &backend.address).map_err(Trouble::Caller)?;
         let is_reused = shared.is_some();
-        let sender = match shared.take() {
-            Some(sender) => sender,
+        let connection = match shared.take() {
+            Some(connection) => connection,
             None => handshake(exchange.connect(backend).await?, backend).await?,
         };
-        match attempt(exchange, sender, request).await {
+        match attempt(exchange, SendRequest::clone(&connection), request).await {
             // A backend that retires a connection has not failed.
             Err(Trouble::Program { delivery, .. }) if is_reused && exchange.may_resend(delivery) => {}
             ended => return ended,
@@ -44,11 +50,12 @@ pub(crate) async fn send<S: Source, R: Responder>(
     }
 }
 
-async fn handshake(stream: TcpStream, backend: &Backend) -> Result<SendRequest<Bytes>, Trouble> {
+async fn handshake(stream: TcpStream, backend: &Backend) -> Result<Http2Connection, Trouble> {
     let handshake = Builder::new()
         .enable_push(false)
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .data_frame_budget(FRAME_OVERHEAD_BYTES_MAX)
         .initial_max_send_streams(INITIAL_STREAMS_MAX)
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .handshake(stream);
@@ -60,7 +67,8 @@ async fn handshake(stream: TcpStream, backend: &Backend) -> Result<SendRequest<B
             tracing::debug!(backend = address, %error, "an HTTP/2 connection to a backend broke");
         }
     });
-    *backend.http2() = Some(sender.clone());
+    let sender = Http2Connection::new(sender);
+    backend.http2().share(&sender);
     Ok(sender)
 }
 

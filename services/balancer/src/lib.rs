@@ -33,6 +33,7 @@ mod http2_backend;
 mod http2_body;
 mod http2_client;
 mod http2_head;
+mod http2_pool;
 mod limit;
 mod moving;
 mod page;

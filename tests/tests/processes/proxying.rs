@@ -2,6 +2,7 @@
 
 mod bodies;
 mod conformance;
+mod multiplexing;
 mod peers;
 mod retries;
 mod settings;
