@@ -10,12 +10,15 @@ use crate::plan::{Delivery, Plan, Trouble};
 use service_http1::{Body, Framing, Response, Wire};
 use std::io;
 use std::time::Duration;
-use tokio::io::Interest;
+use tokio::io::{AsyncReadExt, Interest};
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::time::timeout;
 
 /// How long after a backend's FIN its reset may arrive, if the request crossed the FIN. That takes at most one round trip.
 const RESET_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// How long after its connections a stopping backend may close its listener.
+const STOP_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Sends the request on an idle connection, or else on a new one. Returns the status, and the connection after a 101.
 pub(crate) async fn send<S: Source, R: Responder>(
@@ -45,8 +48,28 @@ pub(crate) async fn send<S: Source, R: Responder>(
             }
             // A backend that closes an idle connection has not failed.
             Err(Trouble::Program { delivery, .. }) if is_reused && exchange.may_resend(delivery) => {}
+            Err(Trouble::Program { why, delivery: Delivery::Discarded }) => {
+                // Boxed, or its state would enlarge the task of every connection.
+                return Err(match Box::pin(has_stopped(exchange, backend)).await? {
+                    true => Trouble::Program { why, delivery: Delivery::Discarded },
+                    false => Trouble::delivered(why),
+                });
+            }
             Err(trouble) => return Err(trouble),
         }
+    }
+}
+
+/// Whether `backend` refuses or drops a connection on which no request is sent. A backend that stops resets the connections in
+/// its accept queue, unread. One that still serves has reset a new connection on purpose, and may have read the request.
+async fn has_stopped<S: Source, R: Responder>(
+    exchange: &mut Exchange<'_, S, R>,
+    backend: &Backend,
+) -> Result<bool, Trouble> {
+    match exchange.connect(backend).await {
+        Ok(mut probe) => Ok(matches!(timeout(STOP_TIMEOUT, probe.read(&mut [0])).await, Ok(Ok(0) | Err(_)))),
+        Err(Trouble::Program { why, .. }) => Ok(why.kind() != io::ErrorKind::QuotaExceeded),
+        Err(cancelled) => Err(cancelled),
     }
 }
 

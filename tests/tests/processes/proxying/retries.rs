@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use tests::eventually;
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 
 const HEAD_END: &str = "\r\n\r\n";
 
@@ -60,7 +60,7 @@ fn pool(addresses: &[&String]) -> Value {
 }
 
 /// A request that a backend has read is never sent again, whatever its method and its client's protocol: a timeout gives 504 and
-/// a broken response 502. Only a safe request survives a reset, and only a request that did not start goes elsewhere.
+/// a broken response 502. Only a request that did not start goes elsewhere.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_requests_that_did_not_start_are_retried() {
     let front = Front::start().await;
@@ -93,15 +93,15 @@ async fn only_requests_that_did_not_start_are_retried() {
         let expected = if *fault == Fault::Hang { 504 } else { 502 };
         assert_eq!(status(front, *by_http2, (method, host, "")).await, expected, "{host}");
         eventually("a backend reads the request", async || (started.load(SeqCst) > 0).then_some(())).await;
-        let attempts = if (*fault, *method) == (Fault::Reset, "GET") { 2 } else { 1 };
         let counted = front.status().await["pools"][host].clone();
         let failures =
             counted.as_array().expect("a list").iter().filter_map(|backend| backend["failures"].as_u64());
-        assert_eq!((started.load(SeqCst) as u64, failures.sum()), (attempts, attempts), "{host}");
+        assert_eq!((started.load(SeqCst), failures.sum::<u64>()), (1, 1), "{host}");
     }))
     .await;
     unsent_requests_go_elsewhere(front).await;
     an_unread_request_survives_a_closed_connection(front).await;
+    an_unread_request_survives_a_stopping_backend(front).await;
     declined_streams_are_sent_again(front).await;
 }
 
@@ -155,6 +155,34 @@ async fn an_unread_request_survives_a_closed_connection(front: &Front) {
         let mut stream = front.send(&request.repeat(2)).await;
         for _request in 0..2 {
             assert!(expect(&mut stream, "\r\n\r\nok").await.starts_with("HTTP/1.1 200"));
+        }
+    };
+    tokio::join!(backend, client);
+}
+
+/// A backend stops with a request unread on a new connection: a GET reaches another backend.
+async fn an_unread_request_survives_a_stopping_backend(front: &Front) {
+    let healthy = Backend::start(async |mut stream| {
+        while read_until(&mut stream, HEAD_END).await.is_some() {
+            write(&mut stream, OK).await;
+        }
+    })
+    .await;
+    // This socket keeps the port after the listener has closed.
+    let (socket, address) = refusing();
+    socket.set_reuseaddr(true).expect("the option exists");
+    let listener = TcpListener::bind(&address).await.expect("the port can be shared");
+    front
+        .configure(routed(Map::from_iter([("stopping".to_owned(), pool(&[&address, &healthy.address]))])))
+        .await;
+    let backend = async {
+        let stream = in_time(listener.accept()).await.expect("a connection").0;
+        assert_eq!(in_time(stream.peek(&mut [0])).await.expect("the request arrives"), 1);
+        drop(listener);
+    };
+    let client = async {
+        for _backend in 0..2 {
+            assert_eq!(status(front, false, ("GET", "stopping", "")).await, 200);
         }
     };
     tokio::join!(backend, client);
