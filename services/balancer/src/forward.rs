@@ -34,7 +34,7 @@ pub(crate) async fn forward(
     responder: &mut impl Responder,
     timer: Pin<&mut Sleep>,
 ) -> io::Result<ForwardOutcome> {
-    let (began, moving) = (Instant::now(), &Moving::default());
+    let (log, moving) = (plan.line.as_ref().map(|line| (line, Instant::now())), &Moving::default());
     if plan.expects_leave {
         let (headers, framing) = (&[][..], Framing::Empty);
         responder.stage(&Response {
@@ -54,7 +54,7 @@ pub(crate) async fn forward(
         }
         Err(error) => client_failure(error)?,
     };
-    if let Some(line) = &plan.line {
+    if let Some((line, began)) = log {
         let status = match &outcome {
             ForwardOutcome::Answered(status) | ForwardOutcome::Refused(status, _) => *status,
             ForwardOutcome::Upgraded(..) => 101,

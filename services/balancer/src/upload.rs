@@ -15,8 +15,8 @@ const REPLAY_BYTES_MAX: usize = 64 << 10;
 /// See the module.
 pub(crate) struct Upload<S> {
     source: S,
-    /// All data read so far; `None` once that is too much.
-    replay: Option<Vec<u8>>,
+    /// All data read so far, as the first part and a copy of the later ones; `None` once that is too much.
+    replay: Option<(Bytes, Vec<u8>)>,
     /// Whether the client has sent the whole body.
     is_read: bool,
     trailers: Option<HeaderMap>,
@@ -28,7 +28,7 @@ impl<S: Source> Upload<S> {
     /// Takes what has arrived of the body. Fails if that is malformed, before any backend sees the request.
     pub(crate) fn new(mut source: S) -> io::Result<Self> {
         let BodyPart { data, is_last, trailers } = source.buffered()?;
-        Ok(Self { source, replay: Some(data.to_vec()), is_read: is_last, trailers, is_sent: false })
+        Ok(Self { source, replay: Some((data, Vec::new())), is_read: is_last, trailers, is_sent: false })
     }
 
     /// Whether the body can be sent from its start.
@@ -38,14 +38,16 @@ impl<S: Source> Upload<S> {
 
     /// Whether the request is complete without data or trailers.
     pub(crate) fn is_empty(&self) -> bool {
-        self.is_read && self.trailers.is_none() && self.replay.as_ref().is_some_and(Vec::is_empty)
+        self.is_read
+            && self.trailers.is_none()
+            && self.replay.as_ref().is_some_and(|(first, rest)| first.is_empty() && rest.is_empty())
     }
 
     /// Sends the body from its start. An error is the client's. If the backend takes no more, the upload just ends: the
     /// backend may have answered early, and reading its response tells.
     pub(crate) async fn run(&mut self, sink: &mut impl Sink, moving: &Moving) -> io::Result<()> {
-        let data =
-            Bytes::from(self.replay.clone().expect("a request is retried only while its body is kept"));
+        let (first, rest) = self.replay.as_ref().expect("a request is retried only while its body is kept");
+        let data = if rest.is_empty() { first.clone() } else { [&first[..], &rest[..]].concat().into() };
         let mut part = BodyPart { data, is_last: self.is_read, trailers: self.trailers.clone() };
         self.is_sent = false;
         loop {
@@ -67,9 +69,9 @@ impl<S: Source> Upload<S> {
 
     fn keep(&mut self, part: &BodyPart) {
         (self.is_read, self.trailers) = (part.is_last, part.trailers.clone());
-        self.replay.take_if(|replay| replay.len() + part.data.len() > REPLAY_BYTES_MAX);
-        if let Some(replay) = &mut self.replay {
-            replay.extend_from_slice(&part.data);
+        self.replay.take_if(|(first, rest)| first.len() + rest.len() + part.data.len() > REPLAY_BYTES_MAX);
+        if let Some((_, rest)) = &mut self.replay {
+            rest.extend_from_slice(&part.data);
         }
     }
 }

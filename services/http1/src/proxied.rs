@@ -8,6 +8,10 @@
 use crate::head::{
     HEAD_BYTES_MAX, HEADERS_MAX, Header, Refusal, Request, Response, Rules, Said, bad, is_authority, name_of,
 };
+use memchr::{memchr, memchr3};
+
+/// Room for the headers of a usual head, so that their list is allocated once.
+const USUAL_HEADERS: usize = 24;
 
 const NOT_HTTP: Refusal = bad("this is not HTTP");
 
@@ -77,7 +81,7 @@ impl<'b> Lines<'b> {
     /// The next line without its end; `None` if it is incomplete.
     fn next(&mut self) -> Result<Option<&'b [u8]>, Refusal> {
         let rest = &self.bytes[self.end..];
-        let length = rest.iter().position(|byte| matches!(byte, b'\r' | b'\n' | 0)).unwrap_or(rest.len());
+        let length = memchr3(b'\r', b'\n', 0, rest).unwrap_or(rest.len());
         self.end += match rest[length..] {
             [b'\r', b'\n', ..] => length + 2,
             [b'\n', ..] => length + 1,
@@ -101,6 +105,7 @@ impl<'b> Lines<'b> {
     /// Reads the header section into `headers`, and returns whether it is complete.
     fn headers(&mut self, headers: &mut Vec<Header<'b>>) -> Result<bool, Refusal> {
         headers.clear();
+        headers.reserve(USUAL_HEADERS);
         while let Some(line) = self.next()? {
             if line.is_empty() {
                 return Ok(true);
@@ -115,7 +120,7 @@ impl<'b> Lines<'b> {
 }
 
 fn header(line: &[u8]) -> Option<Header<'_>> {
-    let colon = line.iter().position(|byte| *byte == b':')?;
+    let colon = memchr(b':', line)?;
     let mut value = &line[colon + 1..];
     while let [b' ' | b'\t', rest @ ..] | [rest @ .., b' ' | b'\t'] = value {
         value = rest;
