@@ -58,6 +58,7 @@ pub(crate) use keys::holds;
 pub(crate) use leases::{attached_in, attached_to};
 pub use lifecycle::Garbage;
 pub(crate) use piece::check as check_piece;
+pub(crate) use records::{BULK_ID_BITS, BULK_PREPARE_MS};
 pub use scan::ScanRange;
 pub use shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused, ShardCopyStep};
 pub use transactions::Errand;

@@ -30,6 +30,13 @@ pub(super) const SEQUENCE: u8 = b's';
 /// How long a coordinator is given to finish a transaction before the leaders of its shards do. No part of the format.
 const LEFT_ALONE_MS: u64 = 1_000;
 
+/// How much longer the coordinator of a bulk transaction has to prepare it: its parts go through the log one after the other.
+pub(crate) const BULK_PREPARE_MS: u64 = 5_000;
+
+/// The bits that are set in the id of such a transaction. No part of the format either: a leader that does not know them calls the
+/// transaction off sooner, and its coordinator retries.
+pub(crate) const BULK_ID_BITS: u128 = u128::MAX << 96;
+
 /// What the deciding shard remembers of a transaction.
 #[derive(Debug, Encode, Decode)]
 pub(super) struct Decision {
@@ -157,8 +164,9 @@ pub(super) fn timed(key: &[u8], record: &[u8]) -> Option<(u64, Timed)> {
     let lease = || number_in(rest).map(LeaseId);
     Some(match *kind {
         PREPARED => {
-            let since_ms = number_in(record)?;
-            (since_ms.saturating_add(LEFT_ALONE_MS), Timed::Open(Open::Prepared(transaction_of(key)?)))
+            let (since_ms, transaction) = (number_in(record)?, transaction_of(key)?);
+            let extra_ms = if transaction.0 & BULK_ID_BITS == BULK_ID_BITS { BULK_PREPARE_MS } else { 0 };
+            (since_ms.saturating_add(LEFT_ALONE_MS + extra_ms), Timed::Open(Open::Prepared(transaction)))
         }
         DECIDED => match proto::decode(record).ok()? {
             Decision { since_ms, committed: true, .. } => {

@@ -8,7 +8,7 @@ use super::backoff::Backoff;
 use super::numbers::Numbers;
 use super::plan::{Change, Key, Plan, changes};
 use super::{Shards, draw, standing};
-use crate::machine::{SpaceUsage, holds};
+use crate::machine::{BULK_ID_BITS, BULK_PREPARE_MS, SpaceUsage, holds};
 use crate::moves::failpoint::{Failpoint, reach};
 use crate::refusal::within;
 use crate::routing::settlement::settle_in;
@@ -33,7 +33,7 @@ use tokio::time::Instant;
 const PREPARE_TIME: Duration = Duration::from_secs(1);
 
 /// The same where the parts together exceed one log entry.
-const BULK_PREPARE_TIME: Duration = Duration::from_secs(5);
+const BULK_PREPARE_TIME: Duration = Duration::from_millis(BULK_PREPARE_MS);
 
 /// After so many vain attempts a transaction that only reads holds its keys while it does.
 const ATTEMPTS_FREE: u32 = 3;
@@ -384,10 +384,11 @@ impl Run {
         }
         let decided = decider.and_then(|shard| parts.remove_entry(&shard)).or_else(|| parts.pop_last());
         let (decider, last) = decided.expect("a plan changes something");
-        let (transaction, others) = (draw(), parts.keys().copied().collect::<Vec<ShardId>>());
+        let others: Vec<ShardId> = parts.keys().copied().collect();
         // A bulk transaction that is too large for one log entry prepares each shard in an entry of its own.
         let fits_one_entry =
             self.class == SizeClass::Ordinary || plan.encoded_bytes() <= shards.router.limits.batch_bytes_max;
+        let transaction = if fits_one_entry { draw() } else { TransactionId(draw().0 | BULK_ID_BITS) };
         if !others.is_empty()
             && fits_one_entry
             && shards.are_together(others.iter().copied().chain([decider]))

@@ -1,7 +1,7 @@
 //! Transactions in one shard: a part is carried out whole or not at all, its keys are held until the shard hears, and none of it
 //! is forgotten on the way to another replica or group.
 
-use super::super::Errand;
+use super::super::{BULK_ID_BITS, BULK_PREPARE_MS, Errand};
 use super::*;
 use proto::{Effect, Guard, Part, Standing, Stay, Step, Tally, Word};
 use std::collections::BTreeSet;
@@ -62,6 +62,15 @@ impl Rig {
         assert_eq!(errands(self.time_ms).count(), 0, "it is the coordinator's for a while");
         errands(self.time_ms + 1_000).collect()
     }
+}
+
+/// The leader does not call off a bulk transaction while its coordinator may still be preparing other shards.
+#[test]
+fn a_bulk_transaction_has_time_to_prepare() {
+    let mut rig = Rig::new();
+    rig.prepare(TransactionId(ID.0 | BULK_ID_BITS), part(&[], &[set(b"a", b"1")])).unwrap();
+    let errands_after = |ms| rig.machine.errands(rig.time_ms + ms, 9, 0.0).len();
+    assert_eq!((errands_after(BULK_PREPARE_MS), errands_after(BULK_PREPARE_MS + 1_000)), (0, 1));
 }
 
 /// All of a part takes effect where all its guards hold, and nothing otherwise. Each change has its event.
