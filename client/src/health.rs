@@ -1,8 +1,8 @@
 //! The failure detector: finds the node that hangs, so that requests leave it and later ones avoid it.
 //!
 //! A request that waits without a sign of life has its node probed. The node counts as *silent* only if it ignores the probe
-//! while another node answers one: a slow request, a loaded cluster and a paused client therefore silence no node. A silent
-//! node is avoided until a probe finds it ready.
+//! while another node answers one: a slow request, a loaded cluster and a paused client therefore silence no node. Only a
+//! request whose deadline is too short for that verdict marks its node at once. A silent node is avoided until a probe finds it ready.
 //!
 //! ```text
 //!   request ── no sign of life ──▶ probe ── 1 step ──▶ probe other nodes ── 2 steps ──▶ silent

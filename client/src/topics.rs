@@ -312,6 +312,11 @@ impl Subscription {
             if let Some(end) = self.arrived.windows(2).position(|two| two == b"\n\n") {
                 let event = self.arrived.split_to(end + 2);
                 let lines = event[..].split(|byte| *byte == b'\n');
+                // The first event has an id, too, so a stream that breaks before any message resumes without a gap.
+                let id = lines.clone().find_map(|line| str::from_utf8(line.strip_prefix(b"id:")?).ok());
+                if let (Some(Ok(id)), None) = (id.map(|id| id.trim().parse::<u64>()), &self.group) {
+                    self.from = Some(id.saturating_add(1));
+                }
                 let data: Vec<&[u8]> = lines.filter_map(|line| line.strip_prefix(b"data:")).collect();
                 // What has no data says that the node is there.
                 if data.is_empty() {

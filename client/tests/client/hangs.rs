@@ -121,7 +121,7 @@ impl Transport for Nodes {
                 pending::<()>().await;
             }
             let message = self.has_news.load(Ordering::Relaxed).then_some("data: {\"topic\":\"a\"}\n\n");
-            let events = ["data: {}\n\n"].into_iter().chain(message).map(|event| Ok(Bytes::from(event)));
+            let events = ["data: {}\nid: 7\n\n"].into_iter().chain(message).map(|event| Ok(Bytes::from(event)));
             Ok((200, stream::iter(events).chain(stream::pending()).boxed()))
         })
     }
@@ -231,6 +231,7 @@ async fn a_subscription_leaves_a_frozen_node() {
     nodes.network.state().hung.insert(1);
     nodes.has_news.store(true, Ordering::Relaxed);
     timeout(DELAY_MAX, subscription.next()).await.expect("another node serves it").unwrap();
+    assert_eq!(nodes.asked("/v1/pubsub/events?topic=a&from=8").len(), 1, "it resumes where it began");
     let (client, nodes) = Nodes::connect(true, 1).await;
     nodes.network.state().hung.insert(1);
     timeout(DELAY_MAX, client.subscribe("a").begin()).await.expect("another node serves it").unwrap();
