@@ -121,7 +121,8 @@ impl Transport for Nodes {
                 pending::<()>().await;
             }
             let message = self.has_news.load(Ordering::Relaxed).then_some("data: {\"topic\":\"a\"}\n\n");
-            let events = ["data: {}\nid: 7\n\n"].into_iter().chain(message).map(|event| Ok(Bytes::from(event)));
+            let events =
+                ["data: {}\nid: 7\n\n"].into_iter().chain(message).map(|event| Ok(Bytes::from(event)));
             Ok((200, stream::iter(events).chain(stream::pending()).boxed()))
         })
     }

@@ -81,7 +81,12 @@ async fn stale_reads_wait_for_recovery() {
     fleet.start_node(2).await;
     for _ in 0..20 {
         let answer = fleet.door(2).get("/v1/kv/k?consistency=stale&timeout=20").await;
-        assert_eq!(answer.said(), (503, "unavailable".into(), "none".into()));
+        // The node forwards the read: to the leader that it remembers, which is down, or it remembers none.
+        let (status, code, outcome) = answer.said();
+        assert!(
+            matches!((status, &*code, &*outcome), (503, "unavailable" | "no_leader", "none")),
+            "{answer:?}"
+        );
     }
     let ready = fleet.door(2).get("/readyz").await;
     assert_eq!(ready.status, 503, "{ready:?}");

@@ -19,8 +19,8 @@ mod collections;
 #[cfg(test)]
 mod cost_tests;
 mod deadline;
-mod dispatch;
 mod departure;
+mod dispatch;
 mod door;
 mod engine;
 mod groups;
@@ -105,7 +105,12 @@ impl Service for Redis {
         let door =
             Door::tcp("redis", Right::Write, move |_, connection| door::serve(node.clone(), connection))
                 .asking_itself();
-        Parts::new().routes(client_command::routes()).door(door).task(writes).task(sweep::task(keys::DATABASES)).page(Page::new("Redis", page))
+        Parts::new()
+            .routes(client_command::routes())
+            .door(door)
+            .task(writes)
+            .task(sweep::task(keys::DATABASES))
+            .page(Page::new("Redis", page))
     }
 }
 
