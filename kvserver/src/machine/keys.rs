@@ -94,10 +94,13 @@ impl Keys {
     /// # Errors
     /// Why it was not removed.
     pub(super) fn delete(&mut self, key: &[u8], expect: Expect) -> Result<(), Kept> {
-        let at = |entry: &Entry| (entry.version, entry.modified);
-        let (current, modified) = self.get(key).map_or((Version(0), Revision(0)), at);
-        if !holds(expect, current, modified) {
-            return Err(Kept::Mismatch(current));
+        // The search is most of a delete's cost, and without a condition one is enough.
+        if expect != Expect::Any {
+            let at = |entry: &Entry| (entry.version, entry.modified);
+            let (current, modified) = self.get(key).map_or((Version(0), Revision(0)), at);
+            if !holds(expect, current, modified) {
+                return Err(Kept::Mismatch(current));
+            }
         }
         if self.remove(key) { Ok(()) } else { Err(Kept::Absent) }
     }
