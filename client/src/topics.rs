@@ -224,9 +224,6 @@ impl Subscription {
                         (None, Some(b64)) => STANDARD.decode(b64).map_err(senseless)?.into(),
                         (None, None) => Bytes::new(),
                     };
-                    if let (Some(number), None) = (number, &self.group) {
-                        self.from = Some(number + 1);
-                    }
                     let lost = std::mem::take(&mut self.lost);
                     return Ok(Delivery::Message(Message { topic, payload, reply, number, lost }));
                 }
@@ -312,7 +309,7 @@ impl Subscription {
             if let Some(end) = self.arrived.windows(2).position(|two| two == b"\n\n") {
                 let event = self.arrived.split_to(end + 2);
                 let lines = event[..].split(|byte| *byte == b'\n');
-                // The first event has an id, too, so a stream that breaks before any message resumes without a gap.
+                // A message's id is its number. The first event has one too, so a stream that breaks before any message resumes without a gap.
                 let id = lines.clone().find_map(|line| str::from_utf8(line.strip_prefix(b"id:")?).ok());
                 if let (Some(Ok(id)), None) = (id.map(|id| id.trim().parse::<u64>()), &self.group) {
                     self.from = Some(id.saturating_add(1));
