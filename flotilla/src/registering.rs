@@ -174,42 +174,42 @@ async fn serve(
 ) -> Result<ExitCode, Unfinished> {
     let signal = tokio::select! {
         event = next_event(program, signals) => match event {
-            Event::Exited(code) => {
+            ProgramEvent::Exited(code) => {
                 place.leave().await;
                 return code;
             }
-            Event::Shutdown(signal) => signal,
+            ProgramEvent::Shutdown(signal) => signal,
         },
         refused = place.keep() => return Err(refused.into()),
     };
     place.leave().await;
     // A second request ends the wait early.
-    if let Ok(Event::Exited(code)) = timeout(place.drain, next_event(program, signals)).await {
+    if let Ok(ProgramEvent::Exited(code)) = timeout(place.drain, next_event(program, signals)).await {
         return code;
     }
     program.forward(signal);
     loop {
         match next_event(program, signals).await {
-            Event::Exited(code) => return code,
-            Event::Shutdown(signal) => program.forward(signal),
+            ProgramEvent::Exited(code) => return code,
+            ProgramEvent::Shutdown(signal) => program.forward(signal),
         }
     }
 }
 
 /// What changes a program's registration.
-enum Event {
+enum ProgramEvent {
     Exited(Result<ExitCode, Unfinished>),
     /// A signal that asks the program to exit, and was not forwarded yet.
     Shutdown(Signal),
 }
 
 /// Waits for the next event, and forwards all other signals meanwhile.
-async fn next_event(program: &mut Program, signals: &mut ForwardedSignals) -> Event {
+async fn next_event(program: &mut Program, signals: &mut ForwardedSignals) -> ProgramEvent {
     loop {
         tokio::select! {
-            status = program.ended() => return Event::Exited(status.map(code_of)),
+            status = program.ended() => return ProgramEvent::Exited(status.map(code_of)),
             signal = signals.recv() => match is_shutdown_request(signal) {
-                true => return Event::Shutdown(signal),
+                true => return ProgramEvent::Shutdown(signal),
                 false => program.forward(signal),
             },
         }

@@ -40,7 +40,7 @@ impl Script {
         let mut command = Command::new("sh");
         command.args(["-c", &self.0]).process_group(0).kill_on_drop(true);
         let shell = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        let (_awaited, mut group) = (AwaitedChild::new(&shell), GroupGuard(pid_of(&shell)));
+        let (_awaited, mut group) = (AwaitedChild::new(&shell), ProcessGroupGuard(pid_of(&shell)));
         let output = shell.wait_with_output().await?;
         group.0 = None;
         Ok(output)
@@ -48,9 +48,9 @@ impl Script {
 }
 
 /// Kills the process group of a script that did not finish: a command that hangs would otherwise pile up, one for each check.
-struct GroupGuard(Option<Pid>);
+struct ProcessGroupGuard(Option<Pid>);
 
-impl Drop for GroupGuard {
+impl Drop for ProcessGroupGuard {
     fn drop(&mut self) {
         if let Some(Err(error)) = self.0.map(|group| kill_process_group(group, Signal::KILL)) {
             tracing::debug!(%error, "the check's processes had exited already");

@@ -1,6 +1,6 @@
 //! What all connections of a node share: the table, which follows the configuration and the registry.
 
-use crate::document::Document;
+use crate::document::ConfigDocument;
 use crate::limit::Budget;
 use crate::store::{CONFIG, Kept};
 use crate::table::Table;
@@ -126,7 +126,7 @@ impl Kept {
         if record.key != CONFIG.as_bytes() {
             return None;
         }
-        let read = Document::read(&record.value);
+        let read = ConfigDocument::read(&record.value);
         let config =
             read.inspect_err(|why| tracing::error!(why, "the balancer's configuration cannot be read"));
         Some(Self { revision: record.version.0, config: Arc::new(config.ok()?) })

@@ -1,7 +1,7 @@
 //! `flotilla balancer`. Changes go through the service's routes and never to its keys, so the command needs the routes' permission
 //! and leaves their audit entry.
 
-use crate::document::Document;
+use crate::document::ConfigDocument;
 use crate::store::Revisions;
 use client::Client;
 use reqwest::Method;
@@ -27,7 +27,7 @@ pub(crate) async fn run(client: Client, words: Vec<String>) -> Result<String, Fa
         [] => return show(&client).await,
         ["set", file] => {
             let json = std::fs::read(file).map_err(|error| format!("cannot read {file}: {error}"))?;
-            Document::read(&json)?;
+            ConfigDocument::read(&json)?;
             (change(&client, Method::PUT, PATH, json).await?, file)
         }
         ["back", revision] => {

@@ -14,7 +14,7 @@ pub(crate) const FORMAT: u64 = 2;
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Document {
+pub(crate) struct ConfigDocument {
     /// Has the path of each check, and the single addresses of `trusts`.
     pub(crate) config: Config,
     pub(crate) trusts: Vec<TrustedRange>,
@@ -24,13 +24,13 @@ pub(crate) struct Document {
     pub(crate) format_2_field: Option<String>,
 }
 
-impl Document {
+impl ConfigDocument {
     /// Parses and validates `json`. The error begins with the path of the field that is wrong.
     pub(crate) fn read(json: &[u8]) -> Result<Self, String> {
         let mut parser = serde_json::Deserializer::from_slice(json);
         let fields = serde_path_to_error::deserialize(&mut parser).map_err(|error| error.to_string())?;
         parser.end().map_err(|error| error.to_string())?;
-        let DocumentFields { routes, pools, ports, trusts } = fields;
+        let ConfigFields { routes, pools, ports, trusts } = fields;
         let range = trusts.iter().position(|range| range.single.is_none());
         let mut format_2_field = range.map(|index| format!("trusts[{index}]"));
         let singles = trusts.iter().filter_map(|range| range.single).collect();
@@ -59,7 +59,7 @@ impl Config {
     /// The field, and what it must be. A range in `trusts` and an object in `check` are errors here, because this struct would lose
     /// them; [`Revisions::set`](crate::Revisions::set) accepts both.
     pub fn read(json: &[u8]) -> Result<Self, String> {
-        let Document { config, format_2_field, .. } = Document::read(json)?;
+        let ConfigDocument { config, format_2_field, .. } = ConfigDocument::read(json)?;
         format_2_field
             .map_or(Ok(config), |field| Err(format!("{field}: the struct Config cannot hold this setting")))
     }
@@ -67,7 +67,7 @@ impl Config {
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default, expecting = "an object")]
-struct DocumentFields {
+struct ConfigFields {
     routes: Vec<Route>,
     pools: BTreeMap<String, PoolFields>,
     ports: BTreeMap<String, String>,
@@ -163,7 +163,7 @@ mod tests {
             (json!({"pools": {"p": {"backends": {"a:1": 1}, "check": check}}}), "pools.p.check"),
         ] {
             let json = json.to_string().into_bytes();
-            assert_eq!(Document::read(&json).unwrap().format_2_field.as_deref(), Some(field));
+            assert_eq!(ConfigDocument::read(&json).unwrap().format_2_field.as_deref(), Some(field));
             assert!(Config::read(&json).unwrap_err().starts_with(field));
         }
     }
@@ -202,7 +202,7 @@ mod tests {
             (header("Content-Length", "1"), "pools.p.check.headers.Content-Length: "),
             (header("Host", "b"), "pools.p.check.headers.Host: "),
         ] {
-            let why = Document::read(json.to_string().as_bytes()).unwrap_err();
+            let why = ConfigDocument::read(json.to_string().as_bytes()).unwrap_err();
             assert!(why.starts_with(start), "{json}: {why}");
         }
     }

@@ -5,7 +5,7 @@ use crate::body::{Responder, Source};
 use crate::caller::Caller;
 use crate::download::Download;
 use crate::moving::Moving;
-use crate::plan::{Delivery, Plan, Trouble};
+use crate::plan::{Plan, RequestDelivery, Trouble};
 use crate::upload::Upload;
 use tokio::net::TcpStream;
 
@@ -26,8 +26,8 @@ impl<S: Source, R: Responder> Exchange<'_, S, R> {
     }
 
     /// Whether the request may be sent again after a failure with this `delivery`.
-    pub(crate) fn may_resend(&self, delivery: Delivery) -> bool {
-        delivery != Delivery::MayHaveStarted
+    pub(crate) fn may_resend(&self, delivery: RequestDelivery) -> bool {
+        delivery != RequestDelivery::MayHaveStarted
             && self.upload.is_replayable()
             && self.download.interim_responses == 0
             && !self.download.has_started

@@ -7,7 +7,7 @@ use crate::caller::Caller;
 use crate::download::Download;
 use crate::exchange::Exchange;
 use crate::moving::Moving;
-use crate::plan::{Delivery, Plan, Trouble};
+use crate::plan::{Plan, RequestDelivery, Trouble};
 use crate::tries::Tries;
 use crate::upload::Upload;
 use crate::{http1_backend, http2_backend};
@@ -118,7 +118,7 @@ async fn try_backends<S: Source, R: Responder>(
             Err(Trouble::Caller(why)) => return client_failure(why),
             Err(Trouble::Program { why, delivery }) => {
                 let delivery =
-                    if exchange.may_resend(delivery) { delivery } else { Delivery::MayHaveStarted };
+                    if exchange.may_resend(delivery) { delivery } else { RequestDelivery::MayHaveStarted };
                 if let Err((status, why)) = tries.failed(member, &why, delivery) {
                     return Ok(ForwardOutcome::Refused(status, why));
                 }

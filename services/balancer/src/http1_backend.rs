@@ -4,9 +4,9 @@ use crate::backend::{Backend, Http1Connection};
 use crate::body::{Responder, Source, malformed};
 use crate::download::{Download, in_both_directions};
 use crate::exchange::Exchange;
-use crate::http1_body::{Encoding, Http1Sink, Http1Source};
+use crate::http1_body::{BodyEncoding, Http1Sink, Http1Source};
 use crate::http1_head::{self, ConnectionMode};
-use crate::plan::{Delivery, Plan, Trouble};
+use crate::plan::{Plan, RequestDelivery, Trouble};
 use service_http1::{Body, Framing, Response, Wire};
 use std::io;
 use std::time::Duration;
@@ -48,10 +48,10 @@ pub(crate) async fn send<S: Source, R: Responder>(
             }
             // A backend that closes an idle connection has not failed.
             Err(Trouble::Program { delivery, .. }) if is_reused && exchange.may_resend(delivery) => {}
-            Err(Trouble::Program { why, delivery: Delivery::Discarded }) => {
+            Err(Trouble::Program { why, delivery: RequestDelivery::Discarded }) => {
                 // Boxed, or its state would enlarge the task of every connection.
                 return Err(match Box::pin(has_stopped(exchange, backend)).await? {
-                    true => Trouble::Program { why, delivery: Delivery::Discarded },
+                    true => Trouble::Program { why, delivery: RequestDelivery::Discarded },
                     false => Trouble::delivered(why),
                 });
             }
@@ -79,7 +79,7 @@ async fn attempt<S: Source, R: Responder>(
     Http1Connection { reader, writer }: &mut Http1Connection,
 ) -> Result<(u16, bool), Trouble> {
     let Exchange { plan, moving, upload, download, .. } = exchange;
-    let encoding = if plan.framing == Framing::Chunked { Encoding::Chunks } else { Encoding::Plain };
+    let encoding = if plan.framing == Framing::Chunked { BodyEncoding::Chunks } else { BodyEncoding::Plain };
     let mut sink = Http1Sink::new(writer, plan.head.clone(), encoding);
     let why = match in_both_directions(upload.run(&mut sink, moving), receive(plan, reader, download)).await {
         Err(Trouble::Program { why, .. }) => why,
@@ -88,11 +88,11 @@ async fn attempt<S: Source, R: Responder>(
     let is_unanswered =
         reader.arrived().is_empty() && download.interim_responses == 0 && !download.has_started;
     let delivery = if !sink.has_written {
-        Delivery::NotStarted
+        RequestDelivery::NotStarted
     } else if plan.is_safe && is_unanswered && was_reset(&why, &reader.stream).await {
-        Delivery::Discarded
+        RequestDelivery::Discarded
     } else {
-        Delivery::MayHaveStarted
+        RequestDelivery::MayHaveStarted
     };
     Err(Trouble::Program { why, delivery })
 }

@@ -61,7 +61,7 @@ fn trailers(body: &Body) -> io::Result<Option<HeaderMap>> {
 
 /// How a body is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Encoding {
+pub(crate) enum BodyEncoding {
     Plain,
     Chunks,
     ChunksWithTrailers,
@@ -72,13 +72,13 @@ pub(crate) struct Http1Sink<W> {
     pub(crate) stream: W,
     /// The unsent head, which leaves in one write with the first part.
     pub(crate) pending: Vec<u8>,
-    pub(crate) encoding: Encoding,
+    pub(crate) encoding: BodyEncoding,
     /// Whether the connection has accepted a byte.
     pub(crate) has_written: bool,
 }
 
 impl<W> Http1Sink<W> {
-    pub(crate) fn new(stream: W, head: Vec<u8>, encoding: Encoding) -> Self {
+    pub(crate) fn new(stream: W, head: Vec<u8>, encoding: BodyEncoding) -> Self {
         Self { stream, pending: head, encoding, has_written: false }
     }
 
@@ -90,7 +90,7 @@ impl<W> Http1Sink<W> {
         }
         if part.is_last {
             append(&[b"0\r\n"]);
-            let trailers = part.trailers.iter().filter(|_| self.encoding == Encoding::ChunksWithTrailers);
+            let trailers = part.trailers.iter().filter(|_| self.encoding == BodyEncoding::ChunksWithTrailers);
             for (name, value) in trailers.flatten() {
                 append(&[name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"]);
             }
@@ -101,7 +101,7 @@ impl<W> Http1Sink<W> {
 
 impl<W: AsyncWrite + Unpin + Send> Sink for Http1Sink<W> {
     async fn send(&mut self, part: BodyPart) -> io::Result<()> {
-        if self.encoding != Encoding::Plain {
+        if self.encoding != BodyEncoding::Plain {
             self.append_chunk(&part);
         } else if !self.pending.is_empty() {
             self.pending.extend_from_slice(&part.data);

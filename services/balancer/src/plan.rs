@@ -78,24 +78,24 @@ pub(crate) enum Trouble {
     /// The client is gone, too slow (`TimedOut`), or sent a malformed request (`InvalidData`).
     Caller(io::Error),
     /// The backend failed.
-    Program { why: io::Error, delivery: Delivery },
+    Program { why: io::Error, delivery: RequestDelivery },
 }
 
 impl Trouble {
     /// A failure of a backend that may have started the request.
     pub(crate) fn delivered(why: io::Error) -> Self {
-        Self::Program { why, delivery: Delivery::MayHaveStarted }
+        Self::Program { why, delivery: RequestDelivery::MayHaveStarted }
     }
 
     /// A failure of a backend that certainly has not started the request.
     pub(crate) fn not_started(why: io::Error) -> Self {
-        Self::Program { why, delivery: Delivery::NotStarted }
+        Self::Program { why, delivery: RequestDelivery::NotStarted }
     }
 }
 
 /// What the balancer knows about a request that a backend did not answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Delivery {
+pub(crate) enum RequestDelivery {
     /// No byte of it was written, or an HTTP/2 backend declared that it had not processed it.
     NotStarted,
     /// It is safe, and the backend reset the connection before any byte of a response. A kernel does that when a socket is

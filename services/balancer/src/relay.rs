@@ -5,7 +5,7 @@ use crate::balancer::Balancer;
 use crate::body::{BodyPart, Responder, Sink, Source};
 use crate::caller::Caller;
 use crate::forward::{ForwardOutcome, forward, refuse};
-use crate::http1_body::{Encoding, Http1Sink, Http1Source};
+use crate::http1_body::{BodyEncoding, Http1Sink, Http1Source};
 use crate::http1_head::{self, ClientCapabilities};
 use crate::plan::Plan;
 use service_host::Connection;
@@ -33,7 +33,7 @@ impl<'a> Relay<'a> {
     pub(crate) fn new(balancer: &'a Balancer, connection: Connection, caller: Caller) -> Self {
         let (reader, writer) = split(connection);
         let responder = Http1Responder {
-            sink: Http1Sink::new(writer, Vec::new(), Encoding::Plain),
+            sink: Http1Sink::new(writer, Vec::new(), BodyEncoding::Plain),
             client: ClientCapabilities { is_modern: true, keeps_alive: false },
             is_last_response: true,
         };
@@ -140,7 +140,7 @@ impl Responder for Http1Responder {
         self.sink.pending.clear();
         http1_head::write_response(response, self.client, &mut self.sink.pending);
         let is_chunked = response.framing == Framing::Chunked && self.client.is_modern;
-        self.sink.encoding = if is_chunked { Encoding::ChunksWithTrailers } else { Encoding::Plain };
+        self.sink.encoding = if is_chunked { BodyEncoding::ChunksWithTrailers } else { BodyEncoding::Plain };
         self.is_last_response = http1_head::ends_connection(response, self.client);
         Ok(())
     }

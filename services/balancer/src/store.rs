@@ -1,6 +1,6 @@
 //! The configuration in the cluster, with those before it: a change is one transaction, and so is the way back.
 
-use crate::document::{Document, FORMAT};
+use crate::document::{ConfigDocument, FORMAT};
 use client::{Client, Code, Error, Range, Value};
 use futures_util::future::join_all;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ const FORMAT_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug)]
 pub(crate) struct Kept {
     pub(crate) revision: u64,
-    pub(crate) config: Arc<Document>,
+    pub(crate) config: Arc<ConfigDocument>,
 }
 
 /// The way to configurations.
@@ -61,7 +61,7 @@ impl Revisions {
     /// with the node whose balancer is too old to read it.
     pub async fn set(&self, json: &[u8], expected: Option<u64>) -> Result<u64, Error> {
         let rejected = |message| Error::Rejected { code: Code::BadRequest, message };
-        if let Some(field) = Document::read(json).map_err(rejected)?.format_2_field
+        if let Some(field) = ConfigDocument::read(json).map_err(rejected)?.format_2_field
             && let Some(node) = self.outdated_balancer().await?
         {
             return Err(rejected(format!(

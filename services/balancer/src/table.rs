@@ -4,7 +4,7 @@
 use crate::backend::{AtWork, Backend};
 use crate::choose::{Chooser, Member};
 use crate::config::{Pool as PoolConfig, Route as RouteConfig, weight_of};
-use crate::document::Document;
+use crate::document::ConfigDocument;
 use crate::health::HealthCheck;
 use crate::limit::Limit;
 use crate::symptom::{Symptom, summary};
@@ -84,11 +84,11 @@ impl Table {
     /// callers.
     pub(crate) fn new(
         revision: u64,
-        document: &Document,
+        document: &ConfigDocument,
         before: &Self,
         serve: impl Fn(&str) -> Vec<Program>,
     ) -> Self {
-        let Document { config, trusts, checks, .. } = document;
+        let ConfigDocument { config, trusts, checks, .. } = document;
         let mut table = Self { revision, trusts: trusts.clone(), checks: checks.clone(), ..Self::default() };
         for (name, pool) in &config.pools {
             let (backends, critical) = match &pool.service {
@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     fn table(json: &str) -> Table {
-        Table::new(1, &Document::read(json.as_bytes()).unwrap(), &Table::default(), |_| Vec::new())
+        Table::new(1, &ConfigDocument::read(json.as_bytes()).unwrap(), &Table::default(), |_| Vec::new())
     }
 
     #[test]
@@ -308,7 +308,7 @@ mod tests {
         let why = pool.choose(0, &[other]).err().unwrap().to_string();
         assert!(why.ends_with("; last requests: 1 answered 503 Service Unavailable"), "{why}");
         // What is known of programs stays when the configuration changes.
-        let config = Document::read(json.as_bytes()).unwrap();
+        let config = ConfigDocument::read(json.as_bytes()).unwrap();
         let next = Table::new(2, &config, &table, |_| Vec::new());
         let same = next.pools["web"].members.iter().map(|member| member.backend.rests());
         assert_eq!(same.collect::<Vec<_>>(), rest);

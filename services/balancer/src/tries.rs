@@ -2,7 +2,7 @@
 
 use crate::backend::AtWork;
 use crate::limit::Budget;
-use crate::plan::Delivery;
+use crate::plan::RequestDelivery;
 use crate::symptom::Symptom;
 use crate::table::{Nobody, Pool};
 use std::io;
@@ -44,7 +44,7 @@ impl<'a> Tries<'a> {
         &mut self,
         member: usize,
         why: &io::Error,
-        delivery: Delivery,
+        delivery: RequestDelivery,
     ) -> Result<(), (u16, String)> {
         let address = &self.pool.members[member].backend.address;
         tracing::debug!(pool = self.pool.name, backend = address, error = %why, ?delivery, "a request failed");
@@ -59,8 +59,8 @@ impl<'a> Tries<'a> {
             && self.failed.len() < self.pool.members.len();
         match delivery {
             // No backend has worked on it, so a retry adds no load.
-            Delivery::NotStarted if has_others => return Ok(()),
-            Delivery::Discarded if has_others && self.budget.spend() => return Ok(()),
+            RequestDelivery::NotStarted if has_others => return Ok(()),
+            RequestDelivery::Discarded if has_others && self.budget.spend() => return Ok(()),
             _ => {}
         }
         let status = if symptom == Symptom::TimedOut { 504 } else { 502 };

@@ -79,7 +79,7 @@ impl<S: Source> Upload<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http1_body::{Encoding, Http1Sink, Http1Source};
+    use crate::http1_body::{BodyEncoding, Http1Sink, Http1Source};
     use service_http1::{Body, Framing, Wire};
 
     /// The backend receives the last chunk only of a complete and well-formed body, and the same body in a second attempt.
@@ -91,7 +91,7 @@ mod tests {
             let (wire, body) = (&mut Wire::new(received.as_bytes()), &mut Body::new(Framing::Chunked));
             let mut upload = Upload::new(Http1Source { wire, body }).unwrap();
             for _attempt in 0..if is_valid { 2 } else { 1 } {
-                let mut sink = Http1Sink::new(Vec::new(), Vec::new(), Encoding::Chunks);
+                let mut sink = Http1Sink::new(Vec::new(), Vec::new(), BodyEncoding::Chunks);
                 assert_eq!(upload.run(&mut sink, &Moving::default()).await.is_ok(), is_valid, "{received:?}");
                 assert_eq!(sink.stream == b"2\r\nbc\r\n0\r\n\r\n", is_valid, "{received:?}");
                 assert_eq!(sink.stream.ends_with(b"0\r\n\r\n"), is_valid, "{received:?}");
@@ -106,7 +106,7 @@ mod tests {
             let data = vec![7; length];
             let (wire, body) = (&mut Wire::new(&data[..]), &mut Body::new(Framing::Length(length as u64)));
             let mut upload = Upload::new(Http1Source { wire, body }).unwrap();
-            let mut sink = Http1Sink::new(Vec::new(), Vec::new(), Encoding::Plain);
+            let mut sink = Http1Sink::new(Vec::new(), Vec::new(), BodyEncoding::Plain);
             upload.run(&mut sink, &Moving::default()).await.unwrap();
             assert!(sink.stream == data && upload.is_sent && upload.is_replayable() == is_kept);
         }

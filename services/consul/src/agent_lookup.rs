@@ -17,7 +17,7 @@ pub(crate) const SHARED: &str = "Shared";
 
 /// Where a check is.
 #[derive(Clone, Debug)]
-pub(crate) struct FoundCheck {
+pub(crate) struct CheckLocation {
     pub(crate) place: Place,
     /// The node that a session names for it.
     pub(crate) node: String,
@@ -62,7 +62,7 @@ pub(crate) async fn find_service(state: &State, caller: &Caller, id: &str) -> Re
 }
 
 /// The check with this ID in a catalogue that may be old.
-pub(crate) fn cached_check(catalogue: &Catalogue, caller: &Caller, id: &str) -> Option<FoundCheck> {
+pub(crate) fn cached_check(catalogue: &Catalogue, caller: &Caller, id: &str) -> Option<CheckLocation> {
     choose_check(&catalogue.with_check_named(id), caller, id)
 }
 
@@ -71,7 +71,7 @@ pub(crate) async fn find_check(
     state: &State,
     caller: &Caller,
     id: &str,
-) -> Result<Option<FoundCheck>, Error> {
+) -> Result<Option<CheckLocation>, Error> {
     if let Some(cached) = state.await_cached(|catalogue| cached_check(catalogue, caller, id)).await
         && let Some(found) = confirm(state, caller, id, cached).await?
     {
@@ -85,8 +85,8 @@ async fn confirm(
     state: &State,
     caller: &Caller,
     id: &str,
-    cached: FoundCheck,
-) -> Result<Option<FoundCheck>, Error> {
+    cached: CheckLocation,
+) -> Result<Option<CheckLocation>, Error> {
     if let (Some(service), Some(service_id)) = (&cached.place.service, &cached.service_id) {
         let programs = read_instances(state, caller, service, service_id).await?;
         return Ok(choose_check(&Snapshot { programs, ..Snapshot::default() }, caller, id));
@@ -94,7 +94,7 @@ async fn confirm(
     let found = state.registry.check_state(&CheckId::new(cached.place.subject(), id)).await?;
     Ok(found
         .check()
-        .map(|check| FoundCheck { has_ttl: check.ttl_ms.is_some() && !is_maintenance(id), ..cached }))
+        .map(|check| CheckLocation { has_ttl: check.ttl_ms.is_some() && !is_maintenance(id), ..cached }))
 }
 
 /// The names that an instance with this ID may have in the registry.
@@ -139,16 +139,22 @@ pub(crate) fn node_checks_of<'a>(
     checks.filter(|(_, _, checked)| caller.owns(&checked.more)).collect()
 }
 
-fn choose_check(known: &Snapshot, caller: &Caller, id: &str) -> Option<FoundCheck> {
+fn choose_check(known: &Snapshot, caller: &Caller, id: &str) -> Option<CheckLocation> {
     let has_ttl = |checked: &Checked| checked.check.ttl_ms.is_some() && !is_maintenance(id);
     if let Some((machine, _, checked)) =
         node_checks_of(known, caller).into_iter().rfind(|check| check.1 == id)
     {
         let (place, node) = (Place { service: None, of: machine.to_owned() }, machine.to_owned());
-        return Some(FoundCheck { place, node, is_own: true, has_ttl: has_ttl(checked), service_id: None });
+        return Some(CheckLocation {
+            place,
+            node,
+            is_own: true,
+            has_ttl: has_ttl(checked),
+            service_id: None,
+        });
     }
     let program = choose_instance(&known.programs, caller, |program| program.checks.contains_key(id))?;
-    Some(FoundCheck {
+    Some(CheckLocation {
         place: Place::of(program),
         node: node_of(program).to_owned(),
         is_own: caller.owns(&program.more),

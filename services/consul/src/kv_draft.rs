@@ -3,7 +3,7 @@
 use crate::answer::Refusal;
 use crate::entry::{About, Entry, REMOVALS, entry, key_of, list};
 use crate::locks::{delay_key, held_key, is_delay_over};
-use crate::session_record::{Terms, find, session_key};
+use crate::session_record::{ReleasePolicy, find, session_key};
 use axum::http::StatusCode;
 use bytes::Bytes;
 use client::{Client, Expect, Transaction, Value};
@@ -16,22 +16,22 @@ const CREATIONS: &str = "{consul}/creations";
 const KEYS_MAX: usize = 500;
 
 /// See the module.
-pub(crate) struct Draft<'a> {
+pub(crate) struct TxnDraft<'a> {
     keys: &'a Client,
-    slots: BTreeMap<String, Slot>,
+    slots: BTreeMap<String, DraftEntry>,
     /// The terms of the live sessions that were read.
-    sessions: BTreeMap<String, Terms>,
+    sessions: BTreeMap<String, ReleasePolicy>,
     /// Conditions on what was read beside `slots`, by the store's keys.
     conditions: BTreeMap<String, Expect>,
 }
 
-struct Slot {
+struct DraftEntry {
     stored: Option<Entry>,
     /// Equal to `stored` until an operation changes it; then `None` or [unstored](Entry::unstored).
     current: Option<Entry>,
 }
 
-impl<'a> Draft<'a> {
+impl<'a> TxnDraft<'a> {
     pub(crate) fn new(keys: &'a Client) -> Self {
         Self { keys, slots: BTreeMap::new(), sessions: BTreeMap::new(), conditions: BTreeMap::new() }
     }
@@ -58,7 +58,7 @@ impl<'a> Draft<'a> {
     }
 
     fn add(&mut self, key: String, stored: Option<Entry>) -> Result<(), Refusal> {
-        self.slots.entry(key).or_insert_with(|| Slot { current: stored.clone(), stored });
+        self.slots.entry(key).or_insert_with(|| DraftEntry { current: stored.clone(), stored });
         if self.slots.len() > KEYS_MAX {
             let why = format!("a transaction reads or writes at most {KEYS_MAX} keys, its trees included");
             return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, why));
@@ -81,7 +81,7 @@ impl<'a> Draft<'a> {
         self.slot(key).current = None;
     }
 
-    fn slot(&mut self, key: &str) -> &mut Slot {
+    fn slot(&mut self, key: &str) -> &mut DraftEntry {
         self.slots.get_mut(key).expect("an operation reads a key before it changes it")
     }
 
@@ -136,7 +136,12 @@ impl<'a> Draft<'a> {
         Some(write)
     }
 
-    fn store(&self, mut write: Transaction, key: &str, Slot { stored, current }: &Slot) -> Transaction {
+    fn store(
+        &self,
+        mut write: Transaction,
+        key: &str,
+        DraftEntry { stored, current }: &DraftEntry,
+    ) -> Transaction {
         let [before, after] = [stored, current].map(|entry| entry.as_ref()?.about.session.as_deref());
         if let Some(id) = before.filter(|_| before != after) {
             write = write.delete(held_key(id, key));

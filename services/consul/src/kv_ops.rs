@@ -1,11 +1,11 @@
 //! Operations on Consul's keys, alone or as one transaction. `/v1/kv` and `/v1/txn` share these rules.
 //!
-//! The operations run in order against a [`Draft`], which reads what they need. Its commit is conditional on all of these reads;
+//! The operations run in order against a [`TxnDraft`], which reads what they need. Its commit is conditional on all of these reads;
 //! if one has changed, the operations run again.
 
 use crate::answer::Refusal;
 use crate::entry::{About, Entry, done};
-use crate::kv_draft::Draft;
+use crate::kv_draft::TxnDraft;
 use crate::locks::EndedSession;
 use crate::retry_queues::RetryQueues;
 use bytes::Bytes;
@@ -69,18 +69,18 @@ pub(crate) struct TxnOutcome<'a> {
     pub(crate) results: Vec<OpResult>,
     /// With the position of the operation.
     pub(crate) errors: Vec<(usize, OpError)>,
-    pub(crate) draft: Draft<'a>,
+    pub(crate) draft: TxnDraft<'a>,
 }
 
 /// What ends an operation early.
-enum Abort {
+enum OpAbort {
     Failed(OpError),
     /// The draft is out of date.
     Retry,
     Refused(Refusal),
 }
 
-impl From<Refusal> for Abort {
+impl From<Refusal> for OpAbort {
     fn from(refusal: Refusal) -> Self {
         Self::Refused(refusal)
     }
@@ -122,20 +122,20 @@ pub(crate) async fn execute<'a>(
 
 /// `None` if the operations must run again.
 async fn attempt<'a>(keys: &'a Client, operations: &[Operation]) -> Result<Option<TxnOutcome<'a>>, Refusal> {
-    let mut outcome = TxnOutcome { results: Vec::new(), errors: Vec::new(), draft: Draft::new(keys) };
+    let mut outcome = TxnOutcome { results: Vec::new(), errors: Vec::new(), draft: TxnDraft::new(keys) };
     for (position, operation) in operations.iter().enumerate() {
         match operation.apply(&mut outcome.draft).await {
             Ok(results) => outcome.results.extend(results),
-            Err(Abort::Failed(error)) => outcome.errors.push((position, error)),
-            Err(Abort::Retry) => return Ok(None),
-            Err(Abort::Refused(refusal)) => return Err(refusal),
+            Err(OpAbort::Failed(error)) => outcome.errors.push((position, error)),
+            Err(OpAbort::Retry) => return Ok(None),
+            Err(OpAbort::Refused(refusal)) => return Err(refusal),
         }
     }
     Ok(Some(outcome))
 }
 
 impl Operation {
-    async fn apply(&self, draft: &mut Draft<'_>) -> Result<Vec<OpResult>, Abort> {
+    async fn apply(&self, draft: &mut TxnDraft<'_>) -> Result<Vec<OpResult>, OpAbort> {
         let key = &self.key;
         if matches!(self.verb, Verb::GetTree | Verb::DeleteTree) {
             let mut tree = draft.tree(key).await?;
@@ -145,7 +145,7 @@ impl Operation {
             return Ok(tree.into_iter().map(|(key, entry)| OpResult { key, entry }).collect());
         }
         if key.is_empty() {
-            return Err(Abort::Failed(OpError::Invalid("Must provide key".to_owned())));
+            return Err(OpAbort::Failed(OpError::Invalid("Must provide key".to_owned())));
         }
         let found = draft.get(key).await?;
         if let Some(holder) = found.as_ref().and_then(|entry| entry.about.session.as_deref())
@@ -153,7 +153,7 @@ impl Operation {
         {
             // The sweeper may be late, and an ended session must neither fence a write nor delete a later value.
             EndedSession::new(draft.keys(), holder).release(key).await?;
-            return Err(Abort::Retry);
+            return Err(OpAbort::Retry);
         }
         let mut entry = self.apply_to(found, draft).await?;
         if let Some(entry) = entry.as_mut().filter(|_| !matches!(self.verb, Verb::Get | Verb::GetOrEmpty)) {
@@ -163,7 +163,11 @@ impl Operation {
     }
 
     /// Applies a verb for one key, and returns the entry for the reply.
-    async fn apply_to(&self, found: Option<Entry>, draft: &mut Draft<'_>) -> Result<Option<Entry>, Abort> {
+    async fn apply_to(
+        &self,
+        found: Option<Entry>,
+        draft: &mut TxnDraft<'_>,
+    ) -> Result<Option<Entry>, OpAbort> {
         let Self { key, index, session, .. } = self;
         let has_index = found.as_ref().is_some_and(|entry| *index > 0 && entry.revision.0 == *index);
         match (self.verb, found) {
@@ -173,7 +177,7 @@ impl Operation {
             }
             (Verb::Cas, _) => conflict(format!("failed to set key {key:?}, index is stale")),
             (Verb::Lock | Verb::Unlock, _) if session.is_empty() => {
-                Err(Abort::Failed(OpError::Invalid("missing session".to_owned())))
+                Err(OpAbort::Failed(OpError::Invalid("missing session".to_owned())))
             }
             (Verb::Lock, found) => self.lock(about(found.as_ref()), draft).await.map(Some),
             (Verb::Unlock, found) => self.unlock(about(found.as_ref()), draft).map(Some),
@@ -206,14 +210,14 @@ impl Operation {
         }
     }
 
-    fn store(&self, about: About, draft: &mut Draft<'_>) -> Entry {
+    fn store(&self, about: About, draft: &mut TxnDraft<'_>) -> Entry {
         draft.put(&self.key, About { flags: self.flags, ..about }, self.value.clone())
     }
 
-    async fn lock(&self, mut about: About, draft: &mut Draft<'_>) -> Result<Entry, Abort> {
+    async fn lock(&self, mut about: About, draft: &mut TxnDraft<'_>) -> Result<Entry, OpAbort> {
         let Self { key, session, .. } = self;
         if !draft.has_session(session).await? {
-            return Err(Abort::Failed(OpError::Invalid(format!("invalid session {session:?}"))));
+            return Err(OpAbort::Failed(OpError::Invalid(format!("invalid session {session:?}"))));
         }
         match &about.session {
             Some(holder) if holder == session => {}
@@ -226,7 +230,7 @@ impl Operation {
         Ok(self.store(about, draft))
     }
 
-    fn unlock(&self, about: About, draft: &mut Draft<'_>) -> Result<Entry, Abort> {
+    fn unlock(&self, about: About, draft: &mut TxnDraft<'_>) -> Result<Entry, OpAbort> {
         let Self { key, session, .. } = self;
         if about.session.as_ref() != Some(session) {
             return conflict(format!(
@@ -242,6 +246,6 @@ fn about(found: Option<&Entry>) -> About {
     found.map(|entry| About { created: entry.created(), ..entry.about.clone() }).unwrap_or_default()
 }
 
-fn conflict<T>(why: String) -> Result<T, Abort> {
-    Err(Abort::Failed(OpError::Conflict(why)))
+fn conflict<T>(why: String) -> Result<T, OpAbort> {
+    Err(OpAbort::Failed(OpError::Conflict(why)))
 }

@@ -5,13 +5,13 @@
 
 use crate::answer::Refusal;
 use crate::entry::{About, Entry, done, entry, key_of, removing};
-use crate::session_record::{Terms, find};
+use crate::session_record::{ReleasePolicy, find};
 use client::{Client, Range};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// A key for each that a session holds, below its id, with the session's [`Terms`].
+/// A key for each that a session holds, below its id, with the session's [`ReleasePolicy`].
 const HELD: &str = "{consul}/held/";
 
 /// A key for each that is in its lock delay. The value is the delay's end in cluster time, in decimal ms. The key's own TTL only
@@ -71,7 +71,7 @@ impl<'a> EndedSession<'a> {
         let (keys, at, held) = (self.keys, key_of(key), held_key(self.id, key));
         loop {
             let Some(record) = keys.get(&held).await? else { return Ok(()) };
-            let Terms { deletes, delay_ms } = serde_json::from_slice(&record.bytes)
+            let ReleasePolicy { deletes, delay_ms } = serde_json::from_slice(&record.bytes)
                 .map_err(|error| Refusal::failed(format!("what becomes of {key} is not known: {error}")))?;
             let found = entry(keys, key).await?;
             let mut write = keys.transaction().when(&at, Entry::unchanged(found.as_ref())).delete(&held);

@@ -11,7 +11,7 @@ pub(crate) const SESSIONS: &str = "{consul}/sessions/";
 
 /// What becomes of a key once its session has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Terms {
+pub(crate) struct ReleasePolicy {
     /// It is removed, and not only released.
     pub(crate) deletes: bool,
     /// For how long no session may lock it then.
@@ -31,7 +31,7 @@ pub(crate) struct Session {
     /// The node of each check that is not at `node`: the agent keeps some on the machine that registered them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) check_nodes: BTreeMap<String, String>,
-    pub(crate) terms: Terms,
+    pub(crate) terms: ReleasePolicy,
     /// The lock delay as the client set it; `terms` has it rounded up and capped. Older releases do not store it.
     #[serde(default)]
     pub(crate) lock_delay_ns: Option<u64>,

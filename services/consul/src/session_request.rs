@@ -7,7 +7,7 @@ use crate::answer::Refusal;
 use crate::common_params::take_tenancy;
 use crate::fields::{Fields, ms, time};
 use crate::rows::{ALIVE, NODE};
-use crate::session_record::{Session, Terms};
+use crate::session_record::{ReleasePolicy, Session};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ impl SessionRequest {
             node: fields.text("node")?.unwrap_or_else(|| NODE.to_owned()),
             checks,
             service_checks,
-            terms: Terms { deletes, delay_ms },
+            terms: ReleasePolicy { deletes, delay_ms },
             lock_delay_ns: Some(i64::try_from(delay.as_nanos()).unwrap_or(i64::MAX).unsigned_abs()),
             check_nodes: Default::default(),
             ttl: fields.text("ttl")?.unwrap_or_default(),

@@ -19,7 +19,7 @@ const SIZE: usize = 12_000;
 struct FakeStore(Arc<BTreeMap<At, Bytes>>);
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Cost {
+struct StoreCost {
     /// How often the unit started.
     runs: usize,
     /// How often it waited for the store, and how many records it read.
@@ -30,11 +30,11 @@ struct Cost {
 struct Execution {
     replies: Vec<Reply>,
     viewed: Viewed,
-    cost: Cost,
+    cost: StoreCost,
 }
 
 impl FakeStore {
-    fn fetch(&self, needs: BTreeSet<Need>, cost: &Mutex<Cost>) -> Vec<Reading> {
+    fn fetch(&self, needs: BTreeSet<Need>, cost: &Mutex<StoreCost>) -> Vec<Reading> {
         let (version, revision) = (Version(1), Revision(1));
         let row = |records: &mut dyn Iterator<Item = (&At, &Bytes)>, prefix: &[u8], count: usize| {
             let mut records = records.take_while(|((_, key), _)| key.starts_with(prefix));
@@ -72,7 +72,7 @@ impl FakeStore {
 
     /// Executes commands as one unit, as an isolated lane does, without committing it.
     fn execute(&self, commands: &[Vec<Bytes>], renews: &BTreeSet<At>) -> Execution {
-        let (mut known, cost) = (Known::default(), Arc::new(Mutex::new(Cost::default())));
+        let (mut known, cost) = (Known::default(), Arc::new(Mutex::new(StoreCost::default())));
         let (store, counted) = (self.clone(), cost.clone());
         let read = move |needs| Some(store.fetch(needs, &counted));
         for runs in 1.. {
@@ -85,7 +85,7 @@ impl FakeStore {
             let replies: Vec<_> = commands.iter().map(execute).collect();
             let viewed = view.end();
             if viewed.needs.is_empty() {
-                let cost = Cost { runs, ..*cost.lock().expect("no test panics with the lock") };
+                let cost = StoreCost { runs, ..*cost.lock().expect("no test panics with the lock") };
                 return Execution { replies: replies.into_iter().flatten().collect(), viewed, cost };
             }
             known.learn_all(self.fetch(viewed.needs, &cost));

@@ -14,8 +14,8 @@ use crate::size::{CommitPlan, TAG_BYTES_MAX, TOO_LARGE, total_bytes};
 use crate::store::{Store, failed};
 use crate::unit::Unit;
 use client::Error;
-use commit::{Committed, Committer};
-use evaluation::{Evaluator, Tried};
+use commit::{CommitOutcome, Committer};
+use evaluation::{Evaluator, UncommittedBatch};
 use service_host::Host;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -67,7 +67,7 @@ pub(crate) struct Lane {
 }
 
 /// What earlier attempts at the same units have shown.
-struct Attempts {
+struct RetryState {
     begun: Instant,
     conflicts: u32,
     recomputes: u32,
@@ -77,9 +77,9 @@ struct Attempts {
 
 /// What one attempt came to.
 enum AttemptOutcome {
-    Committed(Tried),
+    Committed(UncommittedBatch),
     /// A head has changed since it was read, or is reserved.
-    Conflict(Tried),
+    Conflict(UncommittedBatch),
     Again,
     /// The unit at this index does not belong in a batch.
     Slow(usize, Known),
@@ -87,7 +87,7 @@ enum AttemptOutcome {
     TooLarge,
 }
 
-impl Attempts {
+impl RetryState {
     fn new() -> Self {
         Self { begun: Instant::now(), conflicts: 0, recomputes: 0, renews: BTreeSet::new() }
     }
@@ -112,7 +112,7 @@ impl Lane {
         units: &mut VecDeque<Unit>,
         mut known: Known,
     ) -> Vec<(Unit, Handback)> {
-        let (mut count, mut attempts, mut handed_back) = (units.len(), Attempts::new(), Vec::new());
+        let (mut count, mut attempts, mut handed_back) = (units.len(), RetryState::new(), Vec::new());
         loop {
             units.retain(|unit| !unit.is_abandoned());
             if units.is_empty() {
@@ -155,7 +155,7 @@ impl Lane {
                 Err(error) => units.drain(..count).for_each(|unit| unit.fail(failed(&error))),
             }
             self.reservations.release().await;
-            attempts = Attempts::new();
+            attempts = RetryState::new();
         }
     }
 
@@ -163,7 +163,7 @@ impl Lane {
         &mut self,
         units: &mut [Unit],
         known: Known,
-        attempts: &mut Attempts,
+        attempts: &mut RetryState,
     ) -> Result<AttemptOutcome, Error> {
         let tried = match self.evaluator.try_out(units, known, &attempts.renews).await? {
             Ok(tried) => tried,
@@ -188,17 +188,17 @@ impl Lane {
         };
         let yields = self.reservations.is_empty();
         Ok(match self.committer.commit(&tried, &ahead, units, attempts.recomputes, yields).await? {
-            Committed::Yes => AttemptOutcome::Committed(tried),
-            Committed::No => AttemptOutcome::Conflict(tried),
-            Committed::Abandoned => AttemptOutcome::Again,
-            Committed::Outdated => {
+            CommitOutcome::Applied => AttemptOutcome::Committed(tried),
+            CommitOutcome::Conflict => AttemptOutcome::Conflict(tried),
+            CommitOutcome::Abandoned => AttemptOutcome::Again,
+            CommitOutcome::Outdated => {
                 attempts.recomputes += 1;
                 AttemptOutcome::Again
             }
         })
     }
 
-    fn complete(&self, tried: Tried, units: impl Iterator<Item = Unit>) {
+    fn complete(&self, tried: UncommittedBatch, units: impl Iterator<Item = Unit>) {
         let not_before = tried.commit_wait_end();
         ScriptHost::of(&self.host).complete(&self.host, tried.viewed.script);
         units.zip(tried.told).for_each(|(unit, told)| unit.reply(told, not_before));
@@ -207,9 +207,9 @@ impl Lane {
     /// Prepares the next attempt. It takes out and returns the units that wait for a reservation; an error is the reply to all.
     async fn resolve_conflict(
         &mut self,
-        tried: &Tried,
+        tried: &UncommittedBatch,
         units: &mut VecDeque<Unit>,
-        attempts: &mut Attempts,
+        attempts: &mut RetryState,
     ) -> Result<Vec<(Unit, Handback)>, Reply> {
         let guarded = if self.reservations.is_empty() { tried.guarded_heads() } else { Vec::new() };
         let reserved = reserved(&self.store, &guarded).await.map_err(|error| failed(&error))?;

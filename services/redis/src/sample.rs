@@ -19,12 +19,12 @@ const RUN_SHARE_MIN: usize = 8;
 const RUN_EXTRA: usize = 16;
 
 /// Random numbers that are the same each time that a command starts over, so that it asks for the same keys.
-struct Dice {
+struct ReplayableRng {
     seed: [u8; 4],
     throws: u64,
 }
 
-impl Dice {
+impl ReplayableRng {
     fn new(view: &mut View<'_>) -> Self {
         let seed = view.luck.to_be_bytes();
         view.luck = view.luck.wrapping_add(1);
@@ -43,7 +43,7 @@ impl Dice {
 
 /// Names with their values: `count` different ones or all there are; below zero exactly so many, which may repeat.
 pub(crate) fn sample(view: &mut View<'_>, of: &Collection, count: i64) -> Result<Vec<(Bytes, Bytes)>, Stop> {
-    let mut dice = Dice::new(view);
+    let mut dice = ReplayableRng::new(view);
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     if count >= 0 {
         return distinct(view, of, wanted.min(of.count()), &mut dice);
@@ -63,7 +63,7 @@ fn distinct(
     view: &mut View<'_>,
     of: &Collection,
     count: usize,
-    dice: &mut Dice,
+    dice: &mut ReplayableRng,
 ) -> Result<Vec<(Bytes, Bytes)>, Stop> {
     let mut pool = match count {
         0 => Vec::new(),
@@ -78,7 +78,7 @@ fn distinct(
 }
 
 /// At least `count` different members from random places.
-fn runs(view: &mut View<'_>, of: &Collection, count: usize, dice: &mut Dice) -> Result<Row, Stop> {
+fn runs(view: &mut View<'_>, of: &Collection, count: usize, dice: &mut ReplayableRng) -> Result<Row, Stop> {
     let starts: Vec<[u8; 8]> =
         (0..count.div_ceil(RUN_SHARE_MIN).min(RUNS_MAX)).map(|_| dice.throw().to_be_bytes()).collect();
     let length = (count + count / 2) / starts.len() + RUN_EXTRA;

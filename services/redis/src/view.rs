@@ -18,7 +18,7 @@ use crate::script_context::ScriptContext;
 use crate::stop::{Done, Stop, WRONG_KIND, refused};
 use bytes::Bytes;
 use client::{ClusterTime, Expect, Value};
-use rows::Gaps;
+use rows::EmptyRanges;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::time::Duration;
@@ -111,7 +111,7 @@ pub(crate) struct View<'a> {
     /// What commands have changed, in their order and as it was before, and where the current command starts in that.
     undo: Vec<(At, Option<Change>)>,
     command_start: usize,
-    gaps: Gaps,
+    gaps: EmptyRanges,
     /// About how many records `needs` ask for in rows.
     needed_rows: usize,
     /// The bases of collections that began in this view: all that is in them is known.
@@ -173,7 +173,7 @@ impl<'a> View<'a> {
             changes,
             undo,
             command_start: 0,
-            gaps: Gaps::default(),
+            gaps: EmptyRanges::default(),
             needed_rows: 0,
             begun,
             heads,
@@ -241,7 +241,7 @@ impl<'a> View<'a> {
             };
             // An item that comes back may lie in a gap.
             if undone.is_none_or(|change| change.value.is_none()) {
-                self.gaps = Gaps::default();
+                self.gaps = EmptyRanges::default();
             }
         }
     }

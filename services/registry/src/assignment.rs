@@ -2,7 +2,7 @@
 
 use crate::catalogue::Catalogue;
 use crate::check_id::CheckId;
-use crate::check_options::Definition;
+use crate::check_options::CheckDefinition;
 use client::NodeId;
 use service_recipes::{MirrorCursor, draw};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ pub(crate) struct Assignment<H> {
     node: NodeId,
     cursor: MirrorCursor,
     checkers: BTreeSet<NodeId>,
-    running: BTreeMap<CheckId, (Definition, H)>,
+    running: BTreeMap<CheckId, (CheckDefinition, H)>,
 }
 
 impl<H> Assignment<H> {
@@ -24,7 +24,7 @@ impl<H> Assignment<H> {
     pub(crate) fn update(
         &mut self,
         catalogue: &Catalogue,
-        mut start: impl FnMut(&CheckId, &Definition) -> H,
+        mut start: impl FnMut(&CheckId, &CheckDefinition) -> H,
     ) {
         for id in self.outdated(catalogue) {
             let is_own = owner(&id, &self.checkers) == Some(self.node);
@@ -52,7 +52,7 @@ impl<H> Assignment<H> {
 }
 
 /// A TTL check expires by its lease. It needs a runner only to remove its instance.
-fn needs_runner(Definition { check, .. }: &Definition) -> bool {
+fn needs_runner(CheckDefinition { check, .. }: &CheckDefinition) -> bool {
     check.ttl_ms.is_none() || check.gone_after_ms.is_some()
 }
 

@@ -2,7 +2,7 @@
 
 use crate::check::Finding;
 use crate::check_id::{CheckId, Subject};
-use crate::check_options::Definition;
+use crate::check_options::CheckDefinition;
 use crate::keys::{
     CHECKERS, CHECKS, MACHINES, OF_MACHINE, PREFIX, REPORTS, escape, instance_names, names, section_prefix,
     service_prefixes,
@@ -180,9 +180,11 @@ impl Catalogue {
     }
 
     /// `None` if the check or its instance does not exist.
-    pub(crate) fn definition(&self, id: &CheckId) -> Option<Definition> {
+    pub(crate) fn definition(&self, id: &CheckId) -> Option<CheckDefinition> {
         let Item::Check(stored) = self.mirror.get(&id.key())? else { return None };
-        id.instance_key().is_none_or(|key| self.mirror.get(&key).is_some()).then(|| Definition::of(&stored))
+        id.instance_key()
+            .is_none_or(|key| self.mirror.get(&key).is_some())
+            .then(|| CheckDefinition::of(&stored))
     }
 
     /// The result of a check, and the revision of its key.

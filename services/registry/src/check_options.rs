@@ -45,7 +45,7 @@ pub struct CheckOptions {
 
 /// All that decides how a check runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Definition {
+pub(crate) struct CheckDefinition {
     pub(crate) check: Check,
     pub(crate) options: CheckOptions,
 }
@@ -107,7 +107,7 @@ impl CheckOptions {
     }
 }
 
-impl Definition {
+impl CheckDefinition {
     pub(crate) fn of(stored: &Stored) -> Self {
         Self { check: stored.check.clone(), options: CheckOptions::from_fields(&stored.more) }
     }

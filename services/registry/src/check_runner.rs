@@ -6,7 +6,7 @@
 use crate::catalogue::Catalogue;
 use crate::check::{Finding, Status};
 use crate::check_id::CheckId;
-use crate::check_options::{Definition, Streak};
+use crate::check_options::{CheckDefinition, Streak};
 use crate::check_state::CheckState;
 use crate::probe::Prober;
 use crate::registry::Registry;
@@ -33,7 +33,7 @@ pub(crate) struct RunnerContext {
 pub(crate) struct CheckRunner {
     context: RunnerContext,
     id: CheckId,
-    definition: Definition,
+    definition: CheckDefinition,
     streak: Streak,
     /// The newest result that this runner has seen in the catalogue or the cluster, and the revision of its key.
     known: (Finding, Revision),
@@ -43,7 +43,7 @@ pub(crate) struct CheckRunner {
 }
 
 impl CheckRunner {
-    pub(crate) fn new(context: RunnerContext, id: CheckId, definition: Definition) -> Self {
+    pub(crate) fn new(context: RunnerContext, id: CheckId, definition: CheckDefinition) -> Self {
         let known = (Finding::default(), Revision(0));
         Self { context, id, definition, streak: Streak::default(), known, critical_since_ms: None }
     }
@@ -68,7 +68,7 @@ impl CheckRunner {
         if cached.1 > self.known.1 {
             self.known = cached;
         }
-        let Definition { check, options } = &self.definition;
+        let CheckDefinition { check, options } = &self.definition;
         let probed = self.context.prober.probe(check, options).await;
         let probed = probed.and_then(|probed| self.streak.count(probed, self.known.0.status, options));
         let probed = probed.map(|finding| options.truncate(finding));
@@ -138,7 +138,7 @@ impl CheckRunner {
         let (Some((stored, revision)), Some(finding)) = (&state.stored, state.finding()) else {
             return Ok(None);
         };
-        if Definition::of(stored) != self.definition {
+        if CheckDefinition::of(stored) != self.definition {
             return Ok(None);
         }
         self.known = (finding, *revision);

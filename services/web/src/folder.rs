@@ -1,6 +1,6 @@
 //! A site in a folder on this machine, as it is at each moment.
 
-use crate::routing::{Resolved, resolve};
+use crate::routing::{Resolution, resolve};
 use crate::rule_file::is_rule_file;
 use crate::rules::Rules;
 use crate::site::{Content, File};
@@ -40,7 +40,7 @@ impl Folder {
     }
 
     /// What answers a request. Looks at the disk.
-    pub(crate) fn find(&self, visitor: &Visitor<'_>) -> Resolved {
+    pub(crate) fn find(&self, visitor: &Visitor<'_>) -> Resolution {
         resolve(&self.rules, visitor, &|path| self.file(path).map(Arc::new))
     }
 
@@ -66,7 +66,7 @@ impl Folder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::routing::Found;
+    use crate::routing::ResponseSource;
     use service_http1::{Request, slots};
     use std::os::unix::fs::symlink;
 
@@ -95,12 +95,15 @@ mod tests {
             folder.find(&Visitor::new(&request, false).unwrap()).found
         };
         for there in ["/", "/in"] {
-            assert!(matches!(find(there), Found::File(_, 200, headers) if headers.overrides("a")), "{there}");
+            assert!(
+                matches!(find(there), ResponseSource::File(_, 200, headers) if headers.overrides("a")),
+                "{there}"
+            );
         }
         for hidden in
             ["/out", "/up/secret", "/.git/config", "/_headers", "//_headers", "/index.html/", "/index.html~"]
         {
-            assert_eq!(find(hidden), Found::Nothing(404), "{hidden}");
+            assert_eq!(find(hidden), ResponseSource::Nothing(404), "{hidden}");
         }
         assert!(Folder::open(&root.join("index.html"), &mut Warnings::default()).is_err());
     }

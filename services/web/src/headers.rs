@@ -17,14 +17,14 @@ const BASIC_AUTH: &str = "basic-auth";
 /// A site's header rules, in the order of their lines.
 #[derive(Debug, Default)]
 pub(crate) struct Headers {
-    blocks: Vec<Block>,
+    blocks: Vec<HeaderRule>,
     index: PatternIndex,
     /// Sites of older releases match the file alone, and send a repeated header in several lines.
     is_legacy: bool,
 }
 
 #[derive(Debug)]
-struct Block {
+struct HeaderRule {
     source_text: String,
     source: Pattern,
     /// Names are in lowercase.
@@ -46,7 +46,7 @@ impl Headers {
             let ((number, first), has_source) = (group[0], is_source(group[0].1));
             let fields = if has_source { &group[1..] } else { group };
             let mut block = match blocks.len() < RULES_MAX {
-                true if has_source => Block::parse(first, fields),
+                true if has_source => HeaderRule::parse(first, fields),
                 true => Err("a path must come first".to_owned()),
                 false => Err(format!("a site has at most {RULES_MAX} paths with headers")),
             };
@@ -78,7 +78,7 @@ impl Headers {
     pub(crate) fn from_legacy(stored: &[LegacyHeaders], warnings: &mut Warnings) -> Self {
         let mut blocks = Vec::new();
         for rule in stored.iter().take(RULES_MAX) {
-            match Block::from_legacy(rule) {
+            match HeaderRule::from_legacy(rule) {
                 Ok(block) => blocks.push(block),
                 Err(cause) => warnings.add(format!("{HEADERS}, rule for {}: skipped: {cause}", rule.on)),
             }
@@ -86,7 +86,7 @@ impl Headers {
         Self::new(blocks, true)
     }
 
-    fn new(blocks: Vec<Block>, is_legacy: bool) -> Self {
+    fn new(blocks: Vec<HeaderRule>, is_legacy: bool) -> Self {
         Self { index: PatternIndex::new(blocks.iter().map(|block| &block.source)), blocks, is_legacy }
     }
 
@@ -103,7 +103,7 @@ impl Headers {
 
     /// The rules that older releases can apply.
     pub(crate) fn to_legacy(&self) -> Vec<LegacyHeaders> {
-        let convert = |block: &Block| {
+        let convert = |block: &HeaderRule| {
             let fixed = block.attached.iter().filter(|(.., template)| template.capture_count() == 0);
             let headers = fixed.map(|(name, value, _)| (name.clone(), value.clone())).collect();
             LegacyHeaders { on: block.source_text.clone(), headers }
@@ -123,7 +123,7 @@ impl Headers {
         let (host, requested) = (&*visitor.host, &visitor.path);
         let by_request = !self.is_legacy && status < 400;
         for position in self.index.candidates(&[&requested.decoded, file, address(file)]) {
-            let Block { source, detached, attached, .. } = &self.blocks[position];
+            let HeaderRule { source, detached, attached, .. } = &self.blocks[position];
             let of_request = || source.captures(host, &requested.decoded, |range| requested.encoded(range));
             let of_file = |path: &str| source.captures(host, path, |range| encode_path(&path[range]));
             let captures = by_request.then(of_request).flatten();
@@ -144,7 +144,7 @@ impl Headers {
     }
 }
 
-impl Block {
+impl HeaderRule {
     fn parse(line: &str, fields: &[(usize, &str)]) -> Result<Self, String> {
         check_line(line)?;
         let [source_text] = words(line)[..] else {

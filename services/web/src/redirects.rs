@@ -7,8 +7,8 @@ use crate::pattern::{Pattern, WILDCARDS_MAX, split_http_url};
 use crate::pattern_index::PatternIndex;
 use crate::request_path::{RequestPath, decode_parameter, encode_component, escape_url};
 use crate::rule_file::{REDIRECTS, RULES_MAX, check_line, lines, words};
-use crate::target::{Destination, Target};
-use crate::visitor::{Condition, Vary, Visitor};
+use crate::target::{ExpandedTarget, Target};
+use crate::visitor::{RedirectCondition, Vary, Visitor};
 use crate::warnings::Warnings;
 
 /// A site's redirects, in the order of their lines.
@@ -30,7 +30,7 @@ pub(crate) struct Redirect {
     source: Pattern,
     /// Decoded names, each with the value that it must have; `None` captures the value.
     parameters: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-    conditions: Vec<Condition>,
+    conditions: Vec<RedirectCondition>,
     target: Target,
     pub(crate) status: u16,
     /// Whether it also applies where a file exists.
@@ -41,7 +41,7 @@ pub(crate) struct Redirect {
 #[derive(Debug, Default)]
 pub(crate) struct Lookup<'a> {
     /// The first rule that applies. It has no destination if the request's text does not fit into its target.
-    pub(crate) rule: Option<(&'a Redirect, Option<Destination>)>,
+    pub(crate) rule: Option<(&'a Redirect, Option<ExpandedTarget>)>,
     /// What the conditions on the way have read.
     pub(crate) vary: Vary,
     /// Whether a forced rule applies to this URL for some visitors.
@@ -142,7 +142,7 @@ impl Redirect {
         let (target, rest) = split_target(source, rest)?;
         let (status, is_forced, conditions) = split_status(rest)?;
         let mut conditions =
-            conditions.iter().map(|word| Condition::parse(word)).collect::<Result<Vec<_>, _>>()?;
+            conditions.iter().map(|word| RedirectCondition::parse(word)).collect::<Result<Vec<_>, _>>()?;
         // Cloudflare ignores the fragment. On Netlify, whose `!` this is, the rule never matches, and must not replace the page.
         if is_forced && source.contains('#') {
             return Err("browsers do not send the fragment of a source".to_owned());
@@ -150,7 +150,7 @@ impl Redirect {
         let url = source.split_once('#').map_or(*source, |(url, _)| url);
         let (url, query) = url.split_once('?').unwrap_or((url, ""));
         let pattern = Pattern::parse(url, &target)?;
-        conditions.extend(pattern.is_plain_http.then_some(Condition::PlainHttp));
+        conditions.extend(pattern.is_plain_http.then_some(RedirectCondition::PlainHttp));
         let pairs = query.split('&').filter(|pair| !pair.is_empty()).chain(parameters.iter().copied());
         let mut rule = Self::new(pattern, pairs, &target, status, is_forced)?;
         let is_simple = conditions.is_empty() && rule.parameters.is_empty() && is_legacy_source(source);
@@ -254,7 +254,7 @@ fn is_restriction(word: &str) -> bool {
     word.ends_with('!') || word.to_ascii_lowercase().starts_with("role=")
 }
 
-fn is_same_url(destination: &Destination, visitor: &Visitor<'_>) -> bool {
+fn is_same_url(destination: &ExpandedTarget, visitor: &Visitor<'_>) -> bool {
     let is_same_origin = destination.origin.is_empty()
         || destination.origin.split_once("//").is_some_and(|(scheme, authority)| {
             let is_same_scheme =

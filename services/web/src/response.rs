@@ -2,7 +2,7 @@
 
 use crate::conditions::{Answer, compressed, takes_gzip};
 use crate::headers::CustomHeaders;
-use crate::routing::{Found, Resolved};
+use crate::routing::{Resolution, ResponseSource};
 use crate::site::{Content, File};
 use crate::visitor::Vary;
 use axum::http::StatusCode;
@@ -81,7 +81,7 @@ pub(crate) fn write_refusal(refusal: Refusal, out: &mut Vec<u8>) {
 /// Writes the head for anything but a proxied request, and returns the part of a file that follows it.
 pub(crate) fn write_head(
     request: &Request<'_, '_>,
-    resolved: &Resolved,
+    resolved: &Resolution,
     date: &str,
     keeps_alive: bool,
     out: &mut Vec<u8>,
@@ -96,13 +96,13 @@ pub(crate) fn write_head(
         head
     };
     let (status, location, text) = match &resolved.found {
-        Found::File(file, status, custom) => {
+        ResponseSource::File(file, status, custom) => {
             return write_file(request, (file, *status, custom), &resolved.vary, start).filter(|_| has_body);
         }
-        Found::Elsewhere(location, status) => (*status, Some(location), ""),
-        Found::Nothing(status) => (*status, None, "nothing is here"),
-        Found::Refused(refusal) => (refusal.status, None, refusal.why),
-        Found::Proxy(_) => unreachable!("the proxy writes its own heads"),
+        ResponseSource::Elsewhere(location, status) => (*status, Some(location), ""),
+        ResponseSource::Nothing(status) => (*status, None, "nothing is here"),
+        ResponseSource::Refused(refusal) => (refusal.status, None, refusal.why),
+        ResponseSource::Proxy(_) => unreachable!("the proxy writes its own heads"),
     };
     let mut head = start(status);
     head.vary(&resolved.vary);

@@ -5,7 +5,7 @@ use crate::redirects::Redirect;
 use crate::request_path::{RequestPath, escape_url};
 use crate::rules::Rules;
 use crate::site::File;
-use crate::target::Destination;
+use crate::target::ExpandedTarget;
 use crate::visitor::{Vary, Visitor};
 use service_http1::Refusal;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ const LEGACY_CHAIN_MAX: usize = 2;
 
 /// What answers a request, and which of its headers that depends on.
 #[derive(Debug)]
-pub(crate) struct Resolved {
-    pub(crate) found: Found,
+pub(crate) struct Resolution {
+    pub(crate) found: ResponseSource,
     pub(crate) vary: Vary,
 }
 
 /// What answers a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum ResponseSource {
     /// A file, with the status and the site's headers.
     File(Arc<File>, u16, CustomHeaders),
     /// An encoded `Location`, with the status.
@@ -35,8 +35,8 @@ pub(crate) enum Found {
     Refused(Refusal),
 }
 
-impl From<Found> for Resolved {
-    fn from(found: Found) -> Self {
+impl From<ResponseSource> for Resolution {
+    fn from(found: ResponseSource) -> Self {
         Self { found, vary: Vary::default() }
     }
 }
@@ -46,7 +46,7 @@ pub(crate) fn resolve(
     rules: &Rules,
     visitor: &Visitor<'_>,
     file: &dyn Fn(&str) -> Option<Arc<File>>,
-) -> Resolved {
+) -> Resolution {
     let (router, path) = (Router { rules, visitor, file }, &visitor.path);
     let page = router.page(&path.decoded);
     if !rules.redirects.has_forced
@@ -60,10 +60,10 @@ pub(crate) fn resolve(
         && let Some(found) =
             page.map(|page| router.show(page, 200)).or_else(|| router.folder(lookup.is_canonical))
     {
-        return Resolved { found, vary: if lookup.may_be_forced { lookup.vary } else { Vary::default() } };
+        return Resolution { found, vary: if lookup.may_be_forced { lookup.vary } else { Vary::default() } };
     }
     let chain_max = if rules.is_legacy { LEGACY_CHAIN_MAX } else { 0 };
-    Resolved { found: router.apply(lookup.rule, 200, chain_max), vary: lookup.vary }
+    Resolution { found: router.apply(lookup.rule, 200, chain_max), vary: lookup.vary }
 }
 
 struct Router<'a> {
@@ -87,7 +87,7 @@ impl Router<'_> {
     }
 
     /// Redirects to the folder with its slash, unless a rule would redirect back from there.
-    fn folder(&self, is_canonical: bool) -> Option<Found> {
+    fn folder(&self, is_canonical: bool) -> Option<ResponseSource> {
         let path = &self.visitor.path;
         let index = self.index(&path.decoded)?;
         if is_canonical {
@@ -95,24 +95,29 @@ impl Router<'_> {
         }
         let (folder, mark) =
             (path.encoded(1..path.decoded.len()), if path.query.is_empty() { "" } else { "?" });
-        Some(Found::Elsewhere(format!("/{folder}/{mark}{}", escape_url(path.query)), 301))
+        Some(ResponseSource::Elsewhere(format!("/{folder}/{mark}{}", escape_url(path.query)), 301))
     }
 
     /// `status` is that of the rules before this one in a chain.
-    fn apply(&self, rule: Option<(&Redirect, Option<Destination>)>, status: u16, chain_max: usize) -> Found {
+    fn apply(
+        &self,
+        rule: Option<(&Redirect, Option<ExpandedTarget>)>,
+        status: u16,
+        chain_max: usize,
+    ) -> ResponseSource {
         let Some((rule, destination)) = rule else { return self.error_page(404) };
         let Some(destination) = destination else {
-            return Found::Refused(Refusal {
+            return ResponseSource::Refused(Refusal {
                 status: 400,
                 why: "the URL does not fit into the target of its rule",
             });
         };
         let url = destination.to_string();
         if rule.is_redirect() {
-            return Found::Elsewhere(url, rule.status);
+            return ResponseSource::Elsewhere(url, rule.status);
         }
         if !destination.origin.is_empty() {
-            return Found::Proxy(url);
+            return ResponseSource::Proxy(url);
         }
         let status = if rule.status == 200 { status } else { rule.status };
         let Some(path) = RequestPath::parse(&url) else { return self.error_page(404) };
@@ -126,16 +131,17 @@ impl Router<'_> {
         }
     }
 
-    fn error_page(&self, status: u16) -> Found {
-        (self.file)("/404.html").map_or(Found::Nothing(status), |page| self.show(page, status))
+    fn error_page(&self, status: u16) -> ResponseSource {
+        (self.file)("/404.html").map_or(ResponseSource::Nothing(status), |page| self.show(page, status))
     }
 
-    fn show(&self, file: Arc<File>, status: u16) -> Found {
+    fn show(&self, file: Arc<File>, status: u16) -> ResponseSource {
         match self.rules.headers.resolve(self.visitor, &file.path, status) {
-            Some(headers) => Found::File(file, status, headers),
-            None => {
-                Found::Refused(Refusal { status: 500, why: "the site's _headers are too long for this path" })
-            }
+            Some(headers) => ResponseSource::File(file, status, headers),
+            None => ResponseSource::Refused(Refusal {
+                status: 500,
+                why: "the site's _headers are too long for this path",
+            }),
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::blobs::PIECE_BYTES;
 use crate::folder::Folder;
 use crate::proxy::{Proxy, ProxyRequest};
 use crate::response::{Part, write_head, write_refusal};
-use crate::routing::{Found, Resolved};
+use crate::routing::{Resolution, ResponseSource};
 use crate::site::Content;
 use crate::sites::Sites;
 use crate::visitor::Visitor;
@@ -123,7 +123,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Visit<'a, S> {
     }
 
     /// Reads what has arrived, and writes the answer's head where it is a request. `resolved` is what the folder has for it.
-    fn step(&mut self, resolved: Option<Resolved>) -> Step {
+    fn step(&mut self, resolved: Option<Resolution>) -> Step {
         self.out.clear();
         let mut room = slots();
         let (request, end) = match Request::read(self.client.arrived(), &mut room) {
@@ -143,13 +143,15 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Visit<'a, S> {
             }
         };
         let step = match (&resolved.found, check_is_read(&request)) {
-            (Found::Proxy(url), _) => {
+            (ResponseSource::Proxy(url), _) => {
                 match ProxyRequest::new(&visitor, self.peer.address, url, resolved.vary) {
                     Ok(request) => Step::Proxy(Box::new(request)),
                     Err(refusal) => refuse(&mut self.out, refusal),
                 }
             }
-            (Found::File(..) | Found::Nothing(_), Err(refusal)) => refuse(&mut self.out, refusal),
+            (ResponseSource::File(..) | ResponseSource::Nothing(_), Err(refusal)) => {
+                refuse(&mut self.out, refusal)
+            }
             _ => {
                 // A body that was not read cannot be told from the next request.
                 let goes_on = request.keeps_alive && request.framing == Framing::Empty;
@@ -219,7 +221,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Visit<'a, S> {
 }
 
 /// What a folder has for the request with this head. The blocking thread reads the head again, since a request borrows its buffer.
-async fn look(folder: Arc<Folder>, head: Vec<u8>, peer: Peer) -> io::Result<Resolved> {
+async fn look(folder: Arc<Folder>, head: Vec<u8>, peer: Peer) -> io::Result<Resolution> {
     let find = move || {
         let mut room = slots();
         let read = Request::read(&head, &mut room).map_err(io::Error::other)?;

@@ -1,7 +1,7 @@
 //! The sites that are published, as a node serves them.
 
 use crate::blobs::Blobs;
-use crate::routing::{Found, Resolved, resolve};
+use crate::routing::{Resolution, ResponseSource, resolve};
 use crate::rules::Rules;
 use crate::site::{Content, File, Manifest};
 use crate::visitor::Visitor;
@@ -133,12 +133,12 @@ impl Sites {
     }
 
     /// What answers a request.
-    pub(crate) fn find(&self, visitor: &Visitor<'_>) -> Resolved {
+    pub(crate) fn find(&self, visitor: &Visitor<'_>) -> Resolution {
         let sites = self.sites.read().unwrap_or_else(PoisonError::into_inner).clone();
         let named = sites.get(name_of(visitor.request.host)).or_else(|| sites.get(&*visitor.host));
         match named.or_else(|| sites.get(ANY)) {
             Some(site) => resolve(&site.rules, visitor, &|path| site.files.get(path).cloned()),
-            None => Found::Nothing(404).into(),
+            None => ResponseSource::Nothing(404).into(),
         }
     }
 }

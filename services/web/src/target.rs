@@ -30,7 +30,7 @@ pub(crate) struct Target {
 
 /// A target with its captures filled in. All parts are percent-encoded.
 #[derive(Clone, Debug)]
-pub(crate) struct Destination {
+pub(crate) struct ExpandedTarget {
     pub(crate) origin: String,
     pub(crate) path: String,
     pub(crate) query: String,
@@ -142,12 +142,12 @@ impl Target {
     }
 
     /// Fills in the captures, and `query` unless the target has its own. `None` if a capture would leave its place.
-    pub(crate) fn render(&self, captures: &[String], query: &str) -> Option<Destination> {
+    pub(crate) fn render(&self, captures: &[String], query: &str) -> Option<ExpandedTarget> {
         let path = self.path.render_path(captures);
         if self.path.capture_count() > 0 && has_dot_segment(&percent_decode_str(&path).decode_utf8_lossy()) {
             return None;
         }
-        Some(Destination {
+        Some(ExpandedTarget {
             origin: self.origin.render_origin(captures)?,
             path,
             query: self.query.as_ref().map_or_else(|| escape_url(query), |own| own.render_query(captures)),
@@ -191,7 +191,7 @@ fn scheme_length(word: &str) -> Option<usize> {
     (is_scheme && (is_opaque || rest.starts_with("//"))).then_some(scheme.len() + 1)
 }
 
-impl fmt::Display for Destination {
+impl fmt::Display for ExpandedTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mark = if self.query.is_empty() { "" } else { "?" };
         write!(f, "{}{}{mark}{}", self.origin, self.path, self.query)?;

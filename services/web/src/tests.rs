@@ -6,7 +6,7 @@ mod redirects;
 mod rule_files;
 
 use crate::response::write_head;
-use crate::routing::{Found, resolve};
+use crate::routing::{ResponseSource, resolve};
 use crate::rules::{Rules, StoredRules};
 use crate::site::{Content, File};
 use crate::visitor::Visitor;
@@ -70,11 +70,11 @@ impl TestSite {
         };
         let (resolved, mut out) = (resolve(&self.rules, &visitor, &file), Vec::new());
         let outcome = match &resolved.found {
-            Found::Proxy(url) => return (format!("proxy {url}"), String::new()),
-            Found::File(file, status, _) => format!("{status} {}", file.path),
-            Found::Elsewhere(location, status) => format!("{status} {location}"),
-            Found::Nothing(status) => status.to_string(),
-            Found::Refused(refusal) => refusal.status.to_string(),
+            ResponseSource::Proxy(url) => return (format!("proxy {url}"), String::new()),
+            ResponseSource::File(file, status, _) => format!("{status} {}", file.path),
+            ResponseSource::Elsewhere(location, status) => format!("{status} {location}"),
+            ResponseSource::Nothing(status) => status.to_string(),
+            ResponseSource::Refused(refusal) => refusal.status.to_string(),
         };
         write_head(&request, &resolved, "today", true, &mut out);
         (outcome, String::from_utf8(out).expect("text"))

@@ -24,7 +24,7 @@ pub(crate) struct Visitor<'a> {
 
 /// A condition of a redirect. It holds if one of its lowercase values fits.
 #[derive(Clone, Debug)]
-pub(crate) enum Condition {
+pub(crate) enum RedirectCondition {
     Country(Vec<String>),
     Language(Vec<String>),
     Cookie(Vec<String>),
@@ -85,7 +85,7 @@ impl<'a> Visitor<'a> {
     }
 }
 
-impl Condition {
+impl RedirectCondition {
     /// Reads `Name=value,value`.
     ///
     /// # Errors
@@ -131,12 +131,12 @@ fn is_in_range(language: &str, range: &str) -> bool {
 
 impl Vary {
     /// Adds the headers that `condition` reads.
-    pub(crate) fn add(&mut self, condition: &Condition) {
+    pub(crate) fn add(&mut self, condition: &RedirectCondition) {
         let names: &[&[&'static str]] = match condition {
-            Condition::Country(_) => &[&COUNTRY_HEADERS, &["cookie"]],
-            Condition::Language(_) => &[&["accept-language", "cookie"]],
-            Condition::Cookie(_) => &[&["cookie"]],
-            Condition::PlainHttp => &[&["x-forwarded-proto"]],
+            RedirectCondition::Country(_) => &[&COUNTRY_HEADERS, &["cookie"]],
+            RedirectCondition::Language(_) => &[&["accept-language", "cookie"]],
+            RedirectCondition::Cookie(_) => &[&["cookie"]],
+            RedirectCondition::PlainHttp => &[&["x-forwarded-proto"]],
         };
         for name in names.iter().copied().flatten() {
             if !self.0.contains(name) {

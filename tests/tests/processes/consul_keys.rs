@@ -9,12 +9,12 @@ use tests::{Cluster, Ports, Shape, eventually, http};
 use tokio::time::{Instant, sleep};
 
 /// One node with the Consul endpoint.
-struct Consul {
+struct ConsulClient {
     cluster: Cluster,
     address: String,
 }
 
-impl Consul {
+impl ConsulClient {
     async fn start() -> Self {
         let address = Ports::take(1).address(0);
         let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
@@ -60,7 +60,7 @@ impl Consul {
 /// ends with a service check or with its node.
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_follow_consul() {
-    let consul = Consul::start().await;
+    let consul = ConsulClient::start().await;
     let waiter = consul.session(json!({"TTL": "1h"})).await;
     let keys = Client::connect(consul.cluster.seeds()).await.expect("connected").space("consul");
     let stored = keys.get(format!("{{consul}}/sessions/{waiter}")).await.expect("read").expect("stored");
@@ -109,7 +109,7 @@ async fn sessions_follow_consul() {
 /// refused by name.
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_are_atomic_and_no_parameter_is_dropped() {
-    let consul = Consul::start().await;
+    let consul = ConsulClient::start().await;
     assert_eq!(consul.get("kv/?keys").await, json!([]));
     let session = consul.session(json!({})).await;
     let set = |key: &str| json!({"Verb": "set", "Key": key, "Value": "eA=="});

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::body::{Sink, Source};
-use crate::http1_body::{Encoding, Http1Sink, Http1Source};
+use crate::http1_body::{BodyEncoding, Http1Sink, Http1Source};
 use futures_util::FutureExt;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -142,7 +142,7 @@ fn take_line<'a>(text: &mut &'a str) -> &'a str {
 
 /// Forwards the body at the start of `bytes`, which arrive `step` at a time, and returns what follows it.
 fn forward_body(mut body: Body, mut bytes: &[u8], step: usize, out: &mut Vec<u8>) -> Vec<u8> {
-    let encoding = if body.is_chunked() { Encoding::ChunksWithTrailers } else { Encoding::Plain };
+    let encoding = if body.is_chunked() { BodyEncoding::ChunksWithTrailers } else { BodyEncoding::Plain };
     let (mut sink, mut wire) = (Http1Sink::new(out, Vec::new(), encoding), Wire::new(&bytes[..0]));
     while !body.is_done() {
         (wire.stream, bytes) = bytes.split_at(step.min(bytes.len()));

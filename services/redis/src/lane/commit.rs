@@ -8,7 +8,7 @@
 //! a duration first takes a fresh reading of the clock, which also finds a pause that the machine's clocks have not shown.
 
 use super::PAUSE;
-use super::evaluation::Tried;
+use super::evaluation::UncommittedBatch;
 use crate::known::At;
 use crate::marker::{UNCLAIMED, marker};
 use crate::reservation;
@@ -44,10 +44,10 @@ pub(super) struct Committer {
 }
 
 /// What became of a transaction.
-pub(super) enum Committed {
-    Yes,
+pub(super) enum CommitOutcome {
+    Applied,
     /// Something was not as it was read, or is reserved.
-    No,
+    Conflict,
     /// It was not sent, because the time that it used is out of date.
     Outdated,
     /// It was not sent, because the client of one of its units has left.
@@ -63,12 +63,12 @@ impl Committer {
     /// Commits what `units` came to, after the items of the new collections `ahead`. If it `yields`, a reserved head is a conflict.
     pub(super) async fn commit(
         &mut self,
-        tried: &Tried,
+        tried: &UncommittedBatch,
         ahead: &BTreeSet<At>,
         units: &[Unit],
         recomputes: u32,
         yields: bool,
-    ) -> Result<Committed, Error> {
+    ) -> Result<CommitOutcome, Error> {
         match self.try_commit(tried, ahead, units, recomputes, yields).await {
             // A read creates a database's space, but a transaction that enters it from another space does not.
             Err(Error::Rejected { code: client::Code::UnknownSpace, .. }) => {
@@ -83,16 +83,16 @@ impl Committer {
 
     async fn try_commit(
         &mut self,
-        tried: &Tried,
+        tried: &UncommittedBatch,
         ahead: &BTreeSet<At>,
         units: &[Unit],
         recomputes: u32,
         yields: bool,
-    ) -> Result<Committed, Error> {
-        let Tried { viewed: Viewed { changes, heads, .. }, known, time, .. } = tried;
+    ) -> Result<CommitOutcome, Error> {
+        let UncommittedBatch { viewed: Viewed { changes, heads, .. }, known, time, .. } = tried;
         if changes.is_empty() {
             let is_so = known.readings <= 1 || self.store.changed(heads, known).await?.is_empty();
-            return Ok(if is_so { Committed::Yes } else { Committed::No });
+            return Ok(if is_so { CommitOutcome::Applied } else { CommitOutcome::Conflict });
         }
         let mut markers = BTreeMap::new();
         if !ahead.is_empty() {
@@ -104,10 +104,10 @@ impl Committer {
             false => self.host.time().await?,
         };
         if tried.must_be_recomputed(now, self.host.pause_count(), recomputes)? {
-            return Ok(Committed::Outdated);
+            return Ok(CommitOutcome::Outdated);
         }
         if units.iter().any(Unit::is_abandoned) {
-            return Ok(Committed::Abandoned);
+            return Ok(CommitOutcome::Abandoned);
         }
         if self.last.elapsed() > REST {
             *self = Self::new(self.host.clone(), self.store.clone());
@@ -139,7 +139,7 @@ impl Committer {
         if held {
             (self.version, self.last) = (self.version + 1, Instant::now());
         }
-        Ok(if held { Committed::Yes } else { Committed::No })
+        Ok(if held { CommitOutcome::Applied } else { CommitOutcome::Conflict })
     }
 
     /// Writes what is in collections that nobody can see yet. Returns the first marker of each database, on which the commit must

@@ -36,7 +36,7 @@ pub(super) struct Evaluator {
 }
 
 /// What units came to, as far as it does not hold yet.
-pub(super) struct Tried {
+pub(super) struct UncommittedBatch {
     pub(super) told: Vec<Told>,
     pub(super) viewed: Viewed,
     /// For each unit, where its changes end in `viewed.undo`.
@@ -60,7 +60,7 @@ struct EvaluationContext {
 }
 
 /// What one evaluation came to.
-struct Evaluated {
+struct EvaluationResult {
     told: Vec<Told>,
     viewed: Viewed,
     unit_ends: Vec<usize>,
@@ -80,7 +80,7 @@ impl Evaluator {
         units: &mut [Unit],
         mut known: Known,
         renews: &BTreeSet<At>,
-    ) -> Result<Result<Tried, (usize, Known)>, Error> {
+    ) -> Result<Result<UncommittedBatch, (usize, Known)>, Error> {
         let (luck, schedule, mut round) = (rand::random(), self.schedule, 0);
         // The scripts of an isolated unit have their whole time in each attempt.
         let mut isolated =
@@ -101,7 +101,7 @@ impl Evaluator {
                     context,
                 ),
             };
-            let Evaluated { told, mut viewed, unit_ends } = match evaluated {
+            let EvaluationResult { told, mut viewed, unit_ends } = match evaluated {
                 Ok(evaluated) => evaluated,
                 Err(SlowUnit(index)) => return Ok(Err((index, known))),
             };
@@ -109,7 +109,15 @@ impl Evaluator {
             let queries = std::mem::take(&mut viewed.script.queries);
             // Too many keys are refused without reading them.
             if (needs.is_empty() && queries.is_empty()) || viewed.heads.len() > KEYS_MAX {
-                return Ok(Ok(Tried { told, viewed, unit_ends, known, time, time_read_at, pause_count }));
+                return Ok(Ok(UncommittedBatch {
+                    told,
+                    viewed,
+                    unit_ends,
+                    known,
+                    time,
+                    time_read_at,
+                    pause_count,
+                }));
             }
             self.store.read(needs, &mut known).await?;
             self.scripts.resolve((&self.host, &self.store), queries, &mut known.script_inputs).await?;
@@ -123,7 +131,7 @@ impl Evaluator {
         unit: &mut Commands,
         known: &mut Known,
         context: EvaluationContext,
-    ) -> Result<Result<Evaluated, SlowUnit>, Error> {
+    ) -> Result<Result<EvaluationResult, SlowUnit>, Error> {
         let (requests, mut requested) = mpsc::channel::<(BTreeSet<Need>, oneshot::Sender<Vec<Reading>>)>(1);
         let (mut moved_unit, mut moved_known) = (unit.clone(), std::mem::take(known));
         let evaluating = spawn_blocking(move || {
@@ -161,7 +169,7 @@ fn evaluate<'a>(
     units: impl Iterator<Item = &'a mut Commands>,
     mut view: View<'_>,
     context: EvaluationContext,
-) -> Result<Evaluated, SlowUnit> {
+) -> Result<EvaluationResult, SlowUnit> {
     (view.renews, view.luck) = (context.renews, context.luck);
     let (mut replies, mut unit_ends) = (Vec::new(), Vec::new());
     for (index, unit) in units.enumerate() {
@@ -176,7 +184,7 @@ fn evaluate<'a>(
             return Err(SlowUnit(index));
         }
     }
-    Ok(Evaluated { told: replies, viewed: view.end(), unit_ends })
+    Ok(EvaluationResult { told: replies, viewed: view.end(), unit_ends })
 }
 
 /// Whether a unit that has raised the workload from `before` to `after` is too large for a batch.
@@ -206,7 +214,7 @@ fn told(view: &mut View<'_>, unit: &Commands) -> Told {
     Some(unit.asked.iter().map(reply).collect())
 }
 
-impl Tried {
+impl UncommittedBatch {
     /// The earliest deadline that is written and had not passed when it was computed.
     fn first_deadline(&self) -> Option<u64> {
         self.viewed
@@ -274,19 +282,32 @@ mod tests {
         Commands { asked: vec![asked], watched: Vec::new(), script_time_left }
     }
 
-    fn evaluated(units: &mut [Commands], known: &Known, schedule: Schedule) -> Result<Evaluated, SlowUnit> {
+    fn evaluated(
+        units: &mut [Commands],
+        known: &Known,
+        schedule: Schedule,
+    ) -> Result<EvaluationResult, SlowUnit> {
         let time = ClusterTime::exactly(NOW);
         let context = EvaluationContext { time, renews: BTreeSet::new(), luck: 0, schedule, round: 0 };
         evaluate(units.iter_mut(), View::new(known, time), context)
     }
 
-    fn tried(units: &mut [Commands]) -> Tried {
+    fn tried(units: &mut [Commands]) -> UncommittedBatch {
         let known = Known::default();
-        let Ok(Evaluated { told, viewed, unit_ends }) = evaluated(units, &known, Schedule::Batched) else {
+        let Ok(EvaluationResult { told, viewed, unit_ends }) = evaluated(units, &known, Schedule::Batched)
+        else {
             panic!("no unit is slow")
         };
         let time = ClusterTime::exactly(NOW);
-        Tried { told, viewed, unit_ends, known, time, time_read_at: Instant::now(), pause_count: 0 }
+        UncommittedBatch {
+            told,
+            viewed,
+            unit_ends,
+            known,
+            time,
+            time_read_at: Instant::now(),
+            pause_count: 0,
+        }
     }
 
     /// Only the units that change a reserved key wait for it.
@@ -338,7 +359,8 @@ mod tests {
         let slow = || unit(&script, Duration::from_millis(5));
         let (known, mut units) = (Known::default(), [unit(&["set", "a", "b"], Duration::MAX), slow()]);
         assert!(matches!(evaluated(&mut units, &known, Schedule::Batched), Err(SlowUnit(1))));
-        let Ok(Evaluated { told, viewed, .. }) = evaluated(&mut [slow()], &known, Schedule::Isolated) else {
+        let Ok(EvaluationResult { told, viewed, .. }) = evaluated(&mut [slow()], &known, Schedule::Isolated)
+        else {
             panic!("an isolated unit is not handed back")
         };
         assert_eq!(told, [Some(vec![Reply::Error("ERR this script takes too long".into())])]);

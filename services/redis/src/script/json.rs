@@ -47,7 +47,7 @@ const DEFAULTS: Settings = Settings {
 };
 
 #[derive(Clone, Copy)]
-enum Domain {
+enum AllowedValues {
     /// So many of [`SWITCH_NAMES`], or a boolean.
     Switch(usize),
     /// From the first to the second.
@@ -55,23 +55,38 @@ enum Domain {
 }
 
 /// One argument of a setter.
-type Parameter = (fn(&mut Settings) -> &mut usize, Domain);
+type Parameter = (fn(&mut Settings) -> &mut usize, AllowedValues);
 
 const SETTERS: [(&str, &[Parameter]); 7] = [
     (
         "encode_sparse_array",
         &[
-            (|settings| &mut settings.sparse_convert, Domain::Switch(2)),
-            (|settings| &mut settings.sparse_ratio, Domain::Integer(0, INTEGER_MAX)),
-            (|settings| &mut settings.sparse_safe, Domain::Integer(0, INTEGER_MAX)),
+            (|settings| &mut settings.sparse_convert, AllowedValues::Switch(2)),
+            (|settings| &mut settings.sparse_ratio, AllowedValues::Integer(0, INTEGER_MAX)),
+            (|settings| &mut settings.sparse_safe, AllowedValues::Integer(0, INTEGER_MAX)),
         ],
     ),
-    ("encode_max_depth", &[(|settings| &mut settings.encode_max_depth, Domain::Integer(1, INTEGER_MAX))]),
-    ("decode_max_depth", &[(|settings| &mut settings.decode_max_depth, Domain::Integer(1, INTEGER_MAX))]),
-    ("encode_number_precision", &[(|settings| &mut settings.number_precision, Domain::Integer(1, 14))]),
-    ("encode_keep_buffer", &[(|settings| &mut settings.keep_buffer, Domain::Switch(2))]),
-    ("encode_invalid_numbers", &[(|settings| &mut settings.encode_invalid_numbers, Domain::Switch(3))]),
-    ("decode_invalid_numbers", &[(|settings| &mut settings.decode_invalid_numbers, Domain::Switch(2))]),
+    (
+        "encode_max_depth",
+        &[(|settings| &mut settings.encode_max_depth, AllowedValues::Integer(1, INTEGER_MAX))],
+    ),
+    (
+        "decode_max_depth",
+        &[(|settings| &mut settings.decode_max_depth, AllowedValues::Integer(1, INTEGER_MAX))],
+    ),
+    (
+        "encode_number_precision",
+        &[(|settings| &mut settings.number_precision, AllowedValues::Integer(1, 14))],
+    ),
+    ("encode_keep_buffer", &[(|settings| &mut settings.keep_buffer, AllowedValues::Switch(2))]),
+    (
+        "encode_invalid_numbers",
+        &[(|settings| &mut settings.encode_invalid_numbers, AllowedValues::Switch(3))],
+    ),
+    (
+        "decode_invalid_numbers",
+        &[(|settings| &mut settings.decode_invalid_numbers, AllowedValues::Switch(2))],
+    ),
 ];
 
 pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
@@ -117,16 +132,16 @@ fn configure(
             *field = domain.parse(call, position)?;
         }
         values.push_back(match (domain, *field) {
-            (Domain::Integer(..), number) => Value::Number(number as f64),
-            (Domain::Switch(_), state @ (OFF | ON)) => Value::Boolean(state == ON),
-            (Domain::Switch(_), state) => Value::String(call.lua.create_string(SWITCH_NAMES[state])?),
+            (AllowedValues::Integer(..), number) => Value::Number(number as f64),
+            (AllowedValues::Switch(_), state @ (OFF | ON)) => Value::Boolean(state == ON),
+            (AllowedValues::Switch(_), state) => Value::String(call.lua.create_string(SWITCH_NAMES[state])?),
         });
     }
     shared.set(settings);
     Ok(values)
 }
 
-impl Domain {
+impl AllowedValues {
     fn parse(self, call: &NativeCall<'_>, position: usize) -> mlua::Result<usize> {
         match (self, call.get(position)) {
             (Self::Switch(_), Some(Value::Boolean(is_on))) => Ok(usize::from(*is_on)),

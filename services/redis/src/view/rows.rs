@@ -33,9 +33,9 @@ pub(crate) enum Direction {
 /// For each section and direction, a range of keys from one up to before another in which the view has no item. Without it, each of
 /// many pops would skip the deletions of all pops before.
 #[derive(Debug, Default)]
-pub(super) struct Gaps(BTreeMap<(At, Direction), (Vec<u8>, Vec<u8>)>);
+pub(super) struct EmptyRanges(BTreeMap<(At, Direction), (Vec<u8>, Vec<u8>)>);
 
-impl Gaps {
+impl EmptyRanges {
     /// Shortens the gaps around a new item, whose section is the first `prefix_bytes` of its key.
     pub(super) fn note_put(&mut self, (db, key): &At, prefix_bytes: usize) {
         if self.0.is_empty() {

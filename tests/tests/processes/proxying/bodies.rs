@@ -2,7 +2,9 @@
 //!
 //! Each side sends its next step only after the other side has received the previous one, so any buffering blocks the test.
 
-use super::peers::{Front, accept_http2, expect, in_time, listen, read_until, response, routed, write};
+use super::peers::{
+    TestBalancer, accept_http2, expect, in_time, listen, read_until, response, routed, write,
+};
 use bytes::Bytes;
 use h2::client::ResponseFuture;
 use h2::server::SendResponse;
@@ -74,7 +76,11 @@ enum PendingBackend {
 }
 
 /// Sends a POST without a length, and passes 102, 103 and the final head back one by one. Returns the client and the backend.
-async fn open(front: &Front, listener: &TcpListener, (from_http2, to_http2): (bool, bool)) -> (Peer, Peer) {
+async fn open(
+    front: &TestBalancer,
+    listener: &TcpListener,
+    (from_http2, to_http2): (bool, bool),
+) -> (Peer, Peer) {
     let mut client = if from_http2 {
         let (response, stream) = front.send_http2("POST", "a", true).await;
         PendingClient::Http2(response, stream)
@@ -143,7 +149,7 @@ async fn open(front: &Front, listener: &TcpListener, (from_http2, to_http2): (bo
 /// A body that one side breaks off or frames wrongly never looks complete to the other.
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_pass_without_delay() {
-    let front = Front::start().await;
+    let front = TestBalancer::start().await;
     for versions in [(false, false), (false, true), (true, false), (true, true)] {
         for breaker in [None, Some("client"), Some("backend")] {
             let (listener, address) = listen().await;

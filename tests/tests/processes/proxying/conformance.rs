@@ -10,7 +10,7 @@
 //! | `ours` | the balancer's transcript, if it is not `agreed` |
 //! | `why` | the reason for a deviation from `agreed` |
 
-use super::peers::Front;
+use super::peers::TestBalancer;
 use super::transcript::Recorder;
 use serde_json::{Value, json};
 use tests::{Ports, eventually};
@@ -24,7 +24,7 @@ fn cases() -> impl Iterator<Item = Value> {
 /// The balancer treats each case as nginx and HAProxy both do, unless the table gives a reason.
 #[tokio::test(flavor = "multi_thread")]
 async fn outcomes_match_nginx_and_haproxy() {
-    let (front, recorder) = (Front::start().await, Recorder::start().await);
+    let (front, recorder) = (TestBalancer::start().await, Recorder::start().await);
     let pool = json!({"backends": {&recorder.backend.address: 1}});
     front.configure(json!({"routes": [{"pool": "p"}], "pools": {"p": pool}})).await;
     let mut differences = Vec::new();

@@ -1,6 +1,6 @@
 //! Requests of different clients on shared connections to an HTTP/2 backend.
 
-use super::peers::{Backend, Front, in_time, response, routed};
+use super::peers::{Backend, TestBalancer, in_time, response, routed};
 use bytes::Bytes;
 use serde_json::{Map, json};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ async fn serve(stream: TcpStream) {
 /// limit. The balancer opens a second connection only when the first is full.
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_streams_hold_up_no_other_request() {
-    let (front, connections) = (Front::start().await, Arc::new(AtomicUsize::new(0)));
+    let (front, connections) = (TestBalancer::start().await, Arc::new(AtomicUsize::new(0)));
     let accepted = connections.clone();
     let backend = Backend::start(move |stream| {
         accepted.fetch_add(1, SeqCst);

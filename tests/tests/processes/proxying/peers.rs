@@ -16,7 +16,7 @@ use tokio::time::timeout;
 pub const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
 
 /// A cluster of one node.
-pub struct Front {
+pub struct TestBalancer {
     pub cluster: Cluster,
     /// The balancer's HTTP port and its port `tcp1`.
     pub address: String,
@@ -24,7 +24,7 @@ pub struct Front {
     _ports: Ports,
 }
 
-impl Front {
+impl TestBalancer {
     pub async fn start() -> Self {
         let ports = Ports::take(2);
         let (address, tcp_address) = (ports.address(0), ports.address(1));

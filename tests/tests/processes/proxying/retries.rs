@@ -1,7 +1,8 @@
 //! Which requests the balancer sends a second time.
 
 use super::peers::{
-    Backend, Front, OK, accept_http2, expect, in_time, listen, read_until, refusing, response, routed, write,
+    Backend, OK, TestBalancer, accept_http2, expect, in_time, listen, read_until, refusing, response, routed,
+    write,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -42,7 +43,11 @@ async fn fail(mut stream: TcpStream, fault: Fault, started: Arc<AtomicUsize>) {
     }
 }
 
-async fn status(front: &Front, by_http2: bool, (method, host, body): (&str, &str, &'static str)) -> u16 {
+async fn status(
+    front: &TestBalancer,
+    by_http2: bool,
+    (method, host, body): (&str, &str, &'static str),
+) -> u16 {
     if !by_http2 {
         return front.ask(method, host, "", body).await[9..12].parse().expect("a status");
     }
@@ -63,7 +68,7 @@ fn pool(addresses: &[&String]) -> Value {
 /// a broken response 502. Only a request that did not start goes elsewhere.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_requests_that_did_not_start_are_retried() {
-    let front = Front::start().await;
+    let front = TestBalancer::start().await;
     let mut cases = Vec::new();
     for fault in [Fault::Hang, Fault::Close, Fault::CloseReused, Fault::Reset, Fault::Garbage] {
         for (method, by_http2) in
@@ -106,7 +111,7 @@ async fn only_requests_that_did_not_start_are_retried() {
 }
 
 /// After a refused connection or a connect timeout, a request with a body and a TCP connection reach another backend.
-async fn unsent_requests_go_elsewhere(front: &Front) {
+async fn unsent_requests_go_elsewhere(front: &TestBalancer) {
     let healthy = Backend::start(async |mut stream| {
         while read_until(&mut stream, "the body").await.is_some() {
             write(&mut stream, OK).await;
@@ -137,7 +142,7 @@ async fn unsent_requests_go_elsewhere(front: &Front) {
 }
 
 /// A backend closes a kept-alive connection with the request unread: a GET is repeated on a new connection.
-async fn an_unread_request_survives_a_closed_connection(front: &Front) {
+async fn an_unread_request_survives_a_closed_connection(front: &TestBalancer) {
     let (listener, address) = listen().await;
     front.configure(routed(Map::from_iter([("closing".to_owned(), pool(&[&address]))]))).await;
     let backend = async {
@@ -161,7 +166,7 @@ async fn an_unread_request_survives_a_closed_connection(front: &Front) {
 }
 
 /// A backend stops with a request unread on a new connection: a GET reaches another backend.
-async fn an_unread_request_survives_a_stopping_backend(front: &Front) {
+async fn an_unread_request_survives_a_stopping_backend(front: &TestBalancer) {
     let healthy = Backend::start(async |mut stream| {
         while read_until(&mut stream, HEAD_END).await.is_some() {
             write(&mut stream, OK).await;
@@ -189,7 +194,7 @@ async fn an_unread_request_survives_a_stopping_backend(front: &Front) {
 }
 
 /// A POST that an HTTP/2 backend refuses reaches the next one with its body; one that it merely cancels does not.
-async fn declined_streams_are_sent_again(front: &Front) {
+async fn declined_streams_are_sent_again(front: &TestBalancer) {
     for (reason, expected) in [(h2::Reason::REFUSED_STREAM, 200), (h2::Reason::CANCEL, 502)] {
         let ((one, first), (other, second)) = (listen().await, listen().await);
         let mut both = pool(&[&first, &second]);

@@ -1,6 +1,6 @@
 //! Health checks and trusted ranges, as backends and clients see them.
 
-use super::peers::{Backend, Front, read_until, refusing, routed, write};
+use super::peers::{Backend, TestBalancer, read_until, refusing, routed, write};
 use serde_json::{Map, json};
 use service_registry::{Check, Registration, Registry, SPACE};
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use tests::eventually;
 /// bodies, also for a service in the registry. Only a client in a trusted range may name another address.
 #[tokio::test(flavor = "multi_thread")]
 async fn checks_and_trusts_take_effect() {
-    let front = Front::start().await;
+    let front = TestBalancer::start().await;
     // Like Django, it refuses other hosts. Its body is the request's head.
     let picky = Backend::start(async |mut stream| {
         while let Some(head) = read_until(&mut stream, "\r\n\r\n").await {
