@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The crates of ours that each may depend on. The binary and the tests may see everything below them.
-const ALLOWED: [(&str, &[&str]); 38] = [
+const ALLOWED: [(&str, &[&str]); 39] = [
     ("proto", &[]),
     ("access", &["proto"]),
     ("tls", &[]),
@@ -88,6 +88,7 @@ const ALLOWED: [(&str, &[&str]); 38] = [
     ("bench", &["flotilla-client"]),
     ("agreements", &["flotilla-client", "checker"]),
     ("checker", &[]),
+    ("released", &["flotilla-client", "proto", "traces"]),
     ("service-model", &["flotilla-client", "service-recipes"]),
     ("simulated-http", &["raftstore", "flotilla-client"]),
     (

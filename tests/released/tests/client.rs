@@ -1,0 +1,5 @@
+//! The last release's `client/tests/client`, unchanged, compiled against today's client.
+
+#![cfg(all(has_release, not(clippy)))]
+
+include!(concat!(env!("OUT_DIR"), "/client/tests/client/main.rs"));
