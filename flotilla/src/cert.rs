@@ -4,6 +4,7 @@ mod host;
 
 use crate::arguments::parse_time;
 use crate::error::Error;
+use crate::ownership::note_required_owner;
 use crate::terminal::say;
 use crate::whole_file::{OPEN, SECRET, WholeFile};
 use jiff::tz::TimeZone;
@@ -88,6 +89,9 @@ pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Error> {
         write(&key_path, &key.serialize_pem(), SECRET)?;
         write(&path, &certificate.pem(), OPEN)?;
         say(&format!("{} and {}\n", path.display(), key_path.display()))?;
+    }
+    if let Some(node) = args.nodes.first() {
+        note_required_owner("a node's key", Path::new(&format!("{}-key.pem", node.name)))?;
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -4,6 +4,7 @@
 //! environment.
 
 use crate::error::Error;
+use crate::ownership::read_hint;
 use client::Credentials;
 use std::fs::File;
 use std::io::Read;
@@ -85,7 +86,7 @@ fn is_number(text: &str) -> bool {
 pub(crate) fn read_token(file: &Path) -> Result<String, Error> {
     let refuse = |why: String| Error::Usage(format!("cannot read the token in {}: {why}", file.display()));
     let mut text = String::new();
-    let opened = File::open(file).map_err(|error| refuse(error.to_string()))?;
+    let opened = File::open(file).map_err(|error| refuse(format!("{error}{}", read_hint(file))))?;
     let read = opened.take(FILE_BYTES_MAX).read_to_string(&mut text);
     read.map_err(|error| refuse(error.to_string()))?;
     match bare(&text) {

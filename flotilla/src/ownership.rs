@@ -1,7 +1,8 @@
-//! The owner of the data directory. A process in a container often runs as another user than the one that
-//! made the directory that it was lent, and "permission denied" alone does not say what to do.
+//! The owners of the data directory and of secret files. A node often runs as another user than the one that
+//! made them, and "permission denied" alone does not say what to do.
 
 use crate::error::Error;
+use crate::output::write_stderr;
 use proto::NodeId;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
@@ -20,4 +21,30 @@ pub(crate) fn check(node: NodeId, data: &Path) -> Result<(), Error> {
         "{node} may not write to {folder}, which belongs to {owner}, and this process runs as user {own}: give it to that \
          user (chown {own} {folder}), or run as the one that it belongs to"
     )))
+}
+
+/// Says who must own `file` if this process may not read it; empty otherwise. The text continues an error message.
+pub(crate) fn read_hint(file: &Path) -> String {
+    if access(file, Access::READ_OK) != Err(Errno::ACCESS) {
+        return String::new();
+    }
+    let own = rustix::process::geteuid().as_raw();
+    match file.metadata() {
+        Ok(metadata) => format!(
+            "; user {} owns the file and this process runs as user {own}: chown {own} {}",
+            metadata.uid(),
+            file.display()
+        ),
+        Err(_) => format!("; this process runs as user {own}, who may not enter the file's directory"),
+    }
+}
+
+/// Tells the operator, on stderr, who must own the secret file that a command has just written for a node.
+pub(crate) fn note_required_owner(what: &str, example: &Path) -> Result<(), Error> {
+    let note = format!(
+        "Only its owner can read {what}. On the node's machine, the user that runs the node must own it: \
+         chown flotilla {}\n",
+        example.file_name().unwrap_or_default().display()
+    );
+    write_stderr(&note).map_err(|error| Error::Failed(format!("cannot write to stderr: {error}")))
 }

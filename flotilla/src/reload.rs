@@ -5,6 +5,7 @@
 use crate::config::{self, Config, Layers};
 use crate::error::Error;
 use crate::logging::{Log, NODE_FILTER};
+use crate::ownership::read_hint;
 use crate::signals::catch;
 use crate::terminal::human_time;
 use raftstore::{Clock, SystemClock};
@@ -64,7 +65,8 @@ impl Reload {
     /// Where a certificate or its key cannot be used.
     pub(crate) fn new(origin: Origin, running: Config, log: Log) -> Result<Self, Error> {
         let tls = Tls::new(running.tls.mode, running.tls.settings());
-        let tls = Arc::new(tls.map_err(|error| Error::Usage(format!("tls: {error}")))?);
+        let refused = |error: tls::Error| Error::Usage(format!("tls: {error}{}", read_hint(&error.path)));
+        let tls = Arc::new(tls.map_err(refused)?);
         let mut reload = Self { origin, running, log, tls, trouble: None };
         reload.tell_of_certificates(None);
         Ok(reload)
@@ -169,7 +171,8 @@ impl Reload {
         }
         match self.tls.reload(config.tls.mode, config.tls.settings()) {
             Ok(true) => {
-                tracing::info!(mode = ?config.tls.mode, "SIGHUP: tls has changed, for new connections")
+                let mode = format!("{:?}", config.tls.mode).to_lowercase();
+                tracing::info!(mode, "SIGHUP: tls has changed, for new connections")
             }
             Ok(false) => {}
             Err(error) => {

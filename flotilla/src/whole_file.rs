@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Error, ErrorKind, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
@@ -29,6 +29,7 @@ impl WholeFile {
         let mut builder = tempfile::Builder::new();
         let file =
             builder.prefix(".new-").permissions(Permissions::from_mode(mode)).tempfile_in(folder(&place))?;
+        keep_owner(&place, file.as_file())?;
         Ok(Self { place, file })
     }
 
@@ -38,6 +39,20 @@ impl WholeFile {
         self.file.as_file().sync_all()?;
         self.file.persist(&self.place)?;
         File::open(folder(&self.place))?.sync_all()
+    }
+}
+
+/// Gives `file` the owner of the file at `place` if root replaces that one: a node must still be able to read a key that root
+/// has renewed. Not in a directory such as /tmp, where any user may have created the old file to receive the secret.
+fn keep_owner(place: &Path, file: &File) -> io::Result<()> {
+    let is_shared = fs::metadata(folder(place))?.mode() & 0o002 != 0;
+    if is_shared || !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    match fs::metadata(place) {
+        Ok(old) => fchown(file, Some(old.uid()), Some(old.gid())),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
     }
 }
 
