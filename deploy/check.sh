@@ -4,7 +4,7 @@
 #   deploy/check.sh            builds the image first, which takes minutes
 #   deploy/check.sh IMAGE      tries one that is there
 #
-# Needs docker with compose, curl, and 127.0.0.1:7101 to 7103 free. What it starts is called flotilla-check and is gone at the
+# Needs docker with compose, curl, and 127.0.0.1:7101 to 7193 free. What it starts is called flotilla-check and is gone at the
 # end.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -49,10 +49,14 @@ cluster() {
     curl --silent --fail --upload-file README.md http://127.0.0.1:7101/v1/kv/readme
     curl --silent --fail http://127.0.0.1:7103/v1/kv/readme | cmp - README.md || fail "the README comes back"
     ok "the README's curl lines work"
-    expect "127.0.0.1 127.0.0.1 127.0.0.1" "$(for n in 1 2 3; do
+    expect 127.0.0.1 "$(for n in 1 2 3; do
         docker port "$name-n$n-1" | sed 's/.*-> \(.*\):.*/\1/'
-    done | xargs)" "published on loopback alone"
+    done | sort -u)" "published on loopback alone"
     ok "no other machine reaches them"
+    curl --silent --fail --request PUT --data yes --output /dev/null http://127.0.0.1:7131/v1/kv/consul
+    expect yes "$(curl --silent --fail "http://127.0.0.1:7133/v1/kv/consul?raw")" "a key of Consul's API"
+    expect hello "$(docker exec "$name-n1-1" flotilla work run hello -- echo hello)" "a program on the worker"
+    ok "services are published, and the worker runs programs"
     expect 10001 "$(docker exec "$name-n1-1" id --user)" "the node's user"
     ok "nodes do not run as root, and their files are read-only but for the volume"
 }

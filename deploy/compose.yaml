@@ -1,4 +1,5 @@
-# Three nodes on this machine, their data in named volumes, reached at http://127.0.0.1:7101 to 7103:
+# Three nodes with all services and a worker, their data in named volumes. The nodes answer at http://127.0.0.1:7101 to 7103, and
+# the services at the ports that `flotilla dev` uses (docs/reference/containers.md lists them):
 #
 #   docker compose -f deploy/compose.yaml up -d --wait
 #   docker compose -f deploy/compose.yaml down             stops them; `down -v` takes their data, too
@@ -20,14 +21,34 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  # The name by which health checks and the load balancer reach programs on the host.
+  extra_hosts: ["host.docker.internal:host-gateway"]
 
 x-settings: &settings
   FLOTILLA_MEMBERS: 1=n1:7201/n1:7101,2=n2:7201/n2:7101,3=n3:7201/n3:7101
   FLOTILLA_PEER_LISTEN: 0.0.0.0:7201
   FLOTILLA_HTTP_LISTEN: 0.0.0.0:7101
   # There is neither encryption nor authentication. That is right here alone: the network below holds only
-  # these three nodes, and their ports are published on this machine's loopback. Publish them no further.
+  # these containers, and their ports are published on this machine's loopback. Publish them no further.
   FLOTILLA_INSECURE: "true"
+  FLOTILLA_SERVICES_BALANCER_ENABLED: "true"
+  FLOTILLA_SERVICES_BALANCER_LISTEN: 0.0.0.0:8080
+  FLOTILLA_SERVICES_CHAT_ENABLED: "true"
+  FLOTILLA_SERVICES_CHAT_LISTEN: 0.0.0.0:7305
+  FLOTILLA_SERVICES_CONSUL_ENABLED: "true"
+  FLOTILLA_SERVICES_CONSUL_LISTEN: 0.0.0.0:8500
+  FLOTILLA_SERVICES_DNS_ENABLED: "true"
+  FLOTILLA_SERVICES_DNS_LISTEN: 0.0.0.0:8600
+  FLOTILLA_SERVICES_MEMBERS_ENABLED: "true"
+  FLOTILLA_SERVICES_MEMBERS_LISTEN: 0.0.0.0:7400
+  FLOTILLA_SERVICES_PUBSUB_ENABLED: "true"
+  FLOTILLA_SERVICES_PUBSUB_LISTEN: 0.0.0.0:7304
+  FLOTILLA_SERVICES_REDIS_ENABLED: "true"
+  FLOTILLA_SERVICES_REDIS_LISTEN: 0.0.0.0:6379
+  FLOTILLA_SERVICES_SAMPLE_ENABLED: "true"
+  FLOTILLA_SERVICES_SAMPLE_LISTEN: 0.0.0.0:7301
+  FLOTILLA_SERVICES_WEB_ENABLED: "true"
+  FLOTILLA_SERVICES_WEB_LISTEN: 0.0.0.0:8081
   # With Jaeger all requests are shown there; without, nothing is traced.
   FLOTILLA_TRACES_ENDPOINT: ${COMPOSE_PROFILES:+http://jaeger:4318}
   FLOTILLA_TRACES_SHARE: 1
@@ -40,18 +61,65 @@ services:
       context: ..
       dockerfile: deploy/Dockerfile
     environment: { <<: *settings, FLOTILLA_NODE: 1 }
-    ports: ["127.0.0.1:7101:7101"]
+    ports:
+      - 127.0.0.1:7101:7101
+      - 127.0.0.1:7111:7301 # sample
+      - 127.0.0.1:7121:8600 # dns
+      - 127.0.0.1:7121:8600/udp # dns
+      - 127.0.0.1:7131:8500 # consul
+      - 127.0.0.1:7141:8080 # balancer
+      - 127.0.0.1:7151:8081 # web
+      - 127.0.0.1:7161:7400/udp # members
+      - 127.0.0.1:7171:6379 # redis
+      - 127.0.0.1:7181:7304 # pubsub
+      - 127.0.0.1:7191:7305 # chat
     volumes: ["n1:/var/lib/flotilla"]
   n2:
     <<: *node
     environment: { <<: *settings, FLOTILLA_NODE: 2 }
-    ports: ["127.0.0.1:7102:7101"]
+    ports:
+      - 127.0.0.1:7102:7101
+      - 127.0.0.1:7112:7301
+      - 127.0.0.1:7122:8600
+      - 127.0.0.1:7122:8600/udp
+      - 127.0.0.1:7132:8500
+      - 127.0.0.1:7142:8080
+      - 127.0.0.1:7152:8081
+      - 127.0.0.1:7162:7400/udp
+      - 127.0.0.1:7172:6379
+      - 127.0.0.1:7182:7304
+      - 127.0.0.1:7192:7305
     volumes: ["n2:/var/lib/flotilla"]
   n3:
     <<: *node
     environment: { <<: *settings, FLOTILLA_NODE: 3 }
-    ports: ["127.0.0.1:7103:7101"]
+    ports:
+      - 127.0.0.1:7103:7101
+      - 127.0.0.1:7113:7301
+      - 127.0.0.1:7123:8600
+      - 127.0.0.1:7123:8600/udp
+      - 127.0.0.1:7133:8500
+      - 127.0.0.1:7143:8080
+      - 127.0.0.1:7153:8081
+      - 127.0.0.1:7163:7400/udp
+      - 127.0.0.1:7173:6379
+      - 127.0.0.1:7183:7304
+      - 127.0.0.1:7193:7305
     volumes: ["n3:/var/lib/flotilla"]
+
+  # Runs programs, schedules, MapReduce jobs and streams. Programs see this container, not the host.
+  worker:
+    <<: *node
+    command: [worker, --name, worker]
+    # Reaps what programs leave behind.
+    init: true
+    environment:
+      FLOTILLA_NODES: n1:7101,n2:7101,n3:7101
+    # The image's check is for nodes.
+    healthcheck: { disable: true }
+    depends_on: [n1, n2, n3]
+    tmpfs: [/tmp]
+    volumes: ["worker:/var/lib/flotilla"]
 
   prometheus:
     profiles: [observability]
@@ -92,4 +160,5 @@ volumes:
   n1:
   n2:
   n3:
+  worker:
   prometheus:

@@ -1,5 +1,5 @@
-# Stands in for authentication, which this build has not got, where the cluster's network enforces such
-# policies: clients come from this namespace alone, and only nodes speak to nodes.
+# A second barrier beside TLS and tokens, where the cluster's network enforces such policies: clients come from
+# this namespace alone, and only nodes speak to nodes.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -16,8 +16,12 @@ spec:
   template:
     metadata:
       labels: { app.kubernetes.io/name: flotilla }
-      # For a Prometheus that finds pods by them; network-policy.yaml lets it in from this namespace alone.
-      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "7101", prometheus.io/path: /metrics }
+      # For a Prometheus that finds pods by them; network-policy.yaml lets it in from this namespace alone. It needs a token.
+      annotations:
+        prometheus.io/scrape: "true"
+        prometheus.io/scheme: https
+        prometheus.io/port: "7101"
+        prometheus.io/path: /metrics
     spec:
       # The node's settings are variables that begin with FLOTILLA_, and so would be those about the service.
       enableServiceLinks: false
@@ -53,20 +57,29 @@ spec:
                 3=flotilla-3.flotilla-nodes:7201/flotilla-3.flotilla-nodes:7101
             - { name: FLOTILLA_PEER_LISTEN, value: "0.0.0.0:7201" }
             - { name: FLOTILLA_HTTP_LISTEN, value: "0.0.0.0:7101" }
-            # There is neither encryption nor authentication: every client that can connect to these ports may
-            # read and change everything. That is right here because of network-policy.yaml, which says which
-            # can.
-            - { name: FLOTILLA_INSECURE, value: "true" }
+            - { name: FLOTILLA_TLS_MODE, value: required }
+            - { name: FLOTILLA_TLS_AUTHORITY, value: /etc/flotilla/authority.pem }
+            - { name: FLOTILLA_TLS_CERTIFICATE, value: /etc/flotilla/node.pem }
+            - { name: FLOTILLA_TLS_KEY, value: /etc/flotilla/node-key.pem }
+            - { name: FLOTILLA_ACCESS_TOKENS, value: required }
+            - { name: FLOTILLA_ACCESS_FIRST_TOKEN_FILE, value: /etc/flotilla/first-token }
           ports:
             - { name: http, containerPort: 7101 }
             - { name: peer, containerPort: 7201 }
+          # A node opens its port after it has replayed its log. The liveness probe begins once this one has passed, for which
+          # it has 30 minutes.
+          startupProbe:
+            httpGet: { path: /healthz, port: http, scheme: HTTPS }
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 900
           readinessProbe:
-            httpGet: { path: /readyz, port: http }
+            httpGet: { path: /readyz, port: http, scheme: HTTPS }
             periodSeconds: 2
             timeoutSeconds: 2
           # It looks at nothing but whether the process answers: a node that waits for others is not started again.
           livenessProbe:
-            httpGet: { path: /healthz, port: http }
+            httpGet: { path: /healthz, port: http, scheme: HTTPS }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
@@ -80,6 +93,10 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/flotilla }
+            - { name: credentials, mountPath: /etc/flotilla, readOnly: true }
+      volumes:
+        # docs/reference/containers.md shows how to create it.
+        - { name: credentials, secret: { secretName: flotilla } }
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -1,8 +1,10 @@
 //! What the files under `deploy/` tell nodes, read as those who start containers read it, and held to what a node takes.
 
+use super::services::Services;
 use super::{Config, Layers, load};
 use proto::NodeId;
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 const COMPOSE: &str = include_str!("../../../deploy/compose.yaml");
 const STATEFUL_SET: &str = include_str!("../../../deploy/kubernetes/statefulset.yaml");
@@ -39,13 +41,16 @@ fn text(value: &Value) -> String {
 }
 
 /// Three nodes of one cluster know each other by the names that their containers have, and nobody beyond this machine
-/// reaches them.
+/// reaches them. Every service is published at the port that it has in `flotilla dev`, and a worker knows all nodes.
 #[test]
 fn compose_runs_a_cluster() {
     let compose: Value = serde_saphyr::from_str(COMPOSE).expect("YAML");
     let services = compose["services"].as_object().expect("services");
     // What has a profile is there for those who ask for it.
-    let nodes: Vec<_> = services.iter().filter(|(_, service)| service["profiles"].is_null()).collect();
+    let nodes: Vec<_> =
+        services.iter().filter(|(name, it)| it["profiles"].is_null() && *name != "worker").collect();
+    assert_eq!(services["worker"]["command"][0], "worker");
+    assert_eq!(services["worker"]["environment"]["FLOTILLA_NODES"], "n1:7101,n2:7101,n3:7101");
     assert_eq!(nodes.len(), 3);
     for (place, (name, service)) in nodes.iter().copied().enumerate() {
         let variables = service["environment"].as_object().expect("variables");
@@ -64,13 +69,33 @@ fn compose_runs_a_cluster() {
         let own = &config.members.0[&NodeId(config.node)];
         assert_eq!((&own.peer, &own.http), (&format!("{name}:7201"), &format!("{name}:7101")));
         assert_eq!(config.http_listen, "0.0.0.0:7101");
-        assert_eq!(service["ports"], serde_json::json!([format!("127.0.0.1:710{}:7101", config.node)]));
+        let published = service["ports"].as_array().expect("ports").iter().map(text);
+        assert_eq!(published.collect::<BTreeSet<_>>(), ports_as_in_dev(&config));
         assert_eq!(service["volumes"], serde_json::json!([format!("{name}:/var/lib/flotilla")]));
         assert!(compose["volumes"].get(name).is_some(), "{name} has a volume");
     }
 }
 
-/// Each pod is the node of its number, under the name that the headless service gives it.
+/// The port mappings that publish a node's listeners where `flotilla dev` has them.
+fn ports_as_in_dev(config: &Config) -> BTreeSet<String> {
+    let dev = Services::for_dev(7100, u16::try_from(config.node).expect("a small number"));
+    let mut ports = BTreeSet::from([format!("127.0.0.1:710{}:7101", config.node)]);
+    assert!(config.services.0.values().all(|service| service.is_enabled));
+    for ((name, outside), (_, inside)) in dev.addresses().zip(config.services.addresses()) {
+        let port =
+            inside.strip_prefix("0.0.0.0:").expect("published ports arrive at the container's address");
+        let protocols: &[&str] = match name {
+            "dns" => &["", "/udp"],
+            "members" => &["/udp"],
+            _ => &[""],
+        };
+        ports.extend(protocols.iter().map(|protocol| format!("{outside}:{port}{protocol}")));
+    }
+    ports
+}
+
+/// Each pod is the node of its number, under the name that the headless service gives it. Nodes require TLS and tokens,
+/// find the files for them in the secret, and are probed by HTTPS.
 #[test]
 fn kubernetes_runs_a_cluster() {
     let set: Value = serde_saphyr::from_str(STATEFUL_SET).expect("YAML");
@@ -78,6 +103,10 @@ fn kubernetes_runs_a_cluster() {
     let container = &spec["template"]["spec"]["containers"][0];
     let first = spec["ordinals"]["start"].as_u64().expect("a first number");
     let count = spec["replicas"].as_u64().expect("a number of pods");
+    for probe in ["startupProbe", "readinessProbe", "livenessProbe"] {
+        assert_eq!(container[probe]["httpGet"]["scheme"], "HTTPS", "{probe}");
+    }
+    let secret = text(&container["volumeMounts"][1]["mountPath"]);
     for pod in first..first + count {
         let variables = container["env"].as_array().expect("variables").iter().map(|variable| {
             let value = match &variable["valueFrom"]["fieldRef"]["fieldPath"] {
@@ -91,10 +120,28 @@ fn kubernetes_runs_a_cluster() {
         });
         let config = node_of(variables.collect());
         assert_eq!((config.node, config.members.0.len() as u64), (pod, count));
+        let files = [
+            &config.tls.authority,
+            &config.tls.certificate,
+            &config.tls.key,
+            &config.access.first_token_file,
+        ];
+        assert!(!config.insecure && files.iter().all(|file| file.starts_with(&secret)), "{files:?}");
         let (own, host) =
             (&config.members.0[&NodeId(pod)], format!("{name}-{pod}.{}", text(&spec["serviceName"])));
         assert_eq!((&own.peer, &own.http), (&format!("{host}:7201"), &format!("{host}:7101")));
     }
+}
+
+/// Kubernetes leaves a node at least as long to replay its log as systemd does, and does not wait for other nodes meanwhile.
+#[test]
+fn kubernetes_waits_for_a_log_replay() {
+    let set: Value = serde_saphyr::from_str(STATEFUL_SET).expect("YAML");
+    let probe = &set["spec"]["template"]["spec"]["containers"][0]["startupProbe"];
+    assert_eq!(probe["httpGet"]["path"], "/healthz");
+    let [period, failures] =
+        ["periodSeconds", "failureThreshold"].map(|name| probe[name].as_u64().expect(name));
+    assert!(period * failures >= 600, "{probe}");
 }
 
 /// The image is built by the compiler that everything else is built by: its own file is not there to say so.
