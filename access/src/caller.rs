@@ -2,6 +2,7 @@
 
 use crate::grant::Grant;
 use crate::token::Digest;
+use crate::token_role::TokenRole;
 use crate::{NODE_PREFIX, SPACE, is_protected_space};
 use proto::{Code, Error, Right};
 use std::sync::Arc;
@@ -66,6 +67,25 @@ impl Caller {
         }
     }
 
+    /// Refuses a caller who may not take a backup.
+    ///
+    /// # Errors
+    /// As [`may`](Self::may).
+    pub fn may_back_up(&self) -> Result<(), Error> {
+        let Self::Holder(holder) = self else { return self.may(Right::Admin, What::Cluster) };
+        match holder.grant.token_role() {
+            TokenRole::Backup => Ok(()),
+            TokenRole::Admin => holder.may(Right::Admin, What::Cluster),
+            role @ (TokenRole::Read | TokenRole::Write) => {
+                let token = &holder.token;
+                let why = format!(
+                    "the token {token} may not take a backup: that needs the role backup or admin, and it has the role {role}"
+                );
+                Err(Error::new(Code::Forbidden, why))
+            }
+        }
+    }
+
     /// Whether every key may be written, apart from those of [protected spaces](is_protected_space).
     pub fn may_write_all_keys(&self) -> bool {
         self.may(Right::Write, What::AllKeys).is_ok()
@@ -111,8 +131,10 @@ impl Holder {
                 Right::Write => "write",
                 Right::Admin => "admin",
             };
-            let why =
-                format!("this needs a token whose role is {needs}, and that of {token} is {}", grant.role);
+            let why = format!(
+                "this needs a token whose role is {needs}, and that of {token} is {}",
+                grant.token_role()
+            );
             return Err(Error::new(Code::Forbidden, why));
         }
         let (is_covered, what) = match what {

@@ -25,6 +25,7 @@ mod quota;
 mod record;
 mod redaction;
 mod token;
+mod token_role;
 mod witness;
 
 pub use authenticator::{Authenticator, Deed, Mode};
@@ -35,6 +36,7 @@ pub use quota::{StreamOwner, StreamPermit, StreamQuota};
 pub use record::{Record, Secret, is_last_admin};
 pub use redaction::{redact_audit_entry, redact_secrets};
 pub use token::{Digest, SECRET_BYTES, Token, is_token_name};
+pub use token_role::TokenRole;
 pub use witness::{UNANSWERED, Witness};
 
 /// The space of the cluster's own in which records are. Whoever writes there decides who may do what, so that it is for

@@ -3,12 +3,13 @@
 use crate::admin::{self, AdminArgs, AdminCommand, Asking, EXIT_CODES};
 use crate::arguments::parse_time;
 use crate::kv::Failure;
+use crate::ownership::note_required_owner;
 use crate::terminal::{columns, say};
 use crate::whole_file::{SECRET, WholeFile};
-use access::{Keys, NODE_PREFIX, Role, is_token_name};
+use access::{Grant, Keys, NODE_PREFIX, TokenRole, is_token_name};
 use clap::Subcommand;
 use kvserver::fresh_token;
-use kvserver::service::{AuditJson, DeedJson, MadeTokenJson, NewTokenJson, TokenJson, TokensJson};
+use kvserver::service::{AuditJson, DeedJson, MadeTokenJson, TokenJson, TokensJson};
 use serde_json::json;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -31,9 +32,9 @@ pub(crate) enum Command {
         /// Its name: lowercase letters, digits and dashes
         #[arg(value_parser = parse_name)]
         name: String,
-        /// What it allows: read, write or admin
+        /// What it allows: read, write, admin, or backup (take backups, change nothing)
         #[arg(long, value_name = "ROLE")]
-        role: Role,
+        role: TokenRole,
         /// For these keys alone: a space, a space and how its keys begin, as in default/users/, or *; may be repeated
         #[arg(long, value_name = "KEYS")]
         keys: Vec<Keys>,
@@ -116,9 +117,8 @@ pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
     let AdminCommand { admin, command } = asked;
     match command {
         Command::Create { name, role, keys, service: services, lasts, goal } => {
-            let keys = keys.iter().map(ToString::to_string).collect();
-            let new = NewTokenJson { name, role, keys, services, lasts_ms: lasts.map(millis) };
-            make(&admin, Asking::post("/v1/tokens", json!(new)), goal).await
+            let new = json!({"name": name, "role": role, "keys": keys, "services": services, "lasts_ms": lasts.map(millis)});
+            make(&admin, Asking::post("/v1/tokens", new), goal).await
         }
         Command::List => {
             admin::ask(&admin, Asking::get("/v1/tokens"), |told: &TokensJson| table(&told.tokens)).await
@@ -144,7 +144,8 @@ pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
                 Some(file) => {
                     let written = WholeFile::beside(&file, SECRET).and_then(|place| place.put(&token));
                     written.map_err(|error| unwritten(&file, &error))?;
-                    Ok(say(&format!("{name} is in {}\n", file.display()))?)
+                    say(&format!("{name} is in {}\n", file.display()))?;
+                    Ok(note_required_owner("this file", &file)?)
                 }
             }
         }
@@ -189,10 +190,19 @@ fn table(tokens: &[TokenJson]) -> String {
         };
         let until = token.until_ms.iter().map(|until| until.map_or("for ever".to_owned(), time));
         let until: Vec<String> = until.collect();
-        let role = token.role.to_string();
-        vec![token.name.clone(), role, named(&token.keys), named(&token.services), until.join(", ")]
+        let (role, keys, services) = match role_of(token) {
+            TokenRole::Backup => (TokenRole::Backup, "none".to_owned(), "cluster".to_owned()),
+            role => (role, named(&token.keys), named(&token.services)),
+        };
+        vec![token.name.clone(), role.to_string(), keys, services, until.join(", ")]
     }));
     columns(&rows)
+}
+
+/// The role that a listed token was created with.
+fn role_of(token: &TokenJson) -> TokenRole {
+    let keys = token.keys.iter().filter_map(|keys| keys.parse().ok()).collect();
+    Grant { role: token.role, keys, services: token.services.clone() }.token_role()
 }
 
 fn deeds(deeds: &[DeedJson]) -> String {

@@ -9,7 +9,7 @@ use crate::http::needs::Needs;
 use crate::http::problem::Problem;
 use crate::http::route::{Endpoint, Route};
 use crate::service::Service;
-use access::What;
+use hyper::header::CONTENT_TYPE;
 use proto::{Code, ControllerError, Level, Outcome, Right};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -20,7 +20,7 @@ pub(super) const ROUTES: &[Route] = &[Route {
         methods: &["POST"],
         answer: |exchange| Box::pin(exchange.work(back_up)),
         // The handler asks for more: a piece of a copy is no change of the cluster that is to be written down.
-        needs: Needs::Anything(Right::Admin),
+        needs: Needs::Anything(Right::Read),
         about: &BACK_UP,
     }],
 }];
@@ -34,9 +34,10 @@ const TIME: Duration = Duration::from_secs(5);
 const BACK_UP: About = About {
     id: "backUp",
     summary: "Have a replica do something for a backup",
-    details: "For `flotilla backup` of the same build, in messages of its own.",
-    body: Some(Body { is_required: true, contents: &[Content::bytes(BINARY_TYPE)] }),
-    answers: &[Status::new(200, "What the replica answers.", &[]).with(&[Content::bytes(BINARY_TYPE)])],
+    details: "For `flotilla backup` of the same build, in messages of its own. It needs the role `backup` or `admin`. The command sends `application/vnd.flotilla.batch`, \
+              and gets the same type back.",
+    body: Some(Body { is_required: true, contents: &[Content::BYTES] }),
+    answers: &[Status::new(200, "What the replica answers.", &[]).with(&[Content::BYTES])],
     refuses: &[OF_WORK, OF_BODIES, &[MAP_CONFLICT]],
     ..About::NOTHING
 };
@@ -52,15 +53,17 @@ fn admit(service: &dyn Service) -> Result<(), Problem> {
 }
 
 async fn back_up(asked: Asked<'_>) -> Result<Response, Problem> {
-    asked.caller.may(Right::Admin, What::Cluster)?;
+    asked.caller.may_back_up()?;
     asked.query()?;
     admit(&*asked.front.service)?;
-    if !is_binary(&asked.head.headers)? {
-        return Err(Problem::unsupported_media_type(format!("content-type must be {BINARY_TYPE}")));
-    }
+    let content_type = match asked.head.headers.get(CONTENT_TYPE) {
+        Some(given) if given == Content::BYTES.kind => Content::BYTES.kind,
+        _ if is_binary(&asked.head.headers)? => BINARY_TYPE,
+        _ => return Err(Problem::unsupported_media_type(format!("content-type must be {BINARY_TYPE}"))),
+    };
     let limits = asked.front.body_limits(QUESTION_BYTES_MAX, Code::BatchTooLarge);
     let (question, _held) = asked.body.read(limits).await?;
     let deadline = Instant::now() + TIME;
     let answer = in_time(deadline, asked.front.service.back_up(question, deadline), Outcome::None).await?;
-    asked.front.counted_body(BINARY_TYPE, answer, Outcome::None)
+    asked.front.counted_body(content_type, answer, Outcome::None)
 }

@@ -12,9 +12,11 @@ use crate::http::problem::Problem;
 use crate::http::route::{Endpoint, Route};
 use crate::service::{AuditJson, DeedJson, MadeTokenJson, NewTokenJson, TokenJson, TokensJson};
 use crate::tokens::{Made, NAME_USED, NOBODY, Noted, Store};
-use access::{Authenticator, Grant, Mode, NODE_PREFIX, Record, Role, is_token_name, redact_audit_entry};
+use crate::whole::whole_or_null;
+use access::{Authenticator, Grant, Mode, NODE_PREFIX, Record, TokenRole, is_token_name, redact_audit_entry};
 use hyper::StatusCode;
 use proto::{Code, Error, NodeId, Right};
+use serde::Deserialize;
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -155,6 +157,20 @@ const AUDIT: About = About {
     ..About::NOTHING
 };
 
+/// A [`NewTokenJson`] as the node reads it: that type has no value for the role `backup`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TokenRequest {
+    name: String,
+    role: TokenRole,
+    #[serde(default)]
+    keys: Vec<String>,
+    #[serde(default)]
+    services: Vec<String>,
+    #[serde(default, deserialize_with = "whole_or_null")]
+    lasts_ms: Option<u64>,
+}
+
 fn about(name: &str, record: &Record) -> TokenJson {
     let Grant { role, keys, services } = &record.grant;
     TokenJson {
@@ -180,14 +196,13 @@ async fn list(asked: Asked<'_>) -> Result<Response, Problem> {
 
 async fn create(mut asked: Asked<'_>) -> Result<Response, Problem> {
     let (store, deadline) = changing(&asked)?;
-    let NewTokenJson { name, role, keys, services, lasts_ms } = controller::body(&mut asked).await?;
+    let TokenRequest { name, role, keys, services, lasts_ms } = controller::body(&mut asked).await?;
     check_name(&name)?;
     let keys: Result<_, String> = keys.iter().map(|keys| keys.parse()).collect();
-    let grant = Grant { role, keys: keys.map_err(Problem::bad_request)?, services };
-    if role == Role::Admin && grant.is_limited() {
-        return Err(Problem::bad_request("an admin can give itself everything, and is not limited"));
+    let grant = keys.and_then(|keys| Grant::new(role, keys, services)).map_err(Problem::bad_request)?;
+    if role != TokenRole::Backup {
+        asked.front.authenticator.check_services(&grant).map_err(Problem::bad_request)?;
     }
-    asked.front.authenticator.check_services(&grant).map_err(Problem::bad_request)?;
     let lasts = lasts_ms.map(Duration::from_millis);
     asked.note(&said(&name, &grant, lasts));
     let made = store.create(&name, grant, lasts, deadline).await;
@@ -260,10 +275,13 @@ pub(super) async fn forget_node(front: &Front, node: NodeId) {
 }
 
 /// What the audit log has of a new token, in the words of the command line.
-fn said(name: &str, Grant { role, keys, services }: &Grant, lasts: Option<Duration>) -> String {
+fn said(name: &str, grant: &Grant, lasts: Option<Duration>) -> String {
+    let role = grant.token_role();
     let mut said = format!(" {name} --role {role}");
-    keys.iter().for_each(|keys| said += &format!(" --keys {keys}"));
-    services.iter().for_each(|service| said += &format!(" --service {service}"));
+    if role != TokenRole::Backup {
+        grant.keys.iter().for_each(|keys| said += &format!(" --keys {keys}"));
+        grant.services.iter().for_each(|service| said += &format!(" --service {service}"));
+    }
     said + &said_to_last(lasts)
 }
 
@@ -321,6 +339,7 @@ async fn here(asked: &Asked<'_>, holds: impl Fn(&Authenticator) -> bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use access::Role;
 
     /// The audit log says what a new token may do, as the command that makes it would.
     #[test]

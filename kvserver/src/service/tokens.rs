@@ -13,8 +13,8 @@ pub struct NewTokenJson {
     /// Lowercase letters, digits and dashes.
     #[schemars(regex(pattern = "^[a-z0-9-]{1,40}$"))]
     pub name: String,
-    /// What it allows.
-    #[schemars(extend("enum" = ["read", "write", "admin"]), with = "String")]
+    /// What it allows. `backup` takes no keys or services.
+    #[schemars(extend("enum" = ["read", "write", "admin", "backup"]), with = "String")]
     pub role: Role,
     /// With which keys: `space`, `space/prefix`, or `*`. Where neither keys nor services are named, everything is meant.
     #[serde(default)]
@@ -43,7 +43,7 @@ pub struct MadeTokenJson {
 pub struct TokenJson {
     /// Its name.
     pub name: String,
-    /// What it allows.
+    /// What it allows. A token of the role `backup` shows as `read`, with the services `cluster` and `role:backup`.
     #[schemars(with = "String")]
     pub role: Role,
     /// With which keys.
@@ -74,7 +74,7 @@ pub struct AuditJson {
 
 /// One thing that an admin did.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[schemars(rename = "AuditEntry")]
 pub struct DeedJson {
     /// When, in milliseconds since 1970.
     pub at_ms: u64,

@@ -27,8 +27,8 @@ const UNRELATED_SERVICE: &str = "chat";
 const DNS_QUERY: &[u8] = b"\0\x13\0\x01\0\0\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";
 
 /// One node that runs every service and requires tokens.
-struct Matrix {
-    node: SecuredCluster,
+pub struct Matrix {
+    pub node: SecuredCluster,
     /// By the tokens' names.
     tokens: BTreeMap<String, String>,
     /// What `/v1/services` says of each door.
@@ -63,7 +63,7 @@ async fn every_endpoint_follows_the_permission_table() {
 }
 
 impl Matrix {
-    async fn start() -> Self {
+    pub async fn start() -> Self {
         let sample = String::from_utf8(run(["server", "--sample-config"]).await.stdout).expect("text");
         let sections: Vec<&str> = sample.split("\n[services.").skip(1).collect();
         let services: Vec<&str> = sections.iter().filter_map(|section| section.split(']').next()).collect();
@@ -166,6 +166,7 @@ async fn create_tokens(node: &SecuredCluster, services: &[&str]) -> BTreeMap<Str
         json!({"name": "space", "role": "write", "keys": ["app"]}),
         json!({"name": "prefix", "role": "write", "keys": ["default/app/"]}),
         json!({"name": "console", "role": "write", "keys": ["*"], "services": ["console"]}),
+        json!({"name": "backup", "role": "backup"}),
         json!({"name": "monitor", "role": "read", "services": ["cluster"]}),
     ];
     for service in services {

@@ -1,0 +1,115 @@
+//! The roles that an operator can give a token, and the grant that stores each.
+//!
+//! The role `backup` is stored as a `read` token for the services `cluster` and `role:backup`. A build that does not know the role
+//! therefore accepts the record and lets the token read the cluster's status, and nothing more.
+
+use crate::caller::CLUSTER;
+use crate::grant::{Grant, Keys, Role};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::str::FromStr;
+
+/// The services of a backup token. No real service has a colon in its name.
+const BACKUP_SERVICES: [&str; 2] = [CLUSTER, "role:backup"];
+
+/// See the module.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum TokenRole {
+    /// [`Role::Read`].
+    Read,
+    /// [`Role::Write`].
+    Write,
+    /// [`Role::Admin`].
+    Admin,
+    /// Takes backups and reads the cluster's status; changes nothing.
+    Backup,
+}
+
+impl Grant {
+    /// The grant of a new token, limited to `keys` and `services` unless both are empty.
+    ///
+    /// # Errors
+    /// The role takes no limits.
+    pub fn new(role: TokenRole, keys: Vec<Keys>, services: Vec<String>) -> Result<Self, String> {
+        let is_limited = !(keys.is_empty() && services.is_empty());
+        match role {
+            TokenRole::Read => Ok(Self { role: Role::Read, keys, services }),
+            TokenRole::Write => Ok(Self { role: Role::Write, keys, services }),
+            TokenRole::Admin if is_limited => {
+                Err("an admin can give itself everything, and is not limited".to_owned())
+            }
+            TokenRole::Admin => Ok(Self::everything(Role::Admin)),
+            TokenRole::Backup if is_limited => {
+                Err("a backup holds all keys, so the role backup takes no keys or services".to_owned())
+            }
+            TokenRole::Backup => {
+                Ok(Self { role: Role::Read, keys, services: BACKUP_SERVICES.map(str::to_owned).into() })
+            }
+        }
+    }
+
+    /// The role that the token was created with.
+    pub fn token_role(&self) -> TokenRole {
+        match self.role {
+            Role::Read if self.keys.is_empty() && self.services == BACKUP_SERVICES => TokenRole::Backup,
+            Role::Read => TokenRole::Read,
+            Role::Write => TokenRole::Write,
+            Role::Admin => TokenRole::Admin,
+        }
+    }
+}
+
+impl FromStr for TokenRole {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        [Self::Read, Self::Write, Self::Admin, Self::Backup]
+            .into_iter()
+            .find(|role| role.to_string() == text)
+            .ok_or_else(|| format!("role must be read, write, admin or backup, not {text}"))
+    }
+}
+
+impl fmt::Display for TokenRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Admin => "admin",
+            Self::Backup => "backup",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A backup token is stored as a grant that every release parses, and that covers no key.
+    #[test]
+    fn earlier_builds_read_a_backup_token_as_a_weaker_one() {
+        let grant = Grant::new(TokenRole::Backup, vec![], vec![]).unwrap();
+        let golden = r#"{"role":"read","services":["cluster","role:backup"]}"#;
+        assert_eq!(serde_json::to_string(&grant).unwrap(), golden);
+        assert_eq!(serde_json::from_str::<Grant>(golden).unwrap().token_role(), TokenRole::Backup);
+        assert!(!grant.covers_anywhere(b"k") && !grant.touches("default"));
+    }
+
+    /// No other grant counts as a backup token, and the role takes no limits.
+    #[test]
+    fn only_the_exact_grant_takes_backups() {
+        let backup = Grant::new(TokenRole::Backup, vec![], vec![]).unwrap();
+        let keys: Vec<Keys> = vec!["app".parse().unwrap()];
+        for other in [
+            Grant::everything(Role::Read),
+            Grant { role: Role::Write, ..backup.clone() },
+            Grant { keys: keys.clone(), ..backup.clone() },
+            Grant { services: vec![CLUSTER.into(), "backup".into()], ..backup },
+        ] {
+            assert_ne!(other.token_role(), TokenRole::Backup, "{other:?}");
+        }
+        assert!(Grant::new(TokenRole::Backup, keys, vec![]).is_err());
+    }
+}
