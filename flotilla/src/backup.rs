@@ -2,6 +2,7 @@
 
 mod base;
 mod catching_up;
+mod clock;
 mod copying;
 mod entry;
 mod folding;
@@ -9,8 +10,10 @@ mod group;
 #[cfg(test)]
 mod hostile;
 mod keeping;
+mod listing;
 mod manifest;
 mod merge;
+mod order;
 mod pace;
 mod parts;
 mod setback;
@@ -27,7 +30,7 @@ use crate::signals::Signals;
 use crate::terminal::human_bytes;
 use base::Base;
 use clap::{Args, Subcommand};
-use client::Client;
+use client::{Client, Cluster};
 use copying::{Copied, Copying, Moment};
 pub(crate) use entry::{Entry, Place, Stay, Thing};
 use folding::Total;
@@ -35,11 +38,12 @@ pub(crate) use group::random;
 use keeping::Shelf;
 use kvserver::service::SpaceJson;
 pub(crate) use manifest::Backup;
-use manifest::{Draft, Manifest};
+use manifest::{Draft, Manifest, Position};
 pub(crate) use merge::Entries;
 use merge::Merge;
 use pace::Pace;
 use parts::{PartReader, Written};
+use raftstore::{Clock, SystemClock};
 use rustix::process::{getpriority_process, setpriority_process};
 use serde_json::json;
 pub(crate) use space_list::RESTORE_SPACE;
@@ -63,7 +67,10 @@ keeps them. `flotilla restore` brings all that into any cluster.
 Writes go on meanwhile, but for some milliseconds at the end. The folder appears only when it is complete.
 
 With --dated and --keep 7 the seven latest stay, and those on which they build. With --since last each builds on the one before it,
-and a whole one is made when as many as are kept build on each other, or thirty where nothing is said.
+and a whole one is made when as many as are kept build on each other, or thirty where nothing is said. Dated backups
+are numbered, so a wrong clock does not change which are the latest; `flotilla backup list` shows the order.
+
+Where the cluster requires tokens, the command needs one with the role backup or admin.
 
 Exit codes:
   0  done
@@ -81,7 +88,7 @@ pub(crate) struct BackupArgs {
     /// Only what has changed since this backup; `last` for the latest in the folder, with --dated
     #[arg(long, value_name = "FOLDER")]
     since: Option<PathBuf>,
-    /// Make a folder within the folder, named by the time, as 2026-12-21T03-00-00Z
+    /// Make a folder within the folder, named by the nodes' time, as 2026-12-21T03-00-00Z
     #[arg(long)]
     dated: bool,
     /// Remove all but so many of the latest dated backups, once the new one is complete
@@ -105,6 +112,11 @@ enum Command {
     /// Read a backup and all on which it builds, and name every file that is damaged or missing
     Check {
         /// The backup's folder
+        folder: PathBuf,
+    },
+    /// Show the dated backups of a folder in the order in which they were taken, the newest last
+    List {
+        /// The folder that was given with --dated
         folder: PathBuf,
     },
 }
@@ -131,6 +143,7 @@ pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
     let work = async {
         match (&args.command, &args.folder) {
             (Some(Command::Check { folder }), _) => check(folder, args.output).await,
+            (Some(Command::List { folder }), _) => listing::print(folder, args.output),
             (None, Some(folder)) => back_up(&args, folder).await,
             (None, None) => unreachable!("clap demands a folder"),
         }
@@ -141,21 +154,44 @@ pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
     }
 }
 
+/// The cluster that a backup copies.
+struct Source {
+    client: Client,
+    cluster: Cluster,
+    /// What to add to this machine's clock to get the nodes' time of day.
+    clock_offset_ms: i64,
+}
+
+impl Source {
+    async fn connect(nodes: Option<&str>) -> Result<Self, Failure> {
+        let client = kv::connect(nodes, CALL_TIME).await?;
+        let cluster = client.cluster().await?;
+        let clock_offset_ms = clock::offset_ms(&client, &cluster.nodes).await?;
+        Ok(Self { client, cluster, clock_offset_ms })
+    }
+}
+
 async fn back_up(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
-    let shelf = Shelf::of(folder, args.keep);
-    let (place, base) = match (args.dated, &args.since) {
-        (true, Some(since)) if since.as_os_str() == "last" => (shelf.new_place()?, shelf.to_build_on()?),
-        (false, Some(since)) if since.as_os_str() == "last" => {
-            return Err(Failure::Usage(
-                "--since last is for --dated; ./last is a folder of that name".into(),
-            ));
-        }
-        (is_dated, since) => {
-            let place = if is_dated { shelf.new_place()? } else { folder.to_owned() };
-            (place, since.as_deref().map(Base::named).transpose()?)
+    let is_since_last = args.since.as_ref().is_some_and(|since| since.as_os_str() == "last");
+    if is_since_last && !args.dated {
+        return Err(Failure::Usage("--since last is for --dated; ./last is a folder of that name".into()));
+    }
+    let named = args.since.as_deref().filter(|_| !is_since_last).map(Base::named).transpose()?;
+    // Before the cluster is asked, so that a folder that exists is reported at once.
+    let undated = (!args.dated).then(|| Draft::new(folder)).transpose()?;
+    let (source, shelf) = (Source::connect(args.nodes.as_deref()).await?, Shelf::of(folder, args.keep));
+    let (draft, position, base) = match undated {
+        Some(draft) => (draft, None, named),
+        None => {
+            let now_ms = SystemClock.now_ms().saturating_add_signed(source.clock_offset_ms);
+            let draft = Draft::new(&shelf.new_place(now_ms)?)?;
+            let timeline = shelf.timeline(now_ms)?;
+            let base = if is_since_last { shelf.to_build_on(&timeline) } else { named };
+            (draft, Some(timeline.next_position()), base)
         }
     };
-    let manifest = make(args, &place, base).await?;
+    let place = draft.place().to_owned();
+    let manifest = make(args, source, draft, position, base).await?;
     if args.dated {
         shelf.tidy(&place)?;
     }
@@ -167,11 +203,15 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Makes the backup at `place`, which holds what those before it do not.
-async fn make(args: &BackupArgs, place: &Path, base: Option<Base>) -> Result<Manifest, Failure> {
-    let mut draft = Draft::new(place)?;
-    let client = kv::connect(args.nodes.as_deref(), CALL_TIME).await?;
-    let cluster = client.cluster().await?;
+/// Fills `draft` with what `base` does not hold, and completes it.
+async fn make(
+    args: &BackupArgs,
+    source: Source,
+    mut draft: Draft,
+    position: Option<Position>,
+    base: Option<Base>,
+) -> Result<Manifest, Failure> {
+    let Source { client, cluster, clock_offset_ms } = source;
     let mut base = match base {
         Some(base) => base.fit_for(cluster.shards)?,
         None => None,
@@ -186,6 +226,7 @@ async fn make(args: &BackupArgs, place: &Path, base: Option<Base>) -> Result<Man
         progress: &progress,
     };
     let mut copied = copying.run().await?;
+    copied.moment.taken_ms = copied.moment.taken_ms.saturating_add_signed(clock_offset_ms);
     progress.set_message("writing");
     let mut pace = Pace::new(args.rate.unwrap_or(pace::PER_SECOND));
     let step = async |written: u64| {
@@ -201,11 +242,12 @@ async fn make(args: &BackupArgs, place: &Path, base: Option<Base>) -> Result<Man
         shards: cluster.shards,
         taken_ms,
         taken: keeping::time(taken_ms, "%Y-%m-%dT%H:%M:%SZ")?,
-        since: base.as_ref().map(|base| base.since(place)).transpose()?,
+        since: base.as_ref().map(|base| base.since(draft.place())).transpose()?,
         keys,
         bytes,
         spaces,
         parts: parts.iter().map(|part| part.name.clone()).collect(),
+        position,
     };
     draft.complete(&manifest, parts)?;
     progress.finish_and_clear();

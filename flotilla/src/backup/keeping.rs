@@ -2,9 +2,9 @@
 
 use super::base::{Base, say_why_whole};
 use super::manifest::{Backup, CHAIN_MAX, beside};
+use super::order::{RankedBackup, Timeline, is_dated};
 use crate::kv::Failure;
 use jiff::Timestamp;
-use raftstore::{Clock, SystemClock};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
@@ -32,17 +32,6 @@ pub(super) struct Shelf {
     keep: Option<u32>,
 }
 
-fn is_dated(name: &str) -> bool {
-    name.len() == "2026-12-21T03-00-00Z".len()
-        && name.ends_with('Z')
-        && name.bytes().enumerate().all(|(at, byte)| match at {
-            4 | 7 | 13 | 16 => byte == b'-',
-            10 => byte == b'T',
-            19 => byte == b'Z',
-            _ => byte.is_ascii_digit(),
-        })
-}
-
 impl Shelf {
     pub(super) fn of(folder: &Path, keep: Option<u32>) -> Self {
         Self { folder: folder.to_owned(), keep }
@@ -52,13 +41,26 @@ impl Shelf {
         Failure::Failed(format!("cannot use {}: {error}", self.folder.display()))
     }
 
-    /// Where a backup goes that is made now.
-    pub(super) fn new_place(&self) -> Result<PathBuf, Failure> {
+    /// Where a backup goes that is made at `now_ms`. Where that name is taken, it gets that of the next free second.
+    pub(super) fn new_place(&self, mut now_ms: u64) -> Result<PathBuf, Failure> {
         make_folder(&self.folder).map_err(|error| self.failed(&error))?;
-        Ok(self.folder.join(time(SystemClock.now_ms(), NAME)?))
+        loop {
+            let place = self.folder.join(time(now_ms, NAME)?);
+            if place.symlink_metadata().is_err() {
+                return Ok(place);
+            }
+            now_ms += 1_000;
+        }
     }
 
-    /// What is in the folder, the latest first of what is dated.
+    /// The dated backups that can be read, in the order in which they were taken.
+    pub(super) fn timeline(&self, now_ms: u64) -> Result<Timeline, Failure> {
+        let names = self.names()?;
+        let dated = names.iter().filter(|name| is_dated(name)).filter_map(|name| self.found(name));
+        Ok(Timeline::new(&dated.collect::<Vec<_>>(), &time(now_ms, NAME)?))
+    }
+
+    /// What is in the folder, by name in descending order.
     fn names(&self) -> Result<Vec<String>, Failure> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(&self.folder).map_err(|error| self.failed(&error))? {
@@ -69,15 +71,14 @@ impl Shelf {
     }
 
     /// What the next backup builds on; `None` where that is to be a whole one.
-    pub(super) fn to_build_on(&self) -> Result<Option<Base>, Failure> {
-        let Some(latest) = self.names()?.into_iter().find(|name| is_dated(name)) else { return Ok(None) };
+    pub(super) fn to_build_on(&self, timeline: &Timeline) -> Option<Base> {
         let most = CHAIN_MAX.min(self.keep.unwrap_or(CHAIN_DEFAULT) as usize);
-        match Backup::open(&self.folder.join(latest)).and_then(Backup::with_earlier) {
-            Ok(chain) => Ok((chain.len() < most).then(|| Base::latest(chain))),
+        match timeline.newest()?.clone().with_earlier() {
+            Ok(chain) => (chain.len() < most).then(|| Base::latest(chain)),
             // The one after that builds on the whole one.
             Err(why) => {
                 say_why_whole(&why);
-                Ok(None)
+                None
             }
         }
     }
@@ -94,19 +95,29 @@ impl Shelf {
         for name in names.iter().filter(is_removed) {
             std::fs::remove_dir_all(self.folder.join(name)).map_err(|error| self.failed(&error))?;
         }
-        let (mut old, mut needed, mut left) = (Vec::new(), BTreeSet::new(), keep - 1);
-        for name in names.iter().filter(|name| !name.starts_with('.')) {
-            let Some(backup) = self.found(name) else { continue };
-            let (chain, missing) = backup.clone().with_found();
-            let may_go = is_dated(name) && backup.folder != made;
+        let made = Backup::open(made)?;
+        // `timeline` has already warned of those that cannot be read.
+        let readable = names
+            .iter()
+            .filter(|name| !name.starts_with('.'))
+            .filter_map(|name| Backup::open(&self.folder.join(name)).ok());
+        let (dated, mut staying): (Vec<_>, Vec<_>) = readable.partition(|backup| is_dated(&backup.name()));
+        let (mut old, mut left) = (Vec::new(), keep - 1);
+        let timeline = Timeline::new(&dated, &made.name());
+        for RankedBackup { backup, is_order_unknown, .. } in timeline.iter() {
+            // Two commands that run at the same time must not remove each other's backups.
+            let is_concurrent = made.number().is_some() && backup.number() >= made.number();
+            let may_go = backup.folder != made.folder && !is_concurrent;
             if may_go && left == 0 {
                 old.push(backup);
                 continue;
             }
-            // One that cannot be restored takes no other's place.
-            left -= u32::from(may_go && missing.is_none());
-            needed.extend(chain.into_iter().map(|backup| backup.manifest.id));
+            // One that cannot be restored, or that may be years old, takes no other's place.
+            left -= u32::from(may_go && !is_order_unknown && backup.clone().with_found().1.is_none());
+            staying.push(backup.clone());
         }
+        let chains = staying.into_iter().flat_map(|backup| backup.with_found().0);
+        let needed: BTreeSet<String> = chains.map(|backup| backup.manifest.id).collect();
         old.retain(|backup| !needed.contains(&backup.manifest.id));
         old.iter().try_for_each(|backup| self.remove(backup).map_err(|error| self.failed(&error)))
     }
@@ -114,18 +125,15 @@ impl Shelf {
     /// The backup of that name. What cannot be read is left alone: nothing says what it is worth.
     fn found(&self, name: &str) -> Option<Backup> {
         let found = Backup::open(&self.folder.join(name));
-        if let Err(why) = &found
-            && is_dated(name)
-        {
-            tracing::warn!("it stays until somebody removes it: {why}");
-        }
-        found.ok()
+        found
+            .inspect_err(|why| tracing::warn!("{name} is skipped, and --keep does not remove it: {why}"))
+            .ok()
     }
 
     /// Removes a backup, unless another command reads it, as a restore does: the next one that is made
     /// removes it then.
     fn remove(&self, backup: &Backup) -> io::Result<()> {
-        let name = backup.folder.file_name().unwrap_or_default().to_string_lossy();
+        let name = backup.name();
         let Some(_lock) = backup.lock_to_remove()? else {
             tracing::info!("{name} is being read and stays until the next backup is made");
             return Ok(());
@@ -152,7 +160,7 @@ fn make_folder(folder: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::manifest::{Draft, Manifest, Since};
+    use super::super::manifest::{Draft, Manifest, Position, Since};
     use super::*;
 
     /// Names are times, in whose order they sort; no other folder is ever taken for a backup to remove.
@@ -170,13 +178,35 @@ mod tests {
         format!("2026-12-{day:02}T03-00-00Z")
     }
 
-    /// Puts an empty backup into `folder`.
+    /// 2026-12-23, after the days that these tests use.
+    const NOW_MS: u64 = 1_798_000_000_000;
+
+    const AHEAD: &str = "2036-01-01T03-00-00Z";
+    const BEHIND: &str = "2016-01-01T03-00-00Z";
+
+    /// Puts an empty backup without a number into `folder`, as earlier builds do.
     fn put(folder: &Path, name: &str, since: Option<&str>) -> PathBuf {
+        put_at(None, folder, name, since)
+    }
+
+    /// Does what `backup --dated --keep` does when the clock shows `name`.
+    fn take(folder: &Path, name: &str, keep: u32) {
+        let shelf = Shelf::of(folder, Some(keep));
+        let position = shelf.timeline(NOW_MS).expect("a folder").next_position();
+        shelf.tidy(&put_at(Some(position), folder, name, None)).expect("tidy");
+    }
+
+    fn newest(folder: &Path) -> String {
+        Shelf::of(folder, None).timeline(NOW_MS).expect("a folder").newest().expect("a backup").name()
+    }
+
+    fn put_at(position: Option<Position>, folder: &Path, name: &str, since: Option<&str>) -> PathBuf {
         let since = since.map(|since| Since { id: since.to_owned(), folder: since.into() });
         let manifest = Manifest {
             format: super::super::manifest::FORMAT,
             id: name.to_owned(),
             since,
+            position,
             ..Manifest::default()
         };
         let place = folder.join(name);
@@ -196,7 +226,8 @@ mod tests {
     fn damage_makes_a_whole_backup() {
         let folder = tempfile::tempdir().expect("a folder");
         let shelf = Shelf::of(folder.path(), Some(3));
-        let length = || shelf.to_build_on().expect("no failure").map(|base| base.chain().len());
+        let length =
+            || shelf.to_build_on(&shelf.timeline(NOW_MS).expect("no failure")).map(|base| base.chain().len());
         assert_eq!(length(), None);
         put(folder.path(), &day(1), None);
         assert_eq!(length(), Some(1));
@@ -259,5 +290,76 @@ mod tests {
         std::fs::create_dir(path.join(day(3))).expect("there is room");
         Shelf::of(path, Some(2)).tidy(&made).expect("damage is no failure");
         assert_eq!(names(path), [day(1), day(2), day(3), day(4)]);
+    }
+
+    /// A backup whose clock was ahead or behind is the newest until the next one, and goes when its turn has come.
+    #[test]
+    fn a_wrong_clock_does_not_change_the_order() {
+        for wrong in [AHEAD, BEHIND] {
+            let folder = tempfile::tempdir().unwrap();
+            let path = folder.path();
+            take(path, &day(1), 2);
+            take(path, wrong, 2);
+            assert_eq!(newest(path), wrong);
+            take(path, &day(3), 2);
+            assert_eq!(newest(path), day(3));
+            assert_eq!(BTreeSet::from_iter(names(path)), [wrong.to_owned(), day(3)].into());
+            take(path, &day(4), 2);
+            assert_eq!(names(path), [day(3), day(4)]);
+        }
+    }
+
+    /// In a folder of an earlier build, a backup dated in the future is not built on and takes no other's place, and one dated
+    /// in the past is newer than its base.
+    #[test]
+    fn unnumbered_backups_with_wrong_dates_are_ordered() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path();
+        put(path, &day(1), None);
+        put(path, AHEAD, None);
+        put(path, &day(3), None);
+        put(path, BEHIND, Some(&day(3)));
+        assert_eq!(newest(path), BEHIND);
+        take(path, &day(5), 2);
+        assert_eq!(names(path), [BEHIND, &day(3), &day(5), AHEAD]);
+        take(path, &day(6), 2);
+        assert_eq!(names(path), [day(5), day(6)]);
+    }
+
+    /// A clock that is a little behind does not remove the newest backups of an earlier build.
+    #[test]
+    fn a_late_clock_keeps_the_newest_unnumbered_backups() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path();
+        for number in [1, 2, 8, 9] {
+            put(path, &day(number), None);
+        }
+        take(path, &day(5), 2);
+        assert_eq!(names(path), [day(2), day(5), day(8), day(9)]);
+    }
+
+    /// A backup that an earlier build took after numbered ones is newer than they are.
+    #[test]
+    fn builds_may_take_turns() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path();
+        take(path, &day(1), 2);
+        put(path, &day(2), None);
+        take(path, &day(3), 2);
+        assert_eq!(names(path), [day(2), day(3)]);
+    }
+
+    /// Two backups that begin together keep each other, and a name that is taken is not used again.
+    #[test]
+    fn concurrent_backups_both_stay() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, shelf) = (folder.path(), Shelf::of(folder.path(), Some(1)));
+        let position = shelf.timeline(NOW_MS).unwrap().next_position();
+        let made = [(); 2].map(|()| {
+            let place = shelf.new_place(NOW_MS).unwrap();
+            put_at(Some(position.clone()), path, place.file_name().unwrap().to_str().unwrap(), None)
+        });
+        made.iter().for_each(|made| shelf.tidy(made).unwrap());
+        assert_eq!(names(path), ["2026-12-23T04-26-40Z", "2026-12-23T04-26-41Z"]);
     }
 }

@@ -54,6 +54,19 @@ pub(crate) struct Manifest {
     /// The spaces, with their limits and what callers may do in them.
     pub(crate) spaces: Vec<SpaceJson>,
     pub(crate) parts: Vec<String>,
+    /// Its place among the dated backups of its folder; `None` where it is not dated, or an earlier build took it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) position: Option<Position>,
+}
+
+/// A dated backup's place in its folder.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Position {
+    /// One more than the highest number in the folder when the backup began.
+    pub(crate) number: u64,
+    /// The ids of the dated backups without a number that the folder held then: they are older.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unnumbered: Vec<String>,
 }
 
 /// An earlier backup.
@@ -97,6 +110,11 @@ impl Draft {
 
     pub(crate) fn folder(&self) -> &Path {
         self.folder.path()
+    }
+
+    /// Where the backup will be.
+    pub(super) fn place(&self) -> &Path {
+        &self.place
     }
 
     /// Begins anew with an empty folder.
@@ -176,6 +194,16 @@ impl Backup {
             Some(name) => Err(damaged(format!("{name:?} is no file of this folder"))),
             None => Ok(Self { folder: folder.to_owned(), manifest, _lock: None }),
         }
+    }
+
+    /// The name of its folder.
+    pub(super) fn name(&self) -> String {
+        self.folder.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    }
+
+    /// See [`Position::number`].
+    pub(super) fn number(&self) -> Option<u64> {
+        self.manifest.position.as_ref().map(|position| position.number)
     }
 
     /// The backup with all on which it builds, the latest first. `--keep` removes none of them as long as

@@ -23,6 +23,8 @@ const WRITE_BYTES: usize = 128 << 10;
 /// See the [module](self).
 pub(crate) struct Spool<T> {
     file: BufWriter<File>,
+    /// Where the file is, for messages.
+    folder: Arc<Path>,
     /// How long it is.
     bytes: u64,
     /// Where each run begins.
@@ -34,8 +36,11 @@ pub(crate) struct Spool<T> {
     of: PhantomData<T>,
 }
 
-fn failed(error: &io::Error) -> Failure {
-    Failure::Failed(format!("cannot keep what was copied in a temporary file: {error}"))
+fn failed(folder: &Path, error: &io::Error) -> Failure {
+    Failure::Failed(format!(
+        "cannot keep what was copied in a temporary file in {}: {error}",
+        folder.display()
+    ))
 }
 
 impl<T: Stored> Spool<T> {
@@ -44,9 +49,17 @@ impl<T: Stored> Spool<T> {
     /// # Errors
     /// Where no file can be made there.
     pub(crate) fn new(folder: &Path) -> Result<Self, Failure> {
-        let file = tempfile::tempfile_in(folder).map_err(|error| failed(&error))?;
+        let file = tempfile::tempfile_in(folder).map_err(|error| failed(folder, &error))?;
         let file = BufWriter::with_capacity(WRITE_BYTES, file);
-        Ok(Self { file, bytes: 0, runs: Vec::new(), last: None, cleared: BTreeMap::new(), of: PhantomData })
+        Ok(Self {
+            file,
+            folder: folder.into(),
+            bytes: 0,
+            runs: Vec::new(),
+            last: None,
+            cleared: BTreeMap::new(),
+            of: PhantomData,
+        })
     }
 
     /// Adds what is at a place by now.
@@ -58,7 +71,7 @@ impl<T: Stored> Spool<T> {
             self.runs.push(self.bytes);
         }
         let entry = Entry { place, held };
-        self.bytes += entry.write(&mut self.file).map_err(|error| failed(&error))?;
+        self.bytes += entry.write(&mut self.file).map_err(|error| failed(&self.folder, &error))?;
         self.last = Some(entry.place);
         Ok(())
     }
@@ -76,10 +89,11 @@ impl<T: Stored> Spool<T> {
     pub(crate) fn read(&mut self) -> Result<Ahead<Merge<Run<T>>>, Failure> {
         let file = self.file.flush().and_then(|()| self.file.get_ref().try_clone());
         let (file, cleared) =
-            (Arc::new(file.map_err(|error| failed(&error))?), Arc::new(self.cleared.clone()));
+            (Arc::new(file.map_err(|error| failed(&self.folder, &error))?), Arc::new(self.cleared.clone()));
         let ends = self.runs.iter().skip(1).copied().chain([self.bytes]);
         let runs = self.runs.iter().zip(ends).enumerate().map(|(number, (&at, end))| Run {
             bytes: BufReader::with_capacity(READ_BYTES, Part { file: file.clone(), at, end }),
+            folder: self.folder.clone(),
             number,
             cleared: cleared.clone(),
             of: PhantomData,
@@ -110,6 +124,7 @@ impl Read for Part {
 /// One run.
 pub(crate) struct Run<T> {
     bytes: BufReader<Part>,
+    folder: Arc<Path>,
     number: usize,
     cleared: Arc<BTreeMap<u32, usize>>,
     of: PhantomData<T>,
@@ -121,7 +136,7 @@ impl<T: Stored> Entries for Run<T> {
     fn next(&mut self) -> Result<Option<Entry<T>>, Failure> {
         loop {
             let entry: Option<Entry<T>> =
-                Entry::read(&mut self.bytes).map_err(|why| failed(&io::Error::other(why)))?;
+                Entry::read(&mut self.bytes).map_err(|why| failed(&self.folder, &io::Error::other(why)))?;
             let is_void = |entry: &Entry<T>| {
                 self.cleared.get(&entry.place.shard).is_some_and(|since| self.number < *since)
             };

@@ -290,3 +290,41 @@ async fn a_restore_goes_on() {
     }
     assert!(exported(&cluster, "default").await == exported(&other, "default").await);
 }
+
+/// A backup from a machine whose clock is years ahead is dated by the nodes' clocks. One that is named in the future all the same
+/// is not built on after the next backup, and is removed in its turn.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clock_that_is_ahead_decides_nothing() {
+    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let folder = within(&cluster, "backups");
+    let nightly = ["backup", &folder, "--dated", "--since", "last", "--keep", "2", "--output", "json"];
+    let place = |stdout: &[u8]| {
+        serde_json::from_slice::<Value>(stdout).unwrap()["folder"].as_str().unwrap().to_owned()
+    };
+    let clock = tests::WallClock::new(cluster.directory(), "backup");
+    clock.set(10 * 365 * 86_400_000);
+    let mut ahead = tokio::process::Command::new(tests::binary());
+    let ahead = ahead
+        .args(nightly)
+        .args(["--nodes", &cluster.seeds()[0]])
+        .envs(clock.program().environment)
+        .output()
+        .await
+        .unwrap();
+    let stderr = String::from_utf8_lossy(&ahead.stderr);
+    assert!(ahead.status.success() && stderr.contains("ahead of the nodes' clocks"), "{stderr}");
+    let (first, second) = (place(&ahead.stdout), place(&ask(&cluster, 0, &nightly).await.stdout));
+    assert!(first < second, "{first} {second}");
+
+    std::fs::rename(&second, Path::new(&folder).join("2099-01-01T03-00-00Z")).unwrap();
+    let third = place(&ask(&cluster, 0, &nightly).await.stdout);
+    let fourth = place(&ask(&cluster, 0, &nightly).await.stdout);
+    let listed: Value =
+        serde_json::from_slice(&run(["backup", "list", &folder, "--output", "json"]).await.stdout).unwrap();
+    let backups = listed["backups"].as_array().unwrap();
+    assert_eq!(
+        backups.iter().map(|backup| backup["folder"].as_str().unwrap()).collect::<Vec<_>>(),
+        [&third, &fourth]
+    );
+    assert!(third.ends_with(backups[1]["since"].as_str().unwrap()), "{listed}");
+}

@@ -1,0 +1,67 @@
+//! The time of day for a backup's name and manifest: that of most nodes, since this machine's clock may be wrong.
+//!
+//! It only reads the nodes' status, so it works with the role `backup` and on a cluster that takes no writes.
+
+use crate::kv::Failure;
+use crate::terminal::human_time;
+use client::{Client, Node};
+use futures_util::future::join_all;
+use kvserver::service::NodeStatus;
+use raftstore::{Clock, SystemClock};
+use std::time::Duration;
+
+/// How long a node may take to report its clock. Smaller offsets than this may be the request's latency, and are ignored.
+const TIMEOUT_MS: u64 = 2_000;
+
+/// What to add to this machine's clock, in milliseconds.
+pub(super) async fn offset_ms(client: &Client, nodes: &[Node]) -> Result<i64, Failure> {
+    let client = client.with_deadline(Duration::from_millis(TIMEOUT_MS))?;
+    let offsets = join_all(nodes.iter().map(|node| node_offset_ms(&client, node))).await;
+    let offset_ms = median(offsets.into_iter().flatten().collect());
+    if offset_ms.unsigned_abs() <= TIMEOUT_MS {
+        return Ok(0);
+    }
+    let (amount, direction) =
+        (human_time(offset_ms.unsigned_abs()), if offset_ms < 0 { "ahead of" } else { "behind" });
+    tracing::warn!(
+        "this machine's clock is {amount} {direction} the nodes' clocks; the backup is dated by theirs"
+    );
+    Ok(offset_ms)
+}
+
+async fn node_offset_ms(client: &Client, node: &Node) -> Option<i64> {
+    let body = client.look(&node.http, "/v1/status").await.map_err(|error| error.to_string());
+    match body.and_then(|body| serde_json::from_slice::<NodeStatus>(&body).map_err(|error| error.to_string()))
+    {
+        // A build that reports no clock reads as 0.
+        Ok(NodeStatus { clock_ms: 0, .. }) => None,
+        Ok(status) => status.clock_ms.checked_signed_diff(SystemClock.now_ms()),
+        Err(error) => {
+            tracing::debug!(node = %node.id, error, "the node did not report its clock");
+            None
+        }
+    }
+}
+
+/// The middle offset. This machine's own clock breaks a tie.
+fn median(mut offsets: Vec<i64>) -> i64 {
+    if offsets.len().is_multiple_of(2) {
+        offsets.push(0);
+    }
+    offsets.sort_unstable();
+    offsets[offsets.len() / 2]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One wrong clock, a node's or this machine's, does not decide the date.
+    #[test]
+    fn most_clocks_decide() {
+        assert_eq!(median(vec![3, 900_000, 5]), 5);
+        assert_eq!(median(vec![3, 900_000]), 3);
+        assert_eq!(median(vec![-900_000, -900_002]), -900_000);
+        assert_eq!(median(vec![]), 0);
+    }
+}

@@ -1,0 +1,89 @@
+//! The order in which the dated backups of one folder were taken.
+//!
+//! Each backup gets the number after the highest in its folder, so no clock decides the order. Backups of earlier builds have no
+//! number: each comes before the first numbered backup that found it in the folder, and among themselves they go by their names.
+
+use super::manifest::{Backup, Position};
+
+/// The dated backups of a folder with their places, the newest first.
+pub(super) struct Timeline(Vec<RankedBackup>);
+
+/// A backup in a [`Timeline`].
+pub(super) struct RankedBackup {
+    pub(super) backup: Backup,
+    /// It has no number and is dated after a backup that followed it. One of the two clocks was wrong, so it may be the newest
+    /// of the unnumbered backups or the oldest.
+    pub(super) is_order_unknown: bool,
+    rank: Rank,
+}
+
+/// Sorts from the oldest to the newest.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// Its number; without one, that of the backup that followed it.
+    number: u64,
+    is_numbered: bool,
+    /// The latest plausible name in its chain: a backup is newer than those on which it builds, whatever its own name says.
+    date: String,
+    chain_length: usize,
+}
+
+impl Timeline {
+    /// Orders `backups`. `now` is the name that a backup taken now would have.
+    pub(super) fn new(backups: &[Backup], now: &str) -> Self {
+        let mut ranked: Vec<_> = backups.iter().map(|backup| rank(backup, backups, now)).collect();
+        ranked.sort_by(|one, other| other.rank.cmp(&one.rank));
+        Self(ranked)
+    }
+
+    /// The backups, the newest first.
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &RankedBackup> {
+        self.0.iter()
+    }
+
+    /// The newest backup whose place is known.
+    pub(super) fn newest(&self) -> Option<&Backup> {
+        self.iter().find(|ranked| !ranked.is_order_unknown).map(|ranked| &ranked.backup)
+    }
+
+    /// The position of the next backup.
+    pub(super) fn next_position(&self) -> Position {
+        let backups = || self.iter().map(|ranked| &ranked.backup);
+        let unnumbered = backups().filter(|backup| backup.number().is_none());
+        Position {
+            number: backups().filter_map(Backup::number).max().unwrap_or(0).saturating_add(1),
+            unnumbered: unnumbered.map(|backup| backup.manifest.id.clone()).collect(),
+        }
+    }
+}
+
+fn rank(backup: &Backup, all: &[Backup], now: &str) -> RankedBackup {
+    let name = backup.name();
+    if let Some(number) = backup.number() {
+        let rank = Rank { number, is_numbered: true, date: name, chain_length: 0 };
+        return RankedBackup { backup: backup.clone(), is_order_unknown: false, rank };
+    }
+    let successors = all.iter().filter_map(|other| {
+        let position = other.manifest.position.as_ref()?;
+        position.unnumbered.contains(&backup.manifest.id).then(|| (position.number, other.name()))
+    });
+    let (number, date_max) = successors.min().unwrap_or_else(|| (u64::MAX, now.to_owned()));
+    let (chain, _) = backup.clone().with_found();
+    let is_order_unknown = name > date_max;
+    let base_dates = chain.iter().map(Backup::name).filter(|date| is_dated(date) && *date <= date_max);
+    let rank =
+        Rank { number, is_numbered: false, date: base_dates.fold(name, Ord::max), chain_length: chain.len() };
+    RankedBackup { backup: backup.clone(), is_order_unknown, rank }
+}
+
+/// Whether `name` is that of a dated backup.
+pub(super) fn is_dated(name: &str) -> bool {
+    name.len() == "2026-12-21T03-00-00Z".len()
+        && name.ends_with('Z')
+        && name.bytes().enumerate().all(|(at, byte)| match at {
+            4 | 7 | 13 | 16 => byte == b'-',
+            10 => byte == b'T',
+            19 => byte == b'Z',
+            _ => byte.is_ascii_digit(),
+        })
+}
