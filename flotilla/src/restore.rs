@@ -9,6 +9,7 @@ mod note;
 mod numbers;
 mod own;
 mod puts;
+mod selection;
 mod spaces;
 
 use crate::admin::AdminArgs;
@@ -24,6 +25,7 @@ use kvserver::service::SpaceJson;
 use note::{Before, Note, RestoreRun};
 use own::Own;
 use puts::Puts;
+use selection::Selection;
 use serde_json::json;
 use spaces::Spaces;
 use std::collections::BTreeMap;
@@ -45,6 +47,9 @@ The cluster may have other nodes, groups and shards than the one of which the ba
 --into-existing says that the backup's keys are to take the place of those of the same name; what else is there stays. Its tokens
 stay as they are then. A new cluster gets the backup's, beside those that it has.
 
+With --space only that space is restored, with its limits, access, sequences and TTLs; the cluster's other spaces and its tokens
+are not touched. The space must be missing or empty, unless --into-existing is given. --as restores it under another name.
+
 A restore that was broken off goes on where it was when it is started again. Keys have the versions of new keys, and those that go
 by themselves have as much time left as they had.
 
@@ -60,7 +65,13 @@ Exit codes:
 pub(crate) struct RestoreArgs {
     /// The backup's folder
     folder: PathBuf,
-    /// Write into a cluster that holds keys
+    /// Restore only this space; may be repeated
+    #[arg(long, value_name = "NAME")]
+    space: Vec<String>,
+    /// Restore that space under this name
+    #[arg(long = "as", value_name = "NAME", requires = "space")]
+    new_name: Option<String>,
+    /// Write into a cluster that holds keys; with --space, into a space that does
     #[arg(long)]
     into_existing: bool,
     #[arg(long, value_name = "URL,URL", help = nodes_help())]
@@ -135,8 +146,12 @@ async fn close(spaces: &mut Spaces, signals: &mut Signals) {
 /// Restores everything, but for the end of the restore, and gives back what is said then.
 async fn restore(args: &RestoreArgs, opened: &mut Option<Spaces>) -> Result<String, Failure> {
     let chain = Backup::open(&args.folder)?.with_earlier()?;
-    backup::verify(&chain).await?;
     let manifest = &chain[0].manifest;
+    let selection = Selection::new(&manifest.spaces, &args.space, args.new_name.as_deref())?;
+    let selection = selection.as_ref();
+    let id = selection
+        .map_or_else(|| manifest.id.clone(), |selection| format!("{} {}", manifest.id, selection.options));
+    backup::verify(&chain).await?;
     let client = kv::connect(args.nodes.as_deref(), CALL_TIME).await?;
     let own = Own::new();
     let mut there = backup::spaces(&client, args.nodes.as_deref()).await?;
@@ -144,14 +159,14 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<Spaces>) -> Result<Stri
     let mut full = None;
     if noted.is_none() {
         if !args.into_existing {
-            refuse_full(&client, &own, &there).await?;
+            refuse_full(&client, &own, &there, selection).await?;
         }
-        let has_begun = begin(args, &chain, &client, &there).await?;
+        let has_begun = begin(args, (&chain, &id), &client, &there).await?;
         there = backup::spaces(&client, args.nodes.as_deref()).await?;
         noted = note::read(&client, &there).await?;
         if has_begun && !args.into_existing {
             // Another restore may have come to its end since the first look. None does from here on.
-            full = refuse_full(&client, &own, &there).await.err();
+            full = refuse_full(&client, &own, &there, selection).await.err();
         }
     }
     let Some((mut note, before, run)) = noted else {
@@ -164,25 +179,29 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<Spaces>) -> Result<Stri
         access::SPACE => is_new,
         _ => true,
     };
-    let wanted: Vec<&SpaceJson> = manifest.spaces.iter().filter(is_wanted).collect();
+    let selected = selection.map_or(&manifest.spaces, |selection| &selection.spaces);
+    let wanted: Vec<&SpaceJson> = selected.iter().filter(is_wanted).collect();
     let spaces = opened.insert(Spaces::new(args.nodes.clone(), client.clone(), there, before, run));
-    note.check(&manifest.id)?;
+    note.check(&id)?;
     let run = spaces.take_over().await?;
     if let Some(full) = full {
         spaces.end().await?;
         return Err(full);
     }
     spaces.open(&wanted).await?;
-    clock::restore(&chain, &client, is_new).await?;
+    if selection.is_none() {
+        clock::restore(&chain, &client, is_new).await?;
+    }
     numbers::raise(&chain, &client, &wanted).await?;
     // What clients of a new cluster have written meanwhile stays. So do the tokens that it has: one of them
     // may be that by which this is done.
     let expect = if is_new { Expect::Absent } else { Expect::Any };
-    put_keys(&chain, &client, (&wanted, &own), expect, (&mut note, &run)).await?;
+    let selected_keys = put_keys(&chain, &client, (&wanted, &own), expect, (&mut note, &run)).await?;
     spaces.settle(&wanted).await?;
+    let keys = if selection.is_some() { selected_keys } else { manifest.keys };
     Ok(match args.output {
-        OutputFormat::Text => format!("{} keys as of {}", manifest.keys, manifest.taken),
-        OutputFormat::Json => json!({"keys": manifest.keys, "taken": manifest.taken}).to_string(),
+        OutputFormat::Text => format!("{keys} keys as of {}", manifest.taken),
+        OutputFormat::Json => json!({"keys": keys, "taken": manifest.taken}).to_string(),
     })
 }
 
@@ -190,30 +209,44 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<Spaces>) -> Result<Stri
 /// quicker.
 async fn begin(
     args: &RestoreArgs,
-    chain: &[Backup],
+    (chain, id): (&[Backup], &str),
     client: &Client,
     there: &[SpaceJson],
 ) -> Result<bool, Failure> {
     let manifest = &chain[0].manifest;
     let before = Before { is_new: !args.into_existing, ..Before::default() };
     // What admins do is numbered, as this restore: it comes behind what the backup tells of them.
-    let has_audit = before.is_new && there.iter().any(|space| space.name == access::SPACE);
+    let has_audit =
+        before.is_new && args.space.is_empty() && there.iter().any(|space| space.name == access::SPACE);
     let audited = manifest.spaces.iter().filter(|space| has_audit && space.name == access::SPACE);
     numbers::raise(chain, client, &audited.collect::<Vec<_>>()).await?;
     spaces::add(&AdminArgs::asking(args.nodes.clone(), CALL_TIME), note::SPACE).await?;
-    note::begin(client, &manifest.id, &before).await
+    note::begin(client, id, &before).await
 }
 
-/// Refuses a cluster that holds keys. Each space is looked into, because the number of keys that nodes tell leaves groups out
-/// that do not answer.
-async fn refuse_full(client: &Client, own: &Own, spaces: &[SpaceJson]) -> Result<(), Failure> {
-    // A cluster has tokens from its first moment on.
-    let is_asked = |space: &&SpaceJson| ![access::SPACE, note::SPACE].contains(&space.name.as_str());
+/// Refuses a cluster that holds keys, or with a `selection`, keys in those spaces. Each space is looked into, because the number of
+/// keys that nodes tell leaves groups out that do not answer.
+async fn refuse_full(
+    client: &Client,
+    own: &Own,
+    spaces: &[SpaceJson],
+    selection: Option<&Selection>,
+) -> Result<(), Failure> {
+    let is_asked = |space: &&SpaceJson| match selection {
+        Some(selection) => selection.writes_to(&space.name),
+        // A cluster has tokens from its first moment on.
+        None => ![access::SPACE, note::SPACE].contains(&space.name.as_str()),
+    };
     for SpaceJson { name, .. } in spaces.iter().filter(is_asked) {
         if !own.is_all_of(client, name).await? {
-            return Err(Failure::Failed(format!(
-                "the cluster holds keys, as in the space {name}: --into-existing writes the backup's keys among them"
-            )));
+            return Err(Failure::Failed(match selection {
+                Some(_) => format!(
+                    "the space {name} holds keys: --into-existing writes the backup's keys among them, --as NAME into another space"
+                ),
+                None => format!(
+                    "the cluster holds keys, as in the space {name}: --into-existing writes the backup's keys among them"
+                ),
+            }));
         }
     }
     Ok(())
@@ -221,23 +254,26 @@ async fn refuse_full(client: &Client, own: &Own, spaces: &[SpaceJson]) -> Result
 
 /// Writes the backup's keys from where `note` stands on, where `expect` holds of them. It is told now and
 /// then how far they have come, and at the end: so that nothing else is done where another run has gone on.
+/// Returns how many keys the backup has in the `wanted` spaces.
 async fn put_keys(
     chain: &[Backup],
     client: &Client,
     (wanted, own): (&[&SpaceJson], &Own),
     expect: Expect,
     (note, run): (&mut Note, &RestoreRun),
-) -> Result<(), Failure> {
+) -> Result<u64, Failure> {
     let manifest = &chain[0].manifest;
     let home = |space: &&SpaceJson| (space.id, (space.name.clone(), client.space(&space.name)));
     let homes: BTreeMap<u32, (String, Client)> = wanted.iter().map(home).collect();
     let (progress, mut puts) = (bar(Some(manifest.keys), "keys"), Puts::new(manifest.taken_ms));
     let (after, mut entries) = (note.place().cloned(), backup::merged(chain)?);
+    let mut keys = 0;
     while let Some(Entry { place, held }) = entries.next()? {
         consume_budget().await;
         let Some(Thing::Key { value, stay, .. }) = held else { continue };
         progress.inc(1);
         let Some((space, home)) = homes.get(&place.space) else { continue };
+        keys += 1;
         if after.as_ref().is_some_and(|after| place <= *after) || own.has(space, &place.key) {
             continue;
         }
@@ -249,5 +285,5 @@ async fn put_keys(
     let last = puts.settle().await?;
     note.write(run, last).await?;
     progress.finish_and_clear();
-    Ok(())
+    Ok(keys)
 }

@@ -24,7 +24,7 @@ const BEFORE: &str = "before";
 /// See the [module](self).
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Note {
-    /// The backup's number.
+    /// The backup's number, and after a blank the options that select its spaces, where there are any.
     backup: String,
     /// All up to there is restored.
     place: Option<Place>,
@@ -131,15 +131,19 @@ fn done(change: Result<Transacted, Error>) -> Result<(), Failure> {
 }
 
 impl Note {
-    /// Refuses to go on with another backup than that which was begun.
+    /// Refuses to go on with another backup, or with other spaces of it, than the restore was begun with.
     pub(super) fn check(&self, backup: &str) -> Result<(), Failure> {
-        match self.backup == backup {
-            true => Ok(()),
-            false => Err(Failure::Failed(format!(
-                "the restore of another backup was begun here: go on with that one, or leave it half done by `flotilla space \
-                 remove {SPACE}`"
-            ))),
+        if self.backup == backup {
+            return Ok(());
         }
+        let (id, options) = self.backup.split_once(' ').unwrap_or((&self.backup, ""));
+        let which = if backup.split(' ').next() == Some(id) { "this backup" } else { "another backup" };
+        let options =
+            if options.is_empty() { "for all spaces".to_owned() } else { format!("with {options}") };
+        Err(Failure::Failed(format!(
+            "the restore of {which} was begun here, {options}: go on with that one, or leave it half done by `flotilla space \
+             remove {SPACE}`"
+        )))
     }
 
     pub(super) fn place(&self) -> Option<&Place> {

@@ -426,3 +426,47 @@ async fn half_a_restore_is_no_backup() {
     ask(&cluster, 0, &["space", "remove", "flotilla-restore", "--yes"]).await;
     ask(&cluster, 0, &["backup", &backup]).await;
 }
+
+/// One space comes back from an incremental backup with its rules and sequences, also after its restore was killed, and
+/// no other space changes.
+#[tokio::test(flavor = "multi_thread")]
+async fn one_space_is_restored() {
+    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    ask(&cluster, 0, &["space", "add", "billing", "--keys-max", "1000"]).await;
+    let client = Client::connect(cluster.seeds()).await.unwrap();
+    let space = client.space("billing");
+    client.put("other", "old").await.unwrap();
+    space.put("deleted", "v").await.unwrap();
+    space.put_next("jobs/", "v").await.unwrap();
+    let [whole, changes] = ["whole", "changes"].map(|name| within(&cluster, name));
+    ask(&cluster, 0, &["backup", &whole]).await;
+    space.delete("deleted").await.unwrap();
+    space.delete("jobs/0000000001").await.unwrap();
+    space.put("added", "v").await.unwrap();
+    ask(&cluster, 0, &["kv", "--space", "billing", "put", "expires", "v", "--ttl", "1h"]).await;
+    ask(&cluster, 0, &["backup", &changes, "--since", &whole]).await;
+    client.put("other", "new").await.unwrap();
+
+    let unknown = ask(&cluster, 1, &["restore", &changes, "--space", "biling"]).await;
+    assert!(unknown.stderr.contains("it has: default, billing"), "{}", unknown.stderr);
+    let restore = ["restore", &changes, "--space", "billing"];
+    let full = ask(&cluster, 1, &restore).await;
+    assert!(full.stderr.contains("the space billing holds keys"), "{}", full.stderr);
+
+    ask(&cluster, 0, &["space", "remove", "billing", "--yes"]).await;
+    let barrier = Arc::new(Barrier::new(2));
+    let node = waiting(&cluster.seeds()[0], "PUT /v1/spaces/billing ", &barrier).await;
+    let mut killed = start(&restore, &node);
+    tokio::time::timeout(tests::PATIENCE, barrier.wait()).await.expect("the restore reaches the rules");
+    killed.kill().await.unwrap();
+    let other = ask(&cluster, 1, &["restore", &changes, "--into-existing"]).await;
+    assert!(other.stderr.contains("with --space billing"), "{}", other.stderr);
+    let resumed = ask(&cluster, 0, &restore).await;
+    assert!(resumed.stdout.starts_with(b"2 keys as of "));
+
+    assert_eq!(billing(&cluster).await, ("full".into(), 1_000.into()));
+    let page = space.scan(Range::default()).next_page().await.unwrap().unwrap();
+    assert_eq!(page.records.iter().map(|record| &record.key).collect::<Vec<_>>(), ["added", "expires"]);
+    assert_eq!(space.put_next("jobs/", "v").await.unwrap().number, 2);
+    assert_eq!(client.get("other").await.unwrap().unwrap().bytes, "new");
+}

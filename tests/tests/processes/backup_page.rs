@@ -1,0 +1,87 @@
+//! `docs/backup.md` on a cluster with TLS and tokens.
+
+use std::path::Path;
+use tests::{Cluster, PATIENCE, Shape, eventually};
+use tokio::process::Command;
+use tokio::time::timeout;
+
+const PAGE: &str = include_str!("../../../docs/backup.md");
+
+/// The page's blocks of commands. Those marked `bash` are only for a cluster with tokens.
+fn blocks() -> impl Iterator<Item = &'static str> {
+    let fenced = PAGE.split("```").skip(1).step_by(2);
+    fenced.filter_map(|block| block.strip_prefix("sh\n").or_else(|| block.strip_prefix("bash\n")))
+}
+
+/// A shell in `directory` that finds the binary under test as `flotilla`.
+fn shell(directory: &Path, script: &str) -> Command {
+    let path = format!("{}:{}", directory.join("bin").display(), std::env::var("PATH").unwrap_or_default());
+    let mut bash = Command::new("bash");
+    bash.args(["-ec", script]).env("PATH", path).current_dir(directory).kill_on_drop(true);
+    bash
+}
+
+/// The page's commands work as written, the nightly backup with a token that can change nothing, and that backup restores.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_backup_page_is_true_with_tls_and_tokens() {
+    let mut cluster = Cluster::prepare(&Shape { nodes: 1, ..Shape::default() });
+    let (directory, address) = (cluster.directory().to_owned(), cluster.seeds().remove(0));
+    std::fs::create_dir(directory.join("bin")).unwrap();
+    std::os::unix::fs::symlink(tests::binary(), directory.join("bin/flotilla")).unwrap();
+    let as_admin = async |script: &str| {
+        let mut bash = shell(&directory, script);
+        bash.env("FLOTILLA_NODES", &address)
+            .env("FLOTILLA_CA_FILE", "certs/authority.pem")
+            .env("FLOTILLA_TOKEN_FILE", "first-token");
+        let output =
+            timeout(PATIENCE, bash.output()).await.unwrap_or_else(|_| panic!("timed out: {script}")).unwrap();
+        match output.status.success() {
+            true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+            false => Err(format!("{script}: {}", String::from_utf8_lossy(&output.stderr))),
+        }
+    };
+    let setup = "flotilla cert certs n1=127.0.0.1; flotilla token first --to first-token";
+    assert!(shell(&directory, setup).output().await.unwrap().status.success());
+    let node = cluster.node(1);
+    node.set("tls.mode=required");
+    node.set("access.tokens=required");
+    for (setting, file) in [
+        ("tls.authority", "certs/authority.pem"),
+        ("tls.certificate", "certs/n1.pem"),
+        ("tls.key", "certs/n1-key.pem"),
+        ("access.first_token_file", "first-token"),
+    ] {
+        node.set(&format!("{setting}={}", directory.join(file).display()));
+    }
+    node.start();
+    eventually("the first token is known", async || as_admin("flotilla token list").await.ok()).await;
+
+    let mut worker = None;
+    for block in blocks().map(|block| block.replace("127.0.0.1:7101", &address)) {
+        // The worker stays in the foreground, and has only what its command line gives it.
+        if block.contains(" worker --nodes ") {
+            worker = Some(shell(&directory, &format!("exec {block}")).spawn().unwrap());
+        } else {
+            as_admin(&block).await.unwrap();
+        }
+    }
+    worker.expect("the page starts a worker").kill().await.unwrap();
+
+    let restore =
+        "flotilla restore backups/* --space default --as nightly; flotilla kv --space nightly get greeting";
+    assert!(as_admin(restore).await.unwrap().contains("goodbye"));
+    let tokens = as_admin("flotilla token list").await.unwrap();
+    assert!(tokens.lines().any(|line| line.split_whitespace().take(2).eq(["nightly", "backup"])), "{tokens}");
+    for command in [
+        "kv put greeting other",
+        "kv get greeting",
+        "restore monday --into-existing",
+        "token create more --role backup",
+        "space remove billing --yes",
+        "node drain 1",
+        "schedule run nightly",
+    ] {
+        let refusal = as_admin(&format!("flotilla --token-file backup-token {command}")).await.unwrap_err();
+        assert!(refusal.contains("forbidden") || refusal.contains("the token nightly"), "{refusal}");
+    }
+}
