@@ -20,6 +20,21 @@ pub enum StartError {
     Http(#[from] http::BindError),
 }
 
+/// How a [`StartError::Join`] begins that a later attempt may not meet.
+pub(crate) const NO_SEED_ANSWERED: &str = "no seed has answered";
+
+impl StartError {
+    /// Whether another start with the same configuration and data directory fails in the same way.
+    pub fn is_permanent(&self) -> bool {
+        match self {
+            Self::Config(_) => true,
+            Self::Join(why) => !why.starts_with(NO_SEED_ANSWERED),
+            Self::Host(fatal) => fatal.is_permanent(),
+            Self::Http(_) => false,
+        }
+    }
+}
+
 /// Why a node must stop, split by what its owner does next; each with its reason, for people.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {

@@ -7,18 +7,22 @@
 //!
 //!   startup    what the disk remembers, forming a cluster, joining one
 //!   reconcile  makes this node match the controller's map: replicas opened and dropped, members added and removed
+//!   leadership moves leaders away from a slow node, or where an operator wants them
 //!   moves      brings shards in and hands them out
 //!   transactions  many keys at one moment, through the same way
 //!   watching   who is told of which changes
 //!   tokens     who may ask
+//!   audit      who changed a key
 //!   stages     how long a request spent where, for the log of slow ones and for traces
 //! ```
 
 mod api;
+mod audit;
 mod config;
 mod encoded;
 mod error;
 pub mod http;
+mod leadership;
 pub mod machine;
 pub mod moves;
 mod node;
@@ -35,10 +39,12 @@ mod transactions;
 mod watching;
 mod whole;
 
+pub use audit::writing_as;
 pub use config::{Join, NodeConfig};
 pub use error::{Failure, StartError};
 pub use http::{Config as HttpConfig, Guard};
-pub use node::{Mount, Node, Parts, memory_bound};
+pub use node::{Mount, Node, Parts, ReadinessHook, memory_bound};
 pub use service::{Call, Service};
 pub use stages::traced;
+pub use startup::member_list::configured_members;
 pub use tokens::{fresh_token, is_node_token};

@@ -1,6 +1,7 @@
 //! A node: disk, groups, router and front end, started and stopped in order.
 
 mod frontend;
+mod last_change;
 mod leases;
 mod memory;
 mod process;
@@ -11,12 +12,17 @@ mod upgrade;
 use crate::config::NodeConfig;
 use crate::error::{Failure, StartError};
 use crate::http::{self, Beside};
+use crate::leadership::transfer::Leadership;
+use crate::leadership::{LEADERSHIP_SERVICE, monitor};
 use crate::moves::{MOVE_SERVICE, Moves, Progress, Source};
+use crate::reconcile::idle_node::IdleNode;
 use crate::reconcile::membership_driver::MembershipDriver;
 use crate::reconcile::replica_reconciler::{ReplicaReconciler, expected};
 use crate::reconcile::space_driver::SpaceDriver;
 use crate::replica::{BACKUP_SERVICE, Bounds, LocalReplicas};
-use crate::routing::router::{BATCH_SERVICE, Router, SPACE_BATCH_SERVICE, TRACED_SERVICE, Traceless};
+use crate::routing::router::{
+    AUTHORED_BATCH_SERVICE, BATCH_SERVICE, Router, SPACE_BATCH_SERVICE, TRACED_SERVICE, Traceless,
+};
 use crate::routing::routes::Routes;
 use crate::routing::shard_traffic::ShardTraffic;
 use crate::routing::spaces::{SpaceDirectory, led_here};
@@ -24,6 +30,7 @@ use crate::service::{MoreMetrics, Service};
 use crate::stages::SlowLog;
 use crate::startup::cluster_shape::{self, ClusterShape};
 use crate::startup::known_peers::KnownPeers;
+use crate::startup::member_list::{self, MEMBER_LIST_SERVICE};
 use crate::startup::renewal::{self, Renewal};
 use crate::startup::voter_readiness::VoterReadiness;
 use crate::startup::{formation, joining, level};
@@ -35,6 +42,7 @@ use crate::watching::hub::{Hub, NARROW_WATCH_SERVICE, WATCH_SERVICE};
 use access::{Authenticator, Mode, Token};
 use bytes::Bytes;
 use frontend::Frontend;
+pub use frontend::ReadinessHook;
 use futures_util::future::{BoxFuture, FutureExt};
 use memory::Memory;
 pub use memory::memory_bound;
@@ -46,7 +54,7 @@ use raftstore::{
 use shardctrler::{
     CONTROLLER_SERVICE, ControllerHandle, ControllerMachine, SPACE_USAGE_SERVICE, Settings, Shape,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -122,9 +130,15 @@ impl Default for Parts {
 pub struct Node {
     router: Arc<Router>,
     controller: Arc<ControllerHandle>,
+    frontend: Arc<Frontend>,
+    /// The other nodes' peer addresses as the disk remembered them at the start; `None` if it knew no cluster.
+    remembered_peers: Option<BTreeMap<NodeId, String>>,
     server: http::Server,
     moves: Arc<Progress>,
     voter_readiness: Arc<VoterReadiness>,
+    auto_spread: Arc<AtomicBool>,
+    #[cfg(feature = "watch")]
+    latency_monitor: tokio::task::AbortHandle,
     /// Everything that goes on beside requests.
     tasks: JoinSet<()>,
 }
@@ -178,21 +192,38 @@ impl Node {
     /// # Errors
     /// [`StartError`]; nothing is left running.
     pub fn start_from(config: NodeConfig, parts: Parts) -> BoxFuture<'static, Result<Self, StartError>> {
+        Self::start_with_readiness(config, parts, Arc::new(|readiness| readiness))
+    }
+
+    /// Starts a node as [`start_from`](Self::start_from) does, with `hook` to decide what `/readyz` answers.
+    ///
+    /// # Errors
+    /// [`StartError`]; nothing is left running.
+    pub fn start_with_readiness(
+        config: NodeConfig,
+        parts: Parts,
+        hook: ReadinessHook,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
             if let Some(disk) = parts.disk.clone() {
-                return Self::begin(config, disk, parts).await;
+                return Self::begin(config, disk, parts, hook).await;
             }
             // On its own directory it also keeps to its share of the machine's memory.
             let memory = Memory::of_process(config.memory_bytes_max);
             let disk = Arc::new(SledDisk::open(&config.data).map_err(Fatal::from)?);
-            let mut node = Self::begin(memory.fit(config), disk, parts).await?;
+            let mut node = Self::begin(memory.fit(config), disk, parts, hook).await?;
             let (intake, replicas) = (node.router.host.intake().clone(), node.router.replicas.clone());
             node.tasks.spawn(memory.watch(intake, move || replicas.data_bytes()));
             Ok(node)
         })
     }
 
-    async fn begin(config: NodeConfig, disk: Arc<dyn Disk>, parts: Parts) -> Result<Self, StartError> {
+    async fn begin(
+        config: NodeConfig,
+        disk: Arc<dyn Disk>,
+        parts: Parts,
+        hook: ReadinessHook,
+    ) -> Result<Self, StartError> {
         let (network, clock) = (parts.network.clone(), parts.clock.clone());
         config.validate().map_err(StartError::Config)?;
         let host_config = HostConfig {
@@ -209,7 +240,7 @@ impl Node {
         let recalled = Recalled::find(&config, &host_config, &disk, &network, &clock).await?;
         let recalled = Recalled { is_renewed, vouched, ..recalled };
         let host = Host::start(host_config, disk.clone(), network, clock).await?;
-        match Self::assemble(&config, recalled, &host, &disk, parts).await {
+        match Self::assemble(&config, recalled, &host, &disk, parts, hook).await {
             Ok(node) => Ok(node),
             Err(error) => {
                 if let Err(also) = host.shutdown().await {
@@ -226,6 +257,7 @@ impl Node {
         host: &Arc<Host>,
         disk: &Arc<dyn Disk>,
         parts: Parts,
+        hook: ReadinessHook,
     ) -> Result<Self, StartError> {
         let Parts { clients, clock, mount, authenticator, first_token: first, metrics, tracer, .. } = parts;
         let Recalled { born, known, is_renewed, vouched } = recalled;
@@ -267,13 +299,22 @@ impl Node {
             slow_log: SlowLog::new(Duration::from_millis(config.http.slow_ms)),
             tracer: tracer.clone(),
             traceless: Traceless::default(),
+            authenticator: authenticator.clone(),
             limits: config.limits,
             payload_bytes_max: config.payload_bytes_max(),
             touch_max: Duration::from_millis(config.raft.election_timeout_ms_max) * TOUCH_ELECTIONS,
             stopping: AtomicBool::new(false),
         });
+        let leadership = Leadership::new(host.clone(), controller.clone(), replicas.clone());
         let (served, asked) = (Arc::downgrade(&router), Arc::downgrade(&controller));
-        let peers = Peers { router: served, controller: asked, source: source.clone() };
+        let first_members = config.members.keys().copied().filter(|_| is_first).collect();
+        let peers = Peers {
+            router: served,
+            controller: asked,
+            source: source.clone(),
+            leadership: Arc::downgrade(&leadership),
+            first_members,
+        };
         host.set_services(Arc::new(peers));
         let is_new = known.as_ref().is_none_or(|known| known.named == Epoch(0));
         let voter_readiness = VoterReadiness::load(disk, host.node(), host.incarnation(), is_new).await?;
@@ -286,15 +327,16 @@ impl Node {
             controller.clone(),
             progress.clone(),
             voter_readiness.clone(),
-            is_renewed,
-        );
+            leadership.clone(),
+        )
+        .with_renewal(is_renewed);
         let (address, http) = (&config.http_listen, config.http.clone());
-        let frontend: Arc<dyn Service> = Arc::new(frontend.with_metrics(metrics));
+        let frontend = Arc::new(frontend.with_metrics(metrics).with_readiness_hook(hook));
         let mounted = mount.map(|mount| mount(frontend.clone()));
         let store =
             Store { service: frontend.clone(), clock: clock.clone(), authenticator: authenticator.clone() };
         let beside = Beside { mounted, authenticator: authenticator.clone(), clock, tracer };
-        let server = http::Server::bind_beside(&*clients, address, http, frontend, beside).await?;
+        let server = http::Server::bind_beside(&*clients, address, http, frontend.clone(), beside).await?;
         if authenticator.mode() != Mode::Off {
             let controller = controller.clone();
             tasks.spawn(Follower { store, authenticator, first, controller }.run());
@@ -327,9 +369,19 @@ impl Node {
             disk: disk.clone(),
         };
         tasks.spawn(renewal.run());
+        let auto_spread = Arc::new(AtomicBool::new(false));
+        let idle_node = IdleNode {
+            node: config.node,
+            controller: controller.clone(),
+            is_newcomer: is_new && config.join.is_some(),
+            auto_spread: auto_spread.clone(),
+        };
+        tasks.spawn(idle_node.run());
+        let _latency_monitor = tasks.spawn(monitor::run(leadership.clone()));
         let membership_driver =
-            MembershipDriver { controller: controller.clone(), replicas: replicas.clone() };
+            MembershipDriver { controller: controller.clone(), replicas: replicas.clone(), leadership };
         tasks.spawn(membership_driver.run());
+        let remembered_peers = known.as_ref().map(|known| known.peers.clone());
         let reconciler = ReplicaReconciler {
             host,
             controller,
@@ -341,7 +393,19 @@ impl Node {
             disk: disk.clone(),
         };
         tasks.spawn(reconciler.run());
-        Ok(Self { router, controller: followed, server, moves: progress, voter_readiness, tasks })
+        Ok(Self {
+            router,
+            controller: followed,
+            frontend,
+            remembered_peers,
+            server,
+            moves: progress,
+            voter_readiness,
+            auto_spread,
+            #[cfg(feature = "watch")]
+            latency_monitor: _latency_monitor,
+            tasks,
+        })
     }
 
     /// Where clients reach this node, with the port that was taken for port 0.
@@ -358,6 +422,17 @@ impl Node {
     #[cfg(feature = "watch")]
     pub fn watch(&self) -> crate::moves::watch::Watch {
         crate::moves::watch::Watch::new(self.router.replicas.clone(), self.controller.clone())
+    }
+
+    /// Stops this node's latency probes, for simulations whose seeds depend on every message.
+    #[cfg(feature = "watch")]
+    pub fn stop_latency_monitor(&self) {
+        self.latency_monitor.abort();
+    }
+
+    /// Lets this node add a group if it has just joined a cluster that has too few replicas to give it one.
+    pub fn enable_auto_spread(&self) {
+        self.auto_spread.store(true, Ordering::Relaxed);
     }
 
     /// Waits until the cluster is at a level, as far as this node knows; see [`Level`].
@@ -417,6 +492,26 @@ impl Node {
             }
             tokio::time::sleep(READY_PACE).await;
         }
+    }
+
+    /// What `/readyz` would answer without a [`ReadinessHook`].
+    ///
+    /// # Errors
+    /// What is missing, for people.
+    pub fn replica_readiness(&self) -> Result<(), String> {
+        self.frontend.replica_readiness()
+    }
+
+    /// The peer addresses of the cluster's other nodes; `None` as long as this node has never known its cluster.
+    pub fn peers(&self) -> Option<BTreeMap<NodeId, String>> {
+        let Ok(map) = self.router.routes.map() else { return self.remembered_peers.clone() };
+        let others = map.nodes.iter().filter(|view| view.node != self.node());
+        Some(others.map(|view| (view.node, view.spec.peer.clone())).collect())
+    }
+
+    /// Whether it must stop for a reason that a restart does not remove, as when it was removed from the cluster.
+    pub fn has_failed_permanently(&self) -> bool {
+        self.router.host.failed().now_or_never().is_some_and(|fatal| fatal.is_permanent())
     }
 
     /// Resolves once the node must stop, with what its owner may do about it.
@@ -560,6 +655,9 @@ struct Peers {
     router: Weak<Router>,
     controller: Weak<ControllerHandle>,
     source: Arc<Source>,
+    leadership: Weak<Leadership>,
+    /// The ids in `members`, on a first member that knew no cluster at its start.
+    first_members: Vec<NodeId>,
 }
 
 /// Who the members of a group are that this node leads, as a quorum has just confirmed.
@@ -577,25 +675,32 @@ async fn members_of(
 impl Services for Peers {
     fn call(
         &self,
-        _from: NodeId,
+        from: NodeId,
         service: u8,
         body: Bytes,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        let (Some(router), Some(controller)) = (self.router.upgrade(), self.controller.upgrade()) else {
+        let parts = (self.router.upgrade(), self.controller.upgrade(), self.leadership.upgrade());
+        let (Some(router), Some(controller), Some(leadership)) = parts else {
             return std::future::ready(Err(Refusal::Unavailable("the node has stopped".into()))).boxed();
         };
+        if service == MEMBER_LIST_SERVICE {
+            let members = if router.routes.map().is_ok() { Vec::new() } else { self.first_members.clone() };
+            return std::future::ready(Ok(member_list::reply(members))).boxed();
+        }
         let source = self.source.clone();
         async move {
             match service {
                 BATCH_SERVICE => router.serve(body, deadline).await,
                 SPACE_BATCH_SERVICE => router.serve_in_space(body, deadline).await,
+                AUTHORED_BATCH_SERVICE => router.serve_authored(&body, deadline, None).await,
                 TRACED_SERVICE => router.serve_traced(&body, deadline).await,
                 SPACE_USAGE_SERVICE => Ok(Bytes::from(proto::encode(&led_here(&router.replicas)))),
                 CONTROLLER_SERVICE => {
                     let members = |group| members_of(&router.replicas, &controller, group);
                     controller.serve(&body, deadline, members).await
                 }
+                LEADERSHIP_SERVICE => leadership.serve(from, &body, deadline).await,
                 MOVE_SERVICE => source.serve(&body).await,
                 WATCH_SERVICE => watching::hub::serve(&router, &body, deadline).await,
                 NARROW_WATCH_SERVICE => watching::hub::serve_narrow(&router, &body, deadline).await,
@@ -611,7 +716,6 @@ impl Services for Peers {
 mod tests {
     use super::*;
     use raftstore::{SimulatedDisk, SimulatedNetwork};
-    use std::collections::BTreeMap;
 
     /// A node whose disk was full says that it can be started again, also where it was not the log that found no room.
     #[tokio::test]

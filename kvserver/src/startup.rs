@@ -6,5 +6,6 @@ pub(crate) mod formation;
 pub(crate) mod joining;
 pub(crate) mod known_peers;
 pub(crate) mod level;
+pub(crate) mod member_list;
 pub(crate) mod renewal;
 pub(crate) mod voter_readiness;

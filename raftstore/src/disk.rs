@@ -237,6 +237,11 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
         Ok(None)
     }
 
+    /// The directory that holds the data, for messages; `None` where the disk is not one.
+    fn directory(&self) -> Option<std::path::PathBuf> {
+        None
+    }
+
     /// Makes the ballast take about so many bytes: room that no other program can take, given up when this node needs
     /// it. Returns what it takes then: less where there is no room for more, or where the disk cannot set any aside.
     ///

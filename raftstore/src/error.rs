@@ -8,7 +8,7 @@ use std::io;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Not this node's to do: ask the leader. The proposal had no effect and will have none.
-    #[error("not the leader of {group}, leader is {leader:?}")]
+    #[error("not the leader of {group}, leader is {}", leader_name(*leader))]
     NotLeader {
         /// The group.
         group: GroupId,
@@ -49,7 +49,7 @@ pub enum ProposeError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// Ask the leader.
-    #[error("not the leader of {group}, leader is {leader:?}")]
+    #[error("not the leader of {group}, leader is {}", leader_name(*leader))]
     NotLeader {
         /// The group.
         group: GroupId,
@@ -72,7 +72,7 @@ pub enum ReadError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {
     /// Ask the leader.
-    #[error("not the leader of {group}, leader is {leader:?}")]
+    #[error("not the leader of {group}, leader is {}", leader_name(*leader))]
     NotLeader {
         /// The group.
         group: GroupId,
@@ -134,6 +134,10 @@ pub enum MemberError {
     },
 }
 
+fn leader_name(leader: Option<NodeId>) -> String {
+    leader.map_or_else(|| "unknown".to_owned(), |leader| leader.to_string())
+}
+
 /// Why a node or one of its groups cannot start or go on. The node stops.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Fatal {
@@ -184,6 +188,28 @@ pub enum Fatal {
         /// The reason.
         why: String,
     },
+}
+
+/// Phrases of the storage errors that every start on the same directory meets again. [`Fatal`] keeps only their text.
+const PERMANENT_STORAGE_ERRORS: [&str; 5] = [
+    "data directory belongs to",
+    "has format version",
+    " is damaged",
+    "records are lost",
+    "table is missing",
+];
+
+impl Fatal {
+    /// Whether a restart with the same configuration and data directory fails in the same way.
+    pub fn is_permanent(&self) -> bool {
+        match self {
+            Self::Config(_) | Self::Amnesia { .. } => true,
+            Self::Storage(why) | Self::Group { why, .. } => {
+                PERMANENT_STORAGE_ERRORS.iter().any(|phrase| why.contains(phrase))
+            }
+            Self::Full(_) | Self::Outdated { .. } | Self::Listen { .. } => false,
+        }
+    }
 }
 
 impl From<DiskError> for Fatal {
@@ -272,5 +298,32 @@ impl StorageError {
 impl From<StorageError> for io::Error {
     fn from(error: StorageError) -> Self {
         Self::other(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A foreign, newer or damaged data directory is a permanent failure; one that is in use, full or failing is not.
+    #[test]
+    fn permanent_failures() {
+        let text = String::new;
+        let io = |kind: io::ErrorKind| DiskError::io("write")(kind.into()).into();
+        let errors: [(StorageError, bool); 10] = [
+            (StorageError::Foreign { found: text(), wanted: text() }, true),
+            (StorageError::Version { found: 9, known: 1 }, true),
+            (StorageError::Damaged { place: text(), why: text() }, true),
+            (StorageError::Lost { last: 1, mark: 2, why: text() }, true),
+            (StorageError::Snapshot { snapshot: text(), why: text() }, true),
+            (DiskError::damaged("cell", "checksum").into(), true),
+            (DiskError::Missing(text()).into(), true),
+            (DiskError::InUse(text()).into(), false),
+            (io(io::ErrorKind::StorageFull), false),
+            (io(io::ErrorKind::TimedOut), false),
+        ];
+        for (error, is_permanent) in errors {
+            assert_eq!(Fatal::from(error.clone()).is_permanent(), is_permanent, "{error}");
+        }
     }
 }

@@ -5,6 +5,7 @@ mod admission;
 mod bootstrap;
 mod establishment;
 mod hosted;
+mod leader_log;
 mod leadership;
 pub(crate) mod membership;
 mod peer;

@@ -42,7 +42,7 @@ const HEALTH: About = About {
 
 const READY: About = About {
     id: "ready",
-    summary: "Whether this node's replicas of data that their groups count on are serving",
+    summary: "Whether this node's replicas, tokens and service endpoints are ready",
     answers: &[Status::new(200, "Yes.", &[]).with(&[Content::TEXT])],
     refuses: &[OF_HEALTH, &[UNAVAILABLE]],
     ..About::NOTHING

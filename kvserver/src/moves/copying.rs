@@ -151,7 +151,7 @@ impl Drive {
             Word::Taken(Err(LifecycleError::Stale { .. })) => {
                 return Err(Try::GiveUp("the source is past it".to_owned()));
             }
-            other => return Err(Try::Again(format!("{other:?}"))),
+            other => return Err(Try::Again(other.to_string())),
         };
         self.copies += 1;
         self.tracked.update(|moving| {
@@ -200,7 +200,7 @@ impl Drive {
         let question = Question::Resume { group: from, shard, copy, number, held };
         let (node, word) = self.link.ask_leader(&question).await.map_err(Try::Again)?;
         let Word::Begun { frozen, .. } = word else {
-            tracing::info!(%shard, %id, %copy, ?word, "copy of a shard cannot be gone on with");
+            tracing::info!(%shard, %id, %copy, why = %word, "copy of a shard cannot be gone on with");
             return Ok(None);
         };
         tracing::info!(
@@ -374,7 +374,7 @@ impl Drive {
             Word::Taken(Err(LifecycleError::Stale { .. })) => {
                 Err(Try::GiveUp("the source is past it".to_owned()))
             }
-            other => Err(Try::Again(format!("{other:?}"))),
+            other => Err(Try::Again(other.to_string())),
         }
     }
 

@@ -185,7 +185,7 @@ impl Drive {
             End::Active => {
                 tracing::info!(
                     step = "active", %shard, %from, %to, %id,
-                    pause = ?self.freeze.map(|freeze| freeze.pause()),
+                    pause = self.freeze.map(|freeze| tracing::field::debug(freeze.pause())),
                     "shard has arrived"
                 );
                 self.reach(Failpoint::Activated).await;

@@ -3,6 +3,7 @@
 use crate::machine::Held;
 use bincode::{Decode, Encode};
 use proto::{CopyToken, Epoch, GroupId, LifecycleAnswer, NodeId, ShardId};
+use std::fmt;
 
 /// The number of this service on the request lane.
 pub(crate) const MOVE_SERVICE: u8 = 18;
@@ -110,6 +111,24 @@ pub(super) enum Word {
         /// The move for which it is.
         frozen: Option<Epoch>,
     },
+}
+
+/// For the log, which must not hold a piece's keys and values.
+impl fmt::Display for Word {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Begun { .. } => f.write_str("the source has begun a copy"),
+            Self::Piece { bytes, .. } => write!(f, "the source sent a piece of {} bytes", bytes.len()),
+            Self::Ended => f.write_str("the source no longer has the copy"),
+            Self::Taken(Ok(())) => f.write_str("the source took the step"),
+            Self::Taken(Err(error)) => write!(f, "the source refused the step: {error}"),
+            Self::Done => f.write_str("the source has ended the copy"),
+            Self::NotLeader(_) => f.write_str("the node does not lead the source"),
+            Self::Busy(why) => write!(f, "the source is busy: {why}"),
+            Self::State { frozen: Some(id) } => write!(f, "the shard is frozen for move {id}"),
+            Self::State { frozen: None } => f.write_str("the shard is not frozen"),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -62,7 +62,7 @@ fn said(holder: NodeId, answer: Result<Bytes, CallError>) -> Said {
             Err(why) => Said::Unreadable(why),
         },
         Ok(Word::Ended) => Said::Ended,
-        Ok(other) => Said::Unheard(format!("{other:?}")),
+        Ok(other) => Said::Unheard(other.to_string()),
         Err(why) => Said::Unheard(why),
     }
 }

@@ -3,6 +3,8 @@
 use super::{process, telemetry};
 use crate::config::NodeConfig;
 use crate::encoded;
+use crate::leadership::monitor;
+use crate::leadership::transfer::Leadership;
 use crate::machine::{KvMachine, Usage};
 use crate::moves::{EndedMove, MoveProgress, Progress};
 use crate::reconcile::replica_reconciler::expected;
@@ -13,10 +15,10 @@ use crate::routing::settlement::{settle, settle_after};
 use crate::routing::stamps::Stamps;
 use crate::service::{
     Answer, Answers, BatchAnswer, Call, ClusterGroup, ClusterLimits, ClusterNode, ClusterView,
-    DiskRoomStatus, EndedMoveStatus, FollowerStatus, GroupStatus, KeyNumbered, KeyPlace, LeaseAsk,
-    LeaseStatus, LeaseTerms, LeaseView, MetricKind, MetricsText, MoreMetrics, MoveStatus, NodeStatus,
-    Operation, ReadAfterWrite, Role, Service, SnapshotStatus, SpacesJson, Transacted, Transaction,
-    UpgradeJson, Wanted, Watch, WatchStatus, Watched,
+    DiskRoomStatus, EndedMoveStatus, ExtendedTransaction, FollowerStatus, GroupStatus, KeyNumbered, KeyPlace,
+    LastChangeJson, LeaseAsk, LeaseStatus, LeaseTerms, LeaseView, MetricKind, MetricsText, MoreMetrics,
+    MoveStatus, NodeStatus, Operation, ReadAfterWrite, Role, Service, SnapshotStatus, SpacesJson, Transacted,
+    Transaction, TransferError, UpgradeJson, Wanted, Watch, WatchStatus, Watched,
 };
 use crate::startup::voter_readiness::VoterReadiness;
 use crate::transactions::Shards;
@@ -32,7 +34,7 @@ use proto::{
 };
 use raftstore::{Address, DiskRoom, Host};
 use shardctrler::{ControllerHandle, ExecuteError, Plan};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -71,14 +73,19 @@ impl DiskUsage {
     }
 }
 
+/// Has the last word on `/readyz`. It gets the readiness of the node's replicas, and may add conditions or explain what is missing.
+/// It must not block.
+pub type ReadinessHook = Arc<dyn Fn(Result<(), String>) -> Result<(), String> + Send + Sync>;
+
 /// What the HTTP server asks.
 pub(crate) struct Frontend {
     pub(super) router: Arc<Router>,
     hub: Arc<Hub>,
     pub(super) controller: Arc<ControllerHandle>,
+    leadership: Arc<Leadership>,
     moves: Arc<Progress>,
     voter_readiness: Arc<VoterReadiness>,
-    stamps: Stamps,
+    pub(super) stamps: Stamps,
     coordinator: Coordinator,
     cluster: String,
     members: BTreeMap<NodeId, Address>,
@@ -89,6 +96,7 @@ pub(crate) struct Frontend {
     /// Whether the node's disk was emptied when it started, for it was put back from an older copy.
     is_renewed: bool,
     more_metrics: Option<MoreMetrics>,
+    readiness_hook: ReadinessHook,
 }
 
 impl Frontend {
@@ -99,7 +107,7 @@ impl Frontend {
         controller: Arc<ControllerHandle>,
         moves: Arc<Progress>,
         voter_readiness: Arc<VoterReadiness>,
-        is_renewed: bool,
+        leadership: Arc<Leadership>,
     ) -> Self {
         let http_time_max = Duration::from_millis(config.http.timeout_ms_max);
         Self {
@@ -107,6 +115,7 @@ impl Frontend {
             router,
             hub,
             controller,
+            leadership,
             moves,
             voter_readiness,
             stamps: Stamps::default(),
@@ -115,13 +124,31 @@ impl Frontend {
             batch_time_max: http_time_max.saturating_sub(BATCH_GRACE).max(http_time_max / 2),
             disk: DiskUsage::default(),
             started: Instant::now(),
-            is_renewed,
+            is_renewed: false,
             more_metrics: None,
+            readiness_hook: Arc::new(|readiness| readiness),
         }
+    }
+
+    pub(super) fn with_renewal(self, is_renewed: bool) -> Self {
+        Self { is_renewed, ..self }
     }
 
     pub(super) fn with_metrics(self, more_metrics: Option<MoreMetrics>) -> Self {
         Self { more_metrics, ..self }
+    }
+
+    pub(super) fn with_readiness_hook(self, readiness_hook: ReadinessHook) -> Self {
+        Self { readiness_hook, ..self }
+    }
+
+    /// Readiness before the hook has seen it.
+    pub(super) fn replica_readiness(&self) -> Result<(), String> {
+        let renewed = "the data directory was put back from an older copy and was emptied";
+        self.serves().map_err(|missing| match self.is_renewed {
+            true => format!("{renewed}: {missing}"),
+            false => missing,
+        })
     }
 }
 
@@ -156,6 +183,7 @@ impl Frontend {
             space: space.0,
             forward: true,
             after,
+            author: None,
         };
         let span = tracing::debug_span!("batch", id = %format_args!("{:032x}", terms.request_id));
         let (mut routed, forwarded) = self.router.route_counted(&batch.items, terms).instrument(span).await;
@@ -196,14 +224,24 @@ impl Frontend {
         transaction: Transaction,
     ) -> Result<Transacted, Error> {
         self.all_read(Level::SPACES)?;
-        let mut ids = BTreeMap::new();
-        for name in transaction.spaces() {
-            if !ids.contains_key(name) {
-                let id = self.space_named(name.as_deref().unwrap_or(space), transaction.deadline).await?;
-                ids.insert(name.clone(), id);
-            }
-        }
+        let names = transaction.spaces().collect();
+        let ids = self.space_ids(names, space, transaction.deadline).await?;
         self.coordinator.carry_out(transaction.within(|name| ids[&name]), class).await
+    }
+
+    /// The ids of the spaces that a transaction names; `None` stands for `space`.
+    async fn space_ids(
+        &self,
+        names: BTreeSet<&Option<String>>,
+        space: &str,
+        deadline: Instant,
+    ) -> Result<BTreeMap<Option<String>, SpaceId>, Error> {
+        let mut ids = BTreeMap::new();
+        for name in names {
+            let id = self.space_named(name.as_deref().unwrap_or(space), deadline).await?;
+            ids.insert(name.clone(), id);
+        }
+        Ok(ids)
     }
 }
 
@@ -287,6 +325,22 @@ impl Service for Frontend {
         self.transact_within(SizeClass::Bulk, space, transaction).boxed()
     }
 
+    fn transact_extended<'a>(
+        &'a self,
+        space: &'a str,
+        extended: ExtendedTransaction,
+    ) -> BoxFuture<'a, Result<proto::ExtendedReply, Error>> {
+        async move {
+            let names = extended.spaces().collect();
+            let ids = self.space_ids(names, space, extended.transaction.deadline).await?;
+            // Not `self.all_read`: a node without a map must not assume the level, since earlier builds misread range guards.
+            self.router.routes.map()?;
+            self.router.all_read(Level::RANGES)?;
+            self.coordinator.commit_extended(extended.within(|name| ids[&name])).await
+        }
+        .boxed()
+    }
+
     fn lease(
         &self,
         ask: LeaseAsk,
@@ -307,6 +361,16 @@ impl Service for Frontend {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Vec<KeyPlace<String>>, Error>> {
         self.attached_keys(lease, most, deadline).boxed()
+    }
+
+    fn last_change<'a>(
+        &'a self,
+        space: &'a str,
+        key: Bytes,
+        deadline: Instant,
+        request_id: u128,
+    ) -> BoxFuture<'a, Result<LastChangeJson, Error>> {
+        self.look_up_last_change(space, key, deadline, request_id).boxed()
     }
 
     fn write_leased<'a>(
@@ -449,6 +513,16 @@ impl Service for Frontend {
         self.controller.plan(expect, change, left(deadline)).boxed()
     }
 
+    fn transfer_leadership(
+        &self,
+        expect: Option<Epoch>,
+        group: GroupId,
+        node: NodeId,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<u64, TransferError>> {
+        self.leadership.transfer(expect, group, node, deadline).boxed()
+    }
+
     fn upgrade(&self, deadline: Instant) -> BoxFuture<'_, Result<UpgradeJson, Error>> {
         async move {
             let (map, builds) = self.builds(deadline).await?;
@@ -540,24 +614,21 @@ impl Service for Frontend {
     }
 
     fn readiness(&self) -> Result<(), String> {
-        let renewed = "the data directory was put back from an older copy and was emptied";
-        self.serves().map_err(|missing| match self.is_renewed {
-            true => format!("{renewed}: {missing}"),
-            false => missing,
-        })
+        (self.readiness_hook)(self.replica_readiness())
     }
 
     fn metrics(&self, into: &mut MetricsText) {
         let (name, version) = ("flotilla_build_info", env!("CARGO_PKG_VERSION"));
         into.family(name, MetricKind::Gauge, "1, with the release that runs.");
         into.sample(name, &[("version", version)], 1);
-        let is_ready = u64::from(self.serves().is_ok());
+        let is_ready = u64::from(self.readiness().is_ok());
         into.single("flotilla_ready", MetricKind::Gauge, "1 while /readyz answers 200.", is_ready);
         let clock = self.router.host.clock_ms() as f64 / 1e3;
         let help = "The time of day by the node's clock, in seconds since 1970.";
         into.single("flotilla_clock_seconds", MetricKind::Gauge, help, clock);
         process::metrics(into);
         telemetry::node(&self.router, self.controller.group(), into);
+        monitor::metrics(&self.leadership, into);
         let watchers = self.hub.watchers();
         into.single("flotilla_watchers", MetricKind::Gauge, "Watches that are open here.", watchers);
         if let Some(more) = &self.more_metrics {
@@ -771,10 +842,10 @@ mod tests {
                 &config,
                 router.clone(),
                 Arc::new(Hub::new(router.clone())),
-                controller,
+                controller.clone(),
                 Arc::default(),
                 voter_readiness.into(),
-                false,
+                Leadership::new(router.host.clone(), controller, router.replicas.clone()),
             ),
             tasks,
         )

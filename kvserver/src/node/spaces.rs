@@ -90,7 +90,8 @@ impl Frontend {
                 return;
             }
             if Instant::now() >= deadline {
-                tracing::warn!(%space, ?standing, "some groups have not heard yet how a space stands");
+                let change = if standing == SpaceStanding::Dropped { "dropped" } else { "created" };
+                tracing::warn!(%space, "some groups have not learned yet that the space was {change}");
                 return;
             }
             sleep(HEAR_PACE).await;

@@ -1,11 +1,12 @@
 //! What a group's leader does for the controller: it changes the group's members, one step at a time, reports
-//! them, and hands leadership to the node that the map prefers.
+//! them, and hands leadership to the node that the map prefers, unless that is slow or an operator chose this one.
 //!
 //! The leader of the controller's own group looks after it in the same way. Relies on
 //! [`shardctrler::next_step`] for what to do and on raftstore for doing it safely: a successor may say every
 //! step again, and a step that was decided by an old map is refused or does no harm. Must never take two
 //! steps at once in one group.
 
+use crate::leadership::transfer::Leadership;
 use crate::replica::{LocalReplicas, Replica};
 use proto::{
     ClusterMap, ControllerChange, Epoch, GroupId, GroupView, Incarnation, MembersReport, NodeId, NodeSpec,
@@ -14,6 +15,7 @@ use proto::{
 use raftstore::{Address, Group, GroupStatus, Machine, Member, MemberError, Role};
 use shardctrler::{ControllerHandle, ControllerMachine, Disk, Members, MembershipStep, next_step};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -43,12 +45,21 @@ const LAG_ENTRIES_MAX: u64 = 1_000;
 pub(crate) struct MembershipDriver {
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
+    pub(crate) leadership: Arc<Leadership>,
 }
 
 impl MembershipDriver {
     fn held(&self) -> Vec<Held> {
         let data = self.replicas.all().into_iter().map(Held::Data);
         data.chain(self.controller.group().map(Held::Own)).collect()
+    }
+
+    /// Whether a duty may be carried out now. A voter whose disk has stalled still answers heartbeats, so a successor
+    /// must hold the log up to `earlier_index`, where it ended at the previous look.
+    fn allows(&self, duty: &Duty, status: &GroupStatus, earlier_index: Option<u64>) -> bool {
+        let Duty::HandOver(to) = duty else { return true };
+        let keeps_up = status.matched.get(to).copied().flatten() >= earlier_index;
+        keeps_up && self.leadership.allows_rebalance(status.group, status.term, *to)
     }
 
     /// Runs until it is dropped, and what it has begun with it.
@@ -60,6 +71,7 @@ impl MembershipDriver {
         // would report for ever.
         let mut heard: BTreeMap<GroupId, MembersReport> = BTreeMap::new();
         let mut lost: BTreeMap<GroupId, LostMembers> = BTreeMap::new();
+        let mut last_indexes: BTreeMap<GroupId, Option<u64>> = BTreeMap::new();
         // Why a group's last step was not taken: the same reason is said once.
         let mut told: BTreeMap<GroupId, String> = BTreeMap::new();
         loop {
@@ -84,6 +96,7 @@ impl MembershipDriver {
                         led_since.remove(&group);
                         heard.remove(&group);
                         lost.remove(&group);
+                        last_indexes.remove(&group);
                         continue;
                     }
                     let status = held.status();
@@ -95,6 +108,7 @@ impl MembershipDriver {
                         *since = (status.term, Instant::now());
                     }
                     let rested = since.1.elapsed() >= REST;
+                    let earlier_index = last_indexes.insert(group, status.last_index).flatten();
                     if under_way.contains(group) || !status.settled || status.joint {
                         continue;
                     }
@@ -110,7 +124,8 @@ impl MembershipDriver {
                         continue;
                     }
                     let lost = found.map(|found| &found.nodes);
-                    if let Some(duty) = duty(&map, &status, heard.get(&group), lost, rested) {
+                    let duty = duty(&map, &status, heard.get(&group), lost, rested);
+                    if let Some(duty) = duty.filter(|duty| self.allows(duty, &status, earlier_index)) {
                         let controller = self.controller.clone();
                         under_way.begin(group, async move { held.carry_out(&controller, duty).await });
                     }
@@ -221,7 +236,7 @@ impl Held {
             Self::Own(group) => group.lost_members(&silent, SEARCH_TIME).await,
         };
         if !nodes.is_empty() {
-            tracing::info!(group = %self.id(), ?nodes, "members have lost their replicas, and are replaced");
+            tracing::info!(group = %self.id(), nodes = %list(&nodes), "members have lost their replicas, and are replaced");
         }
         Outcome::Searched(LostMembers { nodes, members_at, searched: Instant::now() })
     }
@@ -257,6 +272,25 @@ enum Step {
     ChangeVoters(BTreeSet<NodeId>),
     Remove(NodeId),
     SetAddress(NodeId, Address),
+}
+
+impl fmt::Display for Duty {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Report(_) => f.write_str("report the members to the controller"),
+            Self::Step(Step::AddLearner(node, member)) => {
+                write!(f, "add {node} at {} as a learner", member.address.peer)
+            }
+            Self::Step(Step::ChangeVoters(voters)) => write!(f, "set the voters to {}", list(voters)),
+            Self::Step(Step::Remove(node)) => write!(f, "remove {node}"),
+            Self::Step(Step::SetAddress(node, address)) => write!(f, "move {node} to {address}"),
+            Self::HandOver(node) => write!(f, "transfer leadership to {node}"),
+        }
+    }
+}
+
+fn list(nodes: &BTreeSet<NodeId>) -> String {
+    nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(",")
 }
 
 /// The next step for a group that this node leads, if any; `heard` is what the controller last heard of it
@@ -369,7 +403,7 @@ async fn carry_out<M: Machine>(controller: &ControllerHandle, group: &Group<M>, 
             Outcome::Taken
         }
         (Ok(()), duty) => {
-            tracing::info!(group = %group.id(), ?duty, "members changed");
+            tracing::info!(group = %group.id(), "members changed: {duty}");
             Outcome::Taken
         }
         // They are as expected as they are common.
@@ -387,7 +421,7 @@ async fn carry_out<M: Machine>(controller: &ControllerHandle, group: &Group<M>, 
         (Err(error), Duty::HandOver(to)) => {
             Outcome::Refused(format!("leadership was not handed over to {to}: {error}"))
         }
-        (Err(error), duty) => Outcome::Refused(format!("members did not change ({duty:?}): {error}")),
+        (Err(error), duty) => Outcome::Refused(format!("members did not change ({duty}): {error}")),
     }
 }
 

@@ -4,7 +4,7 @@
 //! on, so no election would replace the leader.
 
 use crate::machine::KvMachine;
-use raftstore::{Group, GroupStatus, Role};
+use raftstore::{Group, GroupStatus, PauseWatch, Role};
 use std::pin::pin;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -35,6 +35,7 @@ impl StallDetector {
     ) -> bool {
         let (mut proposals, mut idle_at) = (pin!(proposals), None);
         loop {
+            let pauses = PauseWatch::start();
             let check_at = deadline.min(Instant::now() + CHECK_INTERVAL);
             if timeout_at(check_at, &mut proposals).await.is_ok() {
                 return true;
@@ -43,7 +44,9 @@ impl StallDetector {
                 return false;
             }
             let before = std::mem::replace(&mut idle_at, idle_index(&group.status()));
-            if before.is_some() && before == idle_at && self.take_turn() {
+            // A process that was suspended had no chance to append.
+            let was_running = pauses.paused_for().is_zero();
+            if was_running && before.is_some() && before == idle_at && self.take_turn() {
                 tokio::spawn(hand_over(group.clone()));
             }
         }

@@ -56,7 +56,10 @@ impl Routes {
     /// # Errors
     /// [`Code::Unavailable`] as long as none is known.
     pub(crate) fn map(&self) -> Result<Arc<ClusterMap>, Error> {
-        let unknown = || Error::new(Code::Unavailable, "the node has not heard of the cluster's map yet");
+        let unknown = || {
+            let why = "the node has not heard of the cluster's map yet: the cluster has not formed, or the node has not reached it";
+            Error::new(Code::Unavailable, why)
+        };
         self.map.borrow().clone().ok_or_else(unknown)
     }
 

@@ -6,7 +6,7 @@
 //! node that lives.
 
 use crate::config::{Join, NodeConfig};
-use crate::error::StartError;
+use crate::error::{NO_SEED_ANSWERED, StartError};
 use crate::startup::cluster_shape::ClusterShape;
 use crate::startup::known_peers::KnownPeers;
 use proto::{ClusterMap, Epoch, NodeId, NodeState};
@@ -154,7 +154,7 @@ async fn first_map(host: &Host, join: &Join) -> Result<ClusterMap, Hindrance> {
         let why = unreached.into_values().collect::<Vec<_>>().join("; ");
         let left = SEEDS_TIME.saturating_sub(began.elapsed());
         if left.is_zero() {
-            return Err(Hindrance::Other(format!("no seed has answered: {why}")));
+            return Err(Hindrance::Other(format!("{NO_SEED_ANSWERED}: {why}")));
         }
         if Instant::now() >= notice {
             let (node, left) = (host.node(), left.as_secs_f64().ceil());

@@ -292,7 +292,7 @@ impl Reserve {
         }
         let room = DiskRoom { space, needed: plan.needed_bytes, is_low: plan.is_low };
         if keeping.refuses {
-            self.intake.refuse(Shortage::Disk, shortage(&room));
+            self.intake.refuse(Shortage::Disk, self.shortage(&room));
         } else {
             self.intake.resume(Shortage::Disk);
         }
@@ -302,9 +302,19 @@ impl Reserve {
         }
         let (left, needed) = (mebibytes(space.room()), mebibytes(room.needed));
         match plan.is_low {
-            true => tracing::warn!(room = %left, %needed, "disk is filling up"),
-            false => tracing::info!(room = %left, %needed, "disk has room again"),
+            true => tracing::warn!(room = %left, %needed, "disk is filling up{}", self.location()),
+            false => tracing::info!(room = %left, %needed, "disk has room again{}", self.location()),
         }
+    }
+
+    fn shortage(&self, room: &DiskRoom) -> String {
+        let (left, needed) = (left(room.space), mebibytes(room.needed));
+        format!("disk is full{}: {left}, and {needed} are needed to go on", self.location())
+    }
+
+    /// ` at /var/lib/flotilla`, to follow a statement about the disk; empty where the disk has no directory.
+    pub(crate) fn location(&self) -> String {
+        self.disk.directory().map(|directory| format!(" at {}", directory.display())).unwrap_or_default()
     }
 
     /// Lets in so many bytes of new data, which count as long as what is returned is held. Waits a little for room that
@@ -328,7 +338,7 @@ impl Reserve {
                 // Less would fit, but to take one value and not another would puzzle people.
                 lock(&self.keeping).refuses = true;
                 self.due.notify_one();
-                return Err(shortage(&self.room.borrow().unwrap_or_default()).into());
+                return Err(self.shortage(&self.room.borrow().unwrap_or_default()).into());
             }
             self.due.notify_one();
             tokio::time::sleep(WAITING_PACE).await;
@@ -459,10 +469,6 @@ impl fmt::Debug for Loan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Loan").field(&self.number).finish()
     }
-}
-
-fn shortage(room: &DiskRoom) -> String {
-    format!("disk is full: {}, and {} are needed to go on", left(room.space), mebibytes(room.needed))
 }
 
 fn left(space: Space) -> String {

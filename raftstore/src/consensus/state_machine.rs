@@ -274,7 +274,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         // Durable and current before anything vouches for it: after this the log below it may be purged.
         self.snapshots.install(&snapshot).await?;
         self.shared.install(meta, &snapshot).await?;
-        tracing::info!(group = %self.shared.group, bytes = snapshot.bytes, meta = %meta, "snapshot installed");
+        let index = meta.last_log_id.map(|id| id.index());
+        tracing::info!(group = %self.shared.group, bytes = snapshot.bytes, index, "snapshot installed");
         Ok(())
     }
 
@@ -405,7 +406,8 @@ impl Builder {
         let took_ms = started.elapsed().as_millis();
         let writers_waited_ms = (self.flow.waited() - waited_before).as_millis();
         let (group, bytes) = (self.shared.group, snapshot.bytes);
-        tracing::info!(%group, bytes, took_ms, writers_waited_ms, meta = %meta, "snapshot made");
+        let index = meta.last_log_id.map(|id| id.index());
+        tracing::info!(%group, bytes, took_ms, writers_waited_ms, index, "snapshot made");
         Ok(Some(OpenraftSnapshot { meta, snapshot }))
     }
 }

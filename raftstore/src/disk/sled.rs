@@ -337,6 +337,10 @@ impl Disk for SledDisk {
         folder_bytes(&self.root.path, self.ballast.path())
     }
 
+    fn directory(&self) -> Option<PathBuf> {
+        Some(std::path::absolute(&self.root.path).unwrap_or_else(|_| self.root.path.clone()))
+    }
+
     fn space(&self) -> Result<Option<Space>, DiskError> {
         let space = Space { ballast: self.ballast.bytes()?, ..space_in(&self.root.path)? };
         // A file system in memory that has no bound of its own.

@@ -68,8 +68,8 @@ impl<M: Machine + ?Sized> Group<M> {
                 self.inner.established.store(true, Ordering::Release);
                 Ok(())
             }
-            Err(RaftError::APIError(InitializeError::NotInMembers(refused))) => {
-                Err(self.fatal(&format!("this node is not among the members: {refused}")))
+            Err(RaftError::APIError(InitializeError::NotInMembers(_))) => {
+                Err(self.fatal("this node is not among the members"))
             }
             Err(RaftError::Fatal(fatal)) => Err(self.fatal(&fatal.to_string())),
         }

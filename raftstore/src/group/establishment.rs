@@ -69,7 +69,9 @@ impl<M: Machine + ?Sized> Group<M> {
             let Some(told) = later.max_by_key(|told| *told.log_id()) else { continue };
             let others = told.membership().nodes().filter(|(node, _)| **node != self.inner.node.0);
             others.for_each(|(node, member)| transport.locate(NodeId(*node), &member.address.peer));
-            tracing::info!(%group, members = %told, "the replica's voters were replaced while it was off");
+            let voters: Vec<String> =
+                told.membership().voter_ids().map(|id| NodeId(id).to_string()).collect();
+            tracing::info!(%group, voters = %voters.join(","), "the replica's voters were replaced while it was off");
             return View { membership: told.membership().clone(), at: *told.log_id() };
         }
     }

@@ -15,6 +15,7 @@
 //! Changes are made by the leader, one at a time: a learner is added, catches up, and is given a vote through a joint
 //! configuration. A joint configuration that a leader left behind is ended by the next one, here, by itself.
 
+use super::leader_log::LeaderLog;
 use super::leadership::fullest;
 use super::{AnyGroup, Group, Role};
 use crate::codec::{Malformed, put_replica_id, take_replica_id, take_u64};
@@ -407,18 +408,26 @@ struct Begun {
 }
 
 /// Lets a replica be heard once others have vouched for its disk, and stand for election once a membership names it;
-/// ends joint configurations while it leads. Ends with the group.
+/// ends joint configurations while it leads, and logs new leaders. Ends with the group.
 pub(crate) async fn watch_over(group: AnyGroup) {
+    let mut metrics = group.inner.raft.server_metrics();
+    let remembered_term = {
+        let metrics = metrics.borrow_watched();
+        metrics.current_leader.map(|_| metrics.vote.leader_id().term)
+    };
+    let mut leader_log = LeaderLog::new(group.inner.node, group.id(), remembered_term);
     tokio::select! {
         () = group.establish() => {}
         _ = group.failed() => return,
     }
-    let mut metrics = group.inner.raft.server_metrics();
     let node = group.inner.node.0;
     let mut named = false;
     loop {
         let abandoned = {
             let metrics = metrics.borrow_and_update();
+            if let Some(leader) = metrics.current_leader {
+                leader_log.observe(NodeId(leader), metrics.vote.leader_id().term);
+            }
             let membership = metrics.membership_config.membership();
             let own = membership.get_node(&node).is_some_and(|own| own.replica == group.inner.replica);
             if own && !named {

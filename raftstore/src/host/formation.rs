@@ -39,11 +39,11 @@ impl Host {
             for (other, heard) in join_all(asked).await {
                 match heard {
                     Some(Formation { members: Some(settled), .. }) => {
-                        return self.join_formation(settled, other, &members[&other].peer).await;
+                        return self.join_formation(settled, other, members).await;
                     }
                     Some(Formation { incarnation, .. }) => drop(met.insert(other, incarnation)),
                     None => {
-                        tracing::info!(node = %self.config.node, waits_for = %other, "cluster is not formed yet")
+                        tracing::debug!(node = %self.config.node, waits_for = %other, "cluster is not formed yet")
                     }
                 }
             }
@@ -67,12 +67,19 @@ impl Host {
         &self,
         settled: BTreeMap<NodeId, Incarnation>,
         by: NodeId,
-        at: &str,
+        members: &BTreeMap<NodeId, Address>,
     ) -> Result<(), Fatal> {
-        let node = self.config.node;
+        let (node, at) = (self.config.node, &members[&by].peer);
         match settled.get(&node) {
-            Some(known) if *known == self.incarnation() => self.formed(settled).await,
-            Some(_) => Err(Fatal::Amnesia { node, by }),
+            Some(known) if *known != self.incarnation() => Err(Fatal::Amnesia { node, by }),
+            // It would give its groups other first members than the other nodes do.
+            Some(_) if !settled.keys().eq(members.keys()) => Err(Fatal::Config(format!(
+                "members differ: {by} has formed the cluster of {}, and this node's members are {}; use the same members on \
+                 every node",
+                ids(&settled),
+                ids(members)
+            ))),
+            Some(_) => self.formed(settled).await,
             None => Err(Fatal::Config(format!(
                 "members: {by} has formed the cluster without {node}, and only a new cluster is made of members; to add \
                  {node} to it, start it with --join {at} in place of members"
@@ -86,4 +93,8 @@ impl Host {
         self.dispatcher.set_formation(formation);
         Ok(())
     }
+}
+
+fn ids<T>(members: &BTreeMap<NodeId, T>) -> String {
+    members.keys().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }

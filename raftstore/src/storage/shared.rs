@@ -8,7 +8,7 @@ use super::snapshot::Bin;
 use super::stats::Counters;
 use crate::capacity::reserve::Reserve;
 use crate::config::StorageConfig;
-use crate::disk::Disk;
+use crate::disk::{Disk, DiskError};
 use crate::error::StorageError;
 use crate::locks::lock;
 use proto::GroupId;
@@ -150,6 +150,14 @@ impl Shared {
 
     /// Stops the storage for good: nothing is written any more, the callers that wait are told, and the host learns why.
     pub(crate) fn fail(&self, error: StorageError) {
+        let is_full = error.is_full();
+        let error = match error {
+            StorageError::Disk(DiskError::Io { during, error }) if is_full => {
+                let during = format!("disk is full{}: {during}", self.reserve.location());
+                DiskError::Io { during, error }.into()
+            }
+            error => error,
+        };
         let first = self.failure.send_if_modified(|failure| {
             let first = failure.is_none();
             failure.get_or_insert_with(|| error.clone());

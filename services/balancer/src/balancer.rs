@@ -50,6 +50,13 @@ impl Balancer {
         self.table.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// Whether the table reflects the stored configuration and the registry.
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.kept.is_known()
+            && self.catalogue.is_known()
+            && self.kept.get(CONFIG).is_none_or(|kept| kept.revision == self.table().revision)
+    }
+
     /// Counts an answer of the balancer's own.
     pub(crate) fn refused(&self, status: u16) {
         *self.refused.lock().unwrap_or_else(PoisonError::into_inner).entry(status).or_default() += 1;

@@ -120,7 +120,9 @@ impl Service for Balance {
             parts = parts.door(door.for_the_public());
         }
         let seen = Arc::downgrade(&balancer);
-        parts.page(Page::new("Balancer", move |_, _| page::page(seen.clone())))
+        parts
+            .ready_when(move || balancer.is_loaded())
+            .page(Page::new("Balancer", move |_, _| page::page(seen.clone())))
     }
 }
 

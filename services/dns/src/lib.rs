@@ -36,7 +36,7 @@ impl Service for Dns {
 
     fn parts(&self, _host: &Host) -> Parts {
         let zone = Arc::new(Zone::default());
-        let (by_datagram, by_connection) = (zone.clone(), zone.clone());
+        let (by_datagram, by_connection, loading) = (zone.clone(), zone.clone(), zone.clone());
         let servers = {
             let zone = zone.clone();
             move |host: Host| {
@@ -58,6 +58,7 @@ impl Service for Dns {
                 answer(by_datagram.clone(), host, datagram)
             }))
             .door(tcp.for_the_public())
+            .ready_when(move || loading.is_loaded())
     }
 }
 

@@ -77,6 +77,11 @@ impl Zone {
         }
     }
 
+    /// Whether the registry and the cluster's own nodes have been listed.
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.catalogue.is_known() && !self.servers.borrow().is_empty()
+    }
+
     /// Whether the registry is known, now or in a moment. Before that, every name would seem not to exist.
     pub(crate) async fn is_known(&self) -> bool {
         let mut changes = self.catalogue.changes();

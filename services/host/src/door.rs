@@ -164,6 +164,11 @@ impl Door {
         }
     }
 
+    /// Whether the access settings keep the door shut: callers need a token, and its protocol has no room for one.
+    pub(crate) fn is_barred(&self, host: &Host) -> bool {
+        self.asking == Asking::Never && !host.entrance(self.needs).is_open()
+    }
+
     /// Opens the port at `address`.
     pub(crate) async fn open(&self, host: &Host, address: &str) -> io::Result<Socket> {
         let opened = match self.protocol {
@@ -182,7 +187,7 @@ impl Door {
         part: &Arc<Part>,
     ) -> Result<(), Failure> {
         let entrance = Arc::new(host.entrance(self.needs));
-        if self.asking == Asking::Never && !entrance.is_open() {
+        if self.is_barred(host) {
             let why = "callers need a token and cannot say one here: name the service in access.public to let all in";
             return Err(why.into());
         }

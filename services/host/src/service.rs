@@ -40,7 +40,11 @@ pub struct Parts {
     pub(crate) doors: Vec<Door>,
     pub(crate) tasks: Vec<Task>,
     pub(crate) page: Option<Page>,
+    pub(crate) is_loaded: Option<LoadedCheck>,
 }
+
+/// See [`Parts::ready_when`].
+pub(crate) type LoadedCheck = Box<dyn Fn() -> bool + Send + Sync>;
 
 impl Parts {
     /// Nothing yet.
@@ -72,6 +76,13 @@ impl Parts {
     pub fn task(mut self, task: Task) -> Self {
         self.tasks.push(task);
         self
+    }
+
+    /// Holds the node's `/readyz` back after a start until `is_loaded` returns true: for a service that answers from state which
+    /// its tasks must load first. `is_loaded` is polled and must not block.
+    #[must_use]
+    pub fn ready_when(self, is_loaded: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self { is_loaded: Some(Box::new(is_loaded)), ..self }
     }
 
     /// Shows itself in the console.

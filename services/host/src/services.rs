@@ -8,7 +8,7 @@ use crate::host::{Host, Node, NodeContext};
 use crate::problem::Problem;
 use crate::route_table::{self, RouteTable};
 use crate::routes::{Routes, answering_all, switched_off};
-use crate::service::{Parts, Service};
+use crate::service::{LoadedCheck, Parts, Service};
 use crate::settings::{DoorSettings, Settings};
 use crate::status::{Part, PartStatus, metrics};
 use crate::supervisor::supervise;
@@ -31,6 +31,10 @@ pub struct Services {
     /// In the order in which they start; locked while they do.
     services: tokio::sync::Mutex<Vec<Assembled>>,
     parts: Arc<[Arc<Part>]>,
+    /// The doors that have an address and that the access settings let open.
+    required_doors: Vec<Arc<Part>>,
+    /// By the services' names.
+    loaded_checks: Vec<(&'static str, LoadedCheck)>,
     node: Arc<Node>,
     /// Detects pauses and compares clocks, from the start on.
     clock_task: Mutex<JoinSet<()>>,
@@ -101,6 +105,7 @@ impl Services {
         let node = Node::new(context, environment);
         let (mut router, mut pages) = (Router::new(), Vec::new());
         let mut assembled: Vec<Assembled> = Vec::new();
+        let mut loaded_checks = Vec::new();
         for (service, settings) in services {
             let name = service.name();
             if !settings.is_enabled {
@@ -113,7 +118,8 @@ impl Services {
                 "a service needs a name of its own, of lowercase letters: {name}"
             );
             let host = Host::new(node.clone(), name, settings, service.reaches_all_keys());
-            let Parts { routes, site, doors, tasks, page } = service.parts(&host);
+            let Parts { routes, site, doors, tasks, page, is_loaded } = service.parts(&host);
+            loaded_checks.extend(is_loaded.map(|is_loaded| (name, is_loaded)));
             router = router.merge(routes.mount(&format!("/v1/{name}"), &host)).merge(site.mount("", &host));
             pages.extend(page.map(|page| page.of(&host)));
             assembled.push(Assembled::new(host, doors, tasks));
@@ -122,10 +128,9 @@ impl Services {
         let parts: Arc<[Arc<Part>]> = assembled.iter().flat_map(Assembled::parts).collect();
         let own = Host::new(node.clone(), OWN_NAME, Settings::default(), false);
         let router = router.merge(views(parts.clone(), node.clone()).mount(&format!("/v1/{OWN_NAME}"), &own));
-        (
-            Self { services: assembled.into(), parts, node, clock_task: Mutex::default() },
-            answering_all(router),
-        )
+        let required_doors = assembled.iter().flat_map(Assembled::required_doors).collect();
+        let (services, clock_task) = (assembled.into(), Mutex::default());
+        (Self { services, parts, required_doors, loaded_checks, node, clock_task }, answering_all(router))
     }
 
     /// Opens the doors and begins the tasks, service by service, where that was not done before. Every door that can be
@@ -145,6 +150,18 @@ impl Services {
     /// How the parts fare, in the order of their services.
     pub fn parts(&self) -> Vec<PartStatus> {
         statuses(&self.parts)
+    }
+
+    /// The doors that should listen and do not. One that the access settings keep shut is not among them.
+    pub fn closed_doors(&self) -> Vec<PartStatus> {
+        let mut doors = statuses(&self.required_doors);
+        doors.retain(|door| door.state != "running");
+        doors
+    }
+
+    /// The names of the services that have not loaded their state yet; see [`Parts::ready_when`].
+    pub fn loading(&self) -> Vec<&'static str> {
+        self.loaded_checks.iter().filter(|(_, is_loaded)| !is_loaded()).map(|(name, _)| *name).collect()
     }
 
     /// Tells the services to stop, the last one first, and waits for their doors and tasks; what has not ended by itself
@@ -179,6 +196,12 @@ impl Assembled {
     fn parts(&self) -> impl Iterator<Item = Arc<Part>> {
         let doors = self.doors.iter().map(|(part, _)| part);
         doors.chain(self.tasks.iter().map(|(part, _)| part)).cloned()
+    }
+
+    fn required_doors(&self) -> impl Iterator<Item = Arc<Part>> {
+        let is_required =
+            |(part, door): &&(Arc<Part>, Door)| part.status().listen.is_some() && !door.is_barred(&self.host);
+        self.doors.iter().filter(is_required).map(|(part, _)| part.clone())
     }
 
     async fn start(&mut self) {

@@ -52,7 +52,8 @@ impl CheckRunner {
     pub(crate) async fn run(mut self) {
         while let Ok(Some(fence)) = self.context.lease.wait_for(Option::is_some).await.map(|lease| *lease) {
             let is_complete = self.round(fence).await.unwrap_or_else(|error| {
-                tracing::warn!(check = ?self.id, %error, "cannot store the result of a check; retrying");
+                let (service, target, check) = (self.id.service.as_deref(), &self.id.target, &self.id.name);
+                tracing::warn!(service, target, check, %error, "cannot store the result of a check; retrying");
                 false
             });
             let interval = Duration::from_millis(self.definition.check.interval_ms);

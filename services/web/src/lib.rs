@@ -115,7 +115,7 @@ impl Service for ConfiguredWeb {
         let proxy = Arc::new(Proxy::new(Egress::new(self.0.clone(), Some(host.client().clone()))));
         let sites = Arc::new(Sites::new(host.space()));
         let answered = Arc::new(AtomicU64::new(0));
-        let (followed, kept) = (sites.clone(), sites.clone());
+        let (followed, kept, loading) = (sites.clone(), sites.clone(), sites.clone());
         let follow = move |host: Host| {
             let sites = followed.clone();
             async move { Err(sites.follow(&host.space()).await.into()) }
@@ -134,6 +134,7 @@ impl Service for ConfiguredWeb {
             .task(Task::on_every_node("sites", keep))
             .task(Task::on_one_node("garbage", garbage::collect))
             .door(door.for_the_public())
+            .ready_when(move || loading.is_loaded())
             .page(Page::new("Web", move |_, _| page::page(sites.clone(), answered.clone())))
     }
 }

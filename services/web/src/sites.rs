@@ -71,6 +71,12 @@ impl Sites {
         self.published.follow(client, SITES).await
     }
 
+    /// Whether every published host has a site to serve.
+    pub(crate) fn is_loaded(&self) -> bool {
+        let sites = self.sites.read().unwrap_or_else(PoisonError::into_inner).clone();
+        self.published.is_known() && self.hosts().keys().all(|host| sites.contains_key(host))
+    }
+
     /// The hosts with their versions.
     pub(crate) fn hosts(&self) -> BTreeMap<String, (u64, Published)> {
         let mut hosts = BTreeMap::new();

@@ -25,6 +25,7 @@ use crate::disk::{DiskError, Syncs, Table, offload};
 use crate::error::StorageError;
 use crate::locks::lock;
 use crate::mutation;
+use crate::pause::PauseWatch;
 use crate::storage::count;
 use crate::storage::shared::Shared;
 use crate::types::LogId;
@@ -288,16 +289,17 @@ impl Writer {
         let sequence = self.log.sequence + 1;
         let mut bytes = 0;
         // What is put may have to wait for what was put before.
-        let started = Instant::now();
+        let (pauses, started) = (PauseWatch::start(), Instant::now());
         for (key, part) in record.parts(sequence) {
             self.shared.reserve.make_way(part.len() as u64);
             table.put(key, &part)?;
             bytes += part.len() as u64;
         }
         mutation::sync(&table).await?;
-        let (counters, took) = (&self.shared.counters, started.elapsed());
+        // A process that was suspended meanwhile says nothing about its disk.
+        let (counters, took) = (&self.shared.counters, started.elapsed().saturating_sub(pauses.paused_for()));
         counters.synced(took);
-        if let Some((count, longest)) = self.slow_syncs.note(took, started + took) {
+        if let Some((count, longest)) = self.slow_syncs.note(took, Instant::now()) {
             let longest_ms = longest.as_millis();
             tracing::warn!(longest_ms, count, "disk is slow: syncs of the log take long");
         }

@@ -1,0 +1,100 @@
+//! Measures for how long this process did not run: it was stopped by a signal, or its virtual machine was paused.
+//!
+//! Whatever is timed across a pause looks slow. A thread that does nothing but tick finds the gaps, so that callers can subtract
+//! them before they blame a disk or a node. Without [`detect_pauses`], as in a simulation, there are none.
+
+use crate::locks::lock;
+use std::io;
+use std::sync::Mutex;
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// How often the thread notes that the process runs.
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A longer gap between two ticks is a pause.
+const GAP_MAX: Duration = Duration::from_millis(250);
+
+/// `None` until the thread is started.
+static TICKS: Mutex<Option<Ticks>> = Mutex::new(None);
+
+/// Starts the thread that detects pauses, once for the process.
+///
+/// # Errors
+/// If the thread cannot be started.
+pub fn detect_pauses() -> io::Result<()> {
+    let mut ticks = lock(&TICKS);
+    if ticks.is_none() {
+        thread::Builder::new().name("pause-detector".to_owned()).spawn(|| {
+            loop {
+                thread::park_timeout(TICK_INTERVAL);
+                if let Some(ticks) = lock(&TICKS).as_mut() {
+                    ticks.tick(now());
+                }
+            }
+        })?;
+        *ticks = Some(Ticks { last: now(), paused: Duration::ZERO });
+    }
+    Ok(())
+}
+
+/// A stopwatch that runs only while the process does not.
+#[derive(Clone, Copy, Debug)]
+pub struct PauseWatch(Duration);
+
+impl PauseWatch {
+    /// Starts at zero.
+    pub fn start() -> Self {
+        Self(total_paused())
+    }
+
+    /// For how long the process was paused since the start; each pause may count up to 100 ms too long.
+    pub fn paused_for(self) -> Duration {
+        total_paused().saturating_sub(self.0)
+    }
+}
+
+struct Ticks {
+    last: Instant,
+    /// The sum of all pauses before `last`.
+    paused: Duration,
+}
+
+impl Ticks {
+    fn tick(&mut self, now: Instant) {
+        *self = Self { last: now, paused: self.paused_until(now) };
+    }
+
+    /// Includes a pause that has just ended: the caller may wake before the thread does.
+    fn paused_until(&self, now: Instant) -> Duration {
+        let gap = now.saturating_duration_since(self.last);
+        if gap > GAP_MAX { self.paused + gap } else { self.paused }
+    }
+}
+
+fn total_paused() -> Duration {
+    lock(&TICKS).as_ref().map_or(Duration::ZERO, |ticks| ticks.paused_until(now()))
+}
+
+#[expect(clippy::disallowed_methods, reason = "pauses happen in real time, and no simulation detects them")]
+fn now() -> Instant {
+    Instant::now()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A pause counts once, also before the thread has woken from it; a long time with regular ticks does not count.
+    #[test]
+    fn only_gaps_count() {
+        let (start, pause) = (now(), Duration::from_secs(20));
+        let mut ticks = Ticks { last: start, paused: Duration::ZERO };
+        (1..=100).for_each(|tick| ticks.tick(start + TICK_INTERVAL * tick));
+        assert_eq!(ticks.paused_until(ticks.last + GAP_MAX), Duration::ZERO);
+        let resumed = ticks.last + pause;
+        assert_eq!(ticks.paused_until(resumed), pause);
+        ticks.tick(resumed);
+        assert_eq!(ticks.paused_until(resumed + TICK_INTERVAL), pause);
+    }
+}
