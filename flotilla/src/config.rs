@@ -4,11 +4,13 @@
 //! itself: `main` hands that in.
 
 mod access;
+mod audit;
 #[cfg(test)]
 mod deployed;
 mod layers;
 mod list;
 mod members;
+mod precedence;
 mod schema;
 mod sections;
 mod services;
@@ -78,6 +80,8 @@ pub(crate) struct Config {
     pub(crate) zone: String,
     /// How much this node can carry, beside the others.
     pub(crate) weight: u32,
+    /// Whether this node adds a group if it joins a cluster that has no replica to give it.
+    pub(crate) auto_spread: bool,
     /// How many data groups the cluster is born with; a data directory refuses another number later.
     pub(crate) groups: u32,
     /// How many shards keys are spread over; fixed when the cluster is born.
@@ -96,6 +100,8 @@ pub(crate) struct Config {
     pub(crate) http: Http,
     /// Who may ask.
     pub(crate) access: Access,
+    /// Which changes are recorded with their author.
+    pub(crate) audit: audit::Audit,
     /// What is encrypted.
     pub(crate) tls: Tls,
     /// Which requests are shown to a collector, and where that is.
@@ -121,6 +127,7 @@ impl Default for Config {
             memory_bytes_max: 0,
             zone: String::new(),
             weight: 1,
+            auto_spread: true,
             groups: 1,
             shards: proto::SHARDS_DEFAULT,
             members: Members::default(),
@@ -130,6 +137,7 @@ impl Default for Config {
             transport: Transport::default(),
             http: Http::default(),
             access: Access::default(),
+            audit: audit::Audit::default(),
             tls: Tls::default(),
             traces: Traces::default(),
             services: Services::default(),
@@ -177,6 +185,7 @@ impl Config {
     fn check_addresses(&self) -> Result<(), String> {
         self.services.validate()?;
         self.access.validate(self.services.0.keys()).map_err(|what| format!("access.{what}"))?;
+        self.audit.validate().map_err(|what| format!("audit.{what}"))?;
         self.tls.validate().map_err(|what| format!("tls.{what}"))?;
         let is_safe =
             self.tls.mode == ::tls::Mode::Required && self.access.tokens == ::access::Mode::Required;

@@ -1,6 +1,7 @@
 //! `flotilla doctor`: what is wrong, and what to do. Owns the asking; what the answers mean is `cluster`'s to say of nodes
 //! that run, and `machine`'s of the one that this is.
 
+mod balance;
 mod certificates;
 mod cluster;
 mod finding;
@@ -93,7 +94,7 @@ pub(crate) async fn of_machine(
     let running = get::<NodeStatus>(&asker.http, &address, "/v1/status").await.ok();
     let mut findings: Vec<Finding> = warnings
         .into_iter()
-        .map(|warning| Finding::warning("settings", warning, "correct the name, or unset the variable"))
+        .map(|warning| Finding::warning("settings", warning, "correct or remove the setting that is named"))
         .collect();
     if findings.is_empty() {
         let about =

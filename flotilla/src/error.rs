@@ -12,6 +12,9 @@ pub(crate) enum Error {
     /// The command was understood and failed; the message says what to do.
     #[error("{0}")]
     Failed(String),
+    /// A node cannot run until an operator acts, so a supervisor must not restart it.
+    #[error("{0}")]
+    Permanent(String),
     /// A node's disk was full. What was acknowledged is there, and the process may begin anew.
     #[error("{0}")]
     Full(String),
@@ -21,10 +24,11 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    /// 2 for what was said wrongly, as for the command line itself; 1 for what went wrong.
+    /// 2 for what was said wrongly, as for the command line itself; 3 for what a restart does not cure; 1 for the rest.
     pub(crate) fn exit_code(&self) -> ExitCode {
         match self {
             Self::Usage(_) => ExitCode::from(2),
+            Self::Permanent(_) => ExitCode::from(3),
             Self::Failed(_) | Self::Full(_) | Self::Outdated(_) => ExitCode::from(1),
         }
     }

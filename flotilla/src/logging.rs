@@ -17,19 +17,17 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// For a node: what we say ourselves, and what libraries say when something is wrong. Where openraft answers a call
-/// with an error, the caller says what matters of it; openraft itself says it also of every call that a clean stop
-/// cuts off, and of every heartbeat that is answered when its group has just ended.
-pub(crate) const NODE_FILTER: &str = "warn,flotilla=info,kvserver=info,raftstore=info,service=info,traces=info,\
-    openraft=error,openraft::raft=off,openraft::core::heartbeat=off,sled=warn,hyper=warn";
+/// For a node: what we say ourselves, and what libraries say when something is wrong. openraft's lines are dumps of its own types,
+/// and it logs every call that a clean stop cuts off as an error; whatever matters of them reaches us as an error, and we log it.
+pub(crate) const NODE_FILTER: &str =
+    "warn,flotilla=info,kvserver=info,raftstore=info,service=info,traces=info,openraft=off";
 
 /// For all nodes in one process, which start one after the other and stop together: as [`NODE_FILTER`], without their
 /// word on peers that are not there yet or not any more, on how many clients each may serve of those that it shares the
-/// process's files with, and on doors, which are listed once for all.
+/// process's files with, and on doors and leaders, which are listed once for all.
 pub(crate) const DEV_FILTER: &str = "warn,flotilla=info,flotilla::descriptors=error,kvserver=info,raftstore=info,raftstore::host=warn,\
     service=info,service_host::door=warn,traces=info,\
-    raftstore::transport::reach=error,openraft=error,openraft::raft=off,openraft::core::heartbeat=off,\
-    sled=warn,hyper=warn";
+    raftstore::transport::reach=error,raftstore::group::leader_log::follower=off,openraft=off";
 
 /// For commands that ask a cluster: only what is wrong, since their answer stands on stdout.
 pub(crate) const COMMAND_FILTER: &str = "warn";

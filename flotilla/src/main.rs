@@ -13,6 +13,7 @@ mod credentials;
 mod descriptors;
 mod dev;
 mod doctor;
+mod drain;
 mod error;
 mod escape;
 mod exporting;
@@ -21,6 +22,7 @@ mod group;
 mod holding;
 #[cfg(test)]
 mod hostile;
+mod idle_nodes;
 mod kv;
 mod likeness;
 mod logging;
@@ -30,6 +32,7 @@ mod node_command;
 mod output;
 mod ownership;
 mod program;
+mod readiness;
 mod ready;
 mod registering;
 mod reload;
@@ -198,19 +201,34 @@ fn dispatch(cli: Cli, environment: Vec<(String, String)>) -> Result<ExitCode, Er
         |name: &str| environment.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone());
     let filter = cli.log.clone().or_else(|| variable("FLOTILLA_LOG")).unwrap_or_default();
     let (file, token) = (variable("FLOTILLA_TOKEN_FILE"), variable("FLOTILLA_TOKEN"));
+    let client_flags = [
+        ("--token-file", &cli.token_file, "access.first_token_file"),
+        ("--ca-file", &cli.ca_file, "tls.authority"),
+    ];
+    let client_flags: Vec<String> = client_flags
+        .iter()
+        .filter(|(_, file, _)| file.is_some())
+        .map(|(flag, _, field)| {
+            format!("{flag} is for commands that ask a cluster, and a server ignores it: set {field}")
+        })
+        .collect();
     let token_file = cli.token_file.or_else(|| file.map(PathBuf::from));
     let ca_file = cli.ca_file.or_else(|| variable("FLOTILLA_CA_FILE").map(PathBuf::from));
     let said = Said { token_file, token: token.map(Secret), ca_file };
     match cli.command {
         // What a server logs is one of its settings.
-        Command::Server(args) => serve(&args, cli.log, environment),
+        Command::Server(args) => serve(&args, cli.log, &client_flags, environment),
         Command::Dev(args) => {
             let log = logging::start(&filter, logging::DEV_FILTER, in_colours())?;
             running::close_files();
             args.check_ports()?;
             // Dropped last: nothing writes there any more once the runtime is gone.
             let mut place = None;
-            on_runtime(dev::run(args, &mut place, descriptors::raise(), log.tail()))?
+            match on_runtime(dev::run(args, &mut place, descriptors::raise(), log.tail()))? {
+                // Nothing supervises it.
+                Err(Error::Permanent(why)) => Err(Error::Failed(why)),
+                ended => ended,
+            }
         }
         Command::Doctor(args) => {
             logging::start(&filter, logging::COMMAND_FILTER, in_colours())?;
@@ -328,10 +346,11 @@ fn ask(asking: Asking, nodes: Option<String>) -> Result<ExitCode, Error> {
     }
 }
 
-/// Runs a node, whose settings may be said anew while it runs.
+/// Runs a node, whose settings may be said anew while it runs. `client_flags` are warnings about flags that it ignores.
 fn serve(
     args: &server::ServerArgs,
     log: Option<String>,
+    client_flags: &[String],
     environment: Vec<(String, String)>,
 ) -> Result<ExitCode, Error> {
     let Some(origin) = server::origin(args, log, environment)? else { return Ok(ExitCode::SUCCESS) };
@@ -339,7 +358,7 @@ fn serve(
     let can_begin_anew = origin.file.as_deref().is_none_or(|file| file.as_os_str() != "-");
     let (config, warnings) = origin.load()?;
     let log = logging::start(&config.log, logging::NODE_FILTER, in_colours())?;
-    for warning in warnings {
+    for warning in warnings.iter().chain(client_flags) {
         tracing::warn!("{warning}");
     }
     running::close_files();

@@ -21,7 +21,7 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Waits until every one of the given nodes is ready.
 ///
-/// A node is ready while its own replicas serve. This is the health check of a container that runs a node, and what a
+/// A node is ready while its own replicas serve, once its tokens and endpoints work. This is the health check of a container that runs a node, and what a
 /// script asks that has started some.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -97,7 +97,10 @@ async fn ask(http: &reqwest::Client, node: &str) -> Result<(), Cause> {
             let problem: Value = serde_json::from_str(&body).unwrap_or_default();
             Err(format!("is not ready: {}", problem["detail"].as_str().unwrap_or(body.trim())).into())
         }
-        other => Err(format!("answered {other}: it is no node of flotilla").into()),
+        other => match Cause::https_required(other, &response.bytes().await.map_err(unanswered)?) {
+            Some(cause) => Err(Cause { why: format!("did not answer: {cause}"), ..cause }),
+            None => Err(format!("answered {other}: it is no node of flotilla").into()),
+        },
     }
 }
 

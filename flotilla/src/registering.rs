@@ -278,9 +278,12 @@ impl Place {
     /// Has others find the program no more.
     async fn leave(&self) {
         let left = timeout(LEAVE_TIME, self.registry.deregister(&self.service, &self.instance)).await;
-        if !left.as_ref().is_ok_and(|left| left.as_ref().err().is_none_or(is_owner_conflict)) {
-            tracing::warn!(?left, "others find the program until its time to live is over");
-        }
+        let why = match left {
+            Ok(Err(error)) if !is_owner_conflict(&error) => error.to_string(),
+            Ok(_) => return,
+            Err(_) => "no answer in time".to_owned(),
+        };
+        tracing::warn!("cannot deregister the program, which stays listed until its TTL ends: {why}");
     }
 }
 

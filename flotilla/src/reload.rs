@@ -1,6 +1,6 @@
 //! What a running server does on SIGHUP, which is sent to have settings read again, after a log was rotated, and by a
 //! terminal that closes: it reads its configuration once more, and goes on whatever that says. Owns what can change
-//! while a node runs, which is the log's level and how the node encrypts; the rest is named as what the next start will bring.
+//! while a node runs, which is the log's level, the audited spaces and how the node encrypts; the rest is named as what the next start will bring.
 
 use crate::config::{self, Config, Layers};
 use crate::error::Error;
@@ -8,6 +8,7 @@ use crate::logging::{Log, NODE_FILTER};
 use crate::ownership::read_hint;
 use crate::signals::catch;
 use crate::terminal::human_time;
+use access::AuditedSpaces;
 use raftstore::{Clock, SystemClock};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -54,6 +55,7 @@ pub(crate) struct Reload {
     running: Config,
     log: Log,
     tls: Arc<Tls>,
+    audited_spaces: Arc<AuditedSpaces>,
     /// What was last said to be wrong with certificates, and when.
     trouble: Option<(String, Instant)>,
 }
@@ -67,7 +69,9 @@ impl Reload {
         let tls = Tls::new(running.tls.mode, running.tls.settings());
         let refused = |error: tls::Error| Error::Usage(format!("tls: {error}{}", read_hint(&error.path)));
         let tls = Arc::new(tls.map_err(refused)?);
-        let mut reload = Self { origin, running, log, tls, trouble: None };
+        let audited_spaces = Arc::<AuditedSpaces>::default();
+        audited_spaces.set(&running.audit.writes.0);
+        let mut reload = Self { origin, running, log, tls, audited_spaces, trouble: None };
         reload.tell_of_certificates(None);
         Ok(reload)
     }
@@ -75,6 +79,11 @@ impl Reload {
     /// How the node encrypts, from one moment to the next.
     pub(crate) fn tls(&self) -> Arc<Tls> {
         self.tls.clone()
+    }
+
+    /// The spaces of `audit.writes`, from one moment to the next.
+    pub(crate) fn audited_spaces(&self) -> Arc<AuditedSpaces> {
+        self.audited_spaces.clone()
     }
 
     /// Reads the configuration again at each SIGHUP from now on. Signals that programs are sent for a like purpose mean
@@ -157,6 +166,11 @@ impl Reload {
     }
 
     fn take(&mut self, config: Config) {
+        if config.audit != self.running.audit {
+            self.audited_spaces.set(&config.audit.writes.0);
+            self.running.audit = config.audit.clone();
+            tracing::info!(spaces = config.audit.writes.0.join(","), "SIGHUP: audit.writes has changed");
+        }
         // Said while it can be seen: before the log falls silent, or after it has found its voice.
         let speaks = tracing::enabled!(tracing::Level::INFO);
         if speaks {

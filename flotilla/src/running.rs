@@ -4,8 +4,10 @@
 use crate::descriptors::ApiNetwork;
 use crate::error::Error;
 use crate::exporting::Exporting;
+use crate::readiness::{Readiness, StartupWaits};
 use crate::secured;
 use crate::services::{self, Surroundings};
+use access::Authenticator;
 use futures_util::FutureExt;
 use kvserver::service::{MetricKind, MoreMetrics};
 use kvserver::{Failure, Node, NodeConfig, Parts, StartError};
@@ -14,12 +16,14 @@ use raftstore::{Fatal, SledDisk};
 use rustix::fs::Mode;
 use service_host::{ClockSkew, Services};
 use std::convert::Infallible;
+use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// How long a node that failed may take to close what it can; its state is on disk already.
 const FAILED_STOP_DEADLINE: Duration = Duration::from_secs(2);
@@ -29,6 +33,13 @@ const SERVICES_STOP_DEADLINE: Duration = Duration::from_secs(1);
 
 /// After how long without leaders a node says in its log what it waits for.
 const READY_NOTICE: Duration = Duration::from_secs(10);
+
+/// How often a node that starts checks whether it is ready.
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What to do about a port that the process may not bind.
+const LOW_PORT_ADVICE: &str =
+    "a port below 1024 needs CAP_NET_BIND_SERVICE, and under the systemd unit also PrivateUsers=no";
 
 /// How often is looked whether a full disk has room again, and how much a start takes.
 const FULL_PACE: Duration = Duration::from_secs(1);
@@ -46,7 +57,11 @@ pub(crate) fn check_addresses(addresses: &[(NodeId, &str)], advice: &str) -> Res
     let mut listeners = Vec::new();
     for (node, address) in addresses {
         let listener = TcpListener::bind(address).map_err(|error| {
-            Error::Failed(format!("{node} cannot listen on {address}: {error}; {advice}"))
+            let why = format!("{node} cannot listen on {address}: {error}");
+            match error.kind() {
+                ErrorKind::PermissionDenied => Error::Permanent(format!("{why}; {LOW_PORT_ADVICE}")),
+                _ => Error::Failed(format!("{why}; {advice}")),
+            }
         })?;
         listeners.push(listener);
     }
@@ -58,6 +73,8 @@ pub(crate) struct Running {
     node: Node,
     services: Services,
     exporting: Exporting,
+    authenticator: Arc<Authenticator>,
+    readiness: Arc<Readiness>,
 }
 
 impl Deref for Running {
@@ -69,14 +86,28 @@ impl Deref for Running {
 }
 
 impl Running {
-    /// Waits until the node is ready as [`Node::ready`] does, and has its services begin then: their doors are open
-    /// afterwards, unless nodes of the first release may be in the cluster, which would stop at what services write.
+    /// Waits until the node is ready as [`Node::ready`] does, then until its tokens and endpoints work.
     pub(crate) async fn ready(&self, deadline: Duration) -> Result<(), String> {
+        let until = Instant::now() + deadline;
         self.node.ready(deadline).await?;
-        if self.node.reaches(Level::SPACES).now_or_never().is_some() {
-            self.services.start().await;
+        timeout_at(until, self.open_endpoints()).await.or_else(|_| self.readiness.check(Ok(())))
+    }
+
+    /// Starts the services, waits until they and the tokens work, and lets `/readyz` say so. Services are left out as long as nodes of
+    /// the first release may be in the cluster, which would stop at what services write.
+    async fn open_endpoints(&self) {
+        let mut waits = StartupWaits::default();
+        loop {
+            let mut missing = waits.missing_tokens(&self.authenticator);
+            if self.node.reaches(Level::SPACES).now_or_never().is_some() {
+                self.services.start().await;
+                missing = missing.or_else(|| waits.missing_endpoints(&self.services));
+            }
+            if self.readiness.update(missing) {
+                return;
+            }
+            sleep(READY_POLL_INTERVAL).await;
         }
-        Ok(())
     }
 
     /// Stops the services, then the node, which serves them up to their end; each within about `deadline`. The last traces
@@ -98,6 +129,8 @@ pub(crate) async fn start(
     advice: &str,
 ) -> Result<Running, Error> {
     let node = config.node;
+    raftstore::detect_pauses()
+        .map_err(|error| Error::Failed(format!("{node} cannot start a thread: {error}")))?;
     let (authenticator, tls) = (surroundings.access.authenticator.clone(), surroundings.tls.clone());
     let (tracer, exporting) = Exporting::start(surroundings.traces.clone(), &config)?;
     let clock_skew = ClockSkew::default();
@@ -112,30 +145,44 @@ pub(crate) async fn start(
         into.single("flotilla_clock_skew_seconds", MetricKind::Gauge, help, clock_skew.ms() as f64 / 1e3);
     });
     let clients = Arc::new(ApiNetwork(parts.clients));
-    let parts = Parts { mount: Some(mount), authenticator, metrics: Some(metrics), tracer, clients, ..parts };
-    let started = Node::start_from(config, parts).await;
-    let node = started.map_err(|error| match error {
-        StartError::Config(what) => Error::Usage(what),
-        StartError::Host(Fatal::Config(what)) => Error::Usage(what),
-        StartError::Http(_) | StartError::Host(Fatal::Listen { .. }) => {
-            Error::Failed(format!("{node} cannot start: {error}; {advice}"))
-        }
-        StartError::Host(Fatal::Full(_)) => Error::Full(format!("{node} cannot start: {error}")),
-        StartError::Join(_) => Error::Failed(format!("{node} {error}")),
-        StartError::Host(Fatal::Storage(_)) => {
-            Error::Failed(format!("{node} cannot start: {error}; its data is in {}", data.display()))
-        }
-        StartError::Host(_) => Error::Failed(format!("{node} cannot start: {error}")),
-    })?;
+    let parts = Parts {
+        mount: Some(mount),
+        authenticator: authenticator.clone(),
+        metrics: Some(metrics),
+        tracer,
+        clients,
+        ..parts
+    };
+    let readiness = Arc::new(Readiness::new());
+    let checked = readiness.clone();
+    let started =
+        Node::start_with_readiness(config, parts, Arc::new(move |replicas| checked.check(replicas))).await;
+    let node = started.map_err(|error| start_failure(node, error, &data, advice))?;
     let services = services.await.expect("a node that has started has asked for its services");
-    Ok(Running { node, services, exporting })
+    Ok(Running { node, services, exporting, authenticator, readiness })
+}
+
+/// Why `node`, whose directory is `data`, did not start; `advice` is for an address that is taken.
+fn start_failure(node: NodeId, error: StartError, data: &Path, advice: &str) -> Error {
+    let kind = if error.is_permanent() { Error::Permanent } else { Error::Failed };
+    let with_directory = || format!("{node} cannot start: {error}; its data is in {}", data.display());
+    match &error {
+        StartError::Config(what) | StartError::Host(Fatal::Config(what)) => Error::Usage(what.clone()),
+        StartError::Http(_) | StartError::Host(Fatal::Listen { .. }) => {
+            kind(format!("{node} cannot start: {error}; {advice}"))
+        }
+        StartError::Host(Fatal::Full(_)) => Error::Full(with_directory()),
+        StartError::Join(_) => kind(format!("{node} {error}")),
+        StartError::Host(Fatal::Storage(_)) => kind(with_directory()),
+        StartError::Host(_) => kind(format!("{node} cannot start: {error}")),
+    }
 }
 
 /// Waits until the disk of `data`, of which a node said `why` it was full, may have room for a start.
 pub(crate) async fn room(data: &Path, why: &str) {
     tracing::error!(data = %data.display(), why, "disk is full: node starts again once there is room");
     loop {
-        tokio::time::sleep(FULL_PACE).await;
+        sleep(FULL_PACE).await;
         match SledDisk::room_in(data) {
             Ok(bytes) if bytes < START_BYTES => {}
             Ok(_) => return,
@@ -164,7 +211,8 @@ pub(crate) async fn until_stopped(
         return stopped.map_err(|error| Error::Failed(format!("{id} did not stop cleanly: {error}")));
     };
     tracing::error!(node = %id, reason = %failure, "node must stop");
-    match tokio::time::timeout(FAILED_STOP_DEADLINE, node.shutdown(FAILED_STOP_DEADLINE)).await {
+    let is_permanent = node.has_failed_permanently();
+    match timeout(FAILED_STOP_DEADLINE, node.shutdown(FAILED_STOP_DEADLINE)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::warn!(node = %id, %error, "failed node did not close cleanly"),
         Err(_) => tracing::warn!(node = %id, "failed node did not close in time"),
@@ -174,6 +222,7 @@ pub(crate) async fn until_stopped(
     Err(match failure {
         Failure::Full(_) => Error::Full(why),
         Failure::Outdated(_) => Error::Outdated(why),
+        Failure::Other(_) if is_permanent => Error::Permanent(why),
         Failure::Other(_) => Error::Failed(why),
     })
 }
@@ -181,10 +230,23 @@ pub(crate) async fn until_stopped(
 /// Logs once when the node becomes ready, and now and then what it waits for until then.
 async fn announce(node: &Running) -> Infallible {
     let id = node.node();
-    while let Err(missing) = node.ready(READY_NOTICE).await {
-        tracing::warn!(node = %id, %missing, "node is not ready yet");
+    let mut starting = std::pin::pin!(async {
+        // Not `Node::ready`: a replica that waits to be added keeps no endpoint closed.
+        while node.replica_readiness().is_err() {
+            sleep(READY_POLL_INTERVAL).await;
+        }
+        node.open_endpoints().await;
+    });
+    while timeout(READY_NOTICE, &mut starting).await.is_err() {
+        if let Err(missing) = node.readiness.check(node.replica_readiness()) {
+            tracing::warn!(node = %id, %missing, "node is not ready yet");
+        }
     }
     tracing::info!(node = %id, "node is ready");
+    let loading = node.services.loading();
+    if node.reaches(Level::SPACES).now_or_never().is_some() && !loading.is_empty() {
+        tracing::warn!(node = %id, "these services have not loaded their state yet: {}", loading.join(", "));
+    }
     let mut upgraded = node.reaches(Level::SPACES);
     if (&mut upgraded).now_or_never().is_none() {
         tracing::warn!(node = %id, "services wait for the end of the upgrade, see `flotilla upgrade`");

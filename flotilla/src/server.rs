@@ -14,7 +14,7 @@ use crate::signals::Signals;
 use crate::status::get;
 use crate::supervisor::Supervisor;
 use crate::terminal::say;
-use access::{Authenticator, Mode, NODE_PREFIX, Token};
+use access::{AuditedSpaces, Authenticator, Mode, NODE_PREFIX, Token};
 use kvserver::service::MapJson;
 use kvserver::{NodeConfig, Parts, fresh_token};
 use proto::NodeId;
@@ -52,7 +52,8 @@ const TAKEN_ADDRESS_ADVICE: &str = "stop what listens there, or choose another a
 The first SIGINT or SIGTERM hands leadership over, finishes requests and exits with 0; a second one exits at once. SIGHUP
 has the configuration file read again: what it says of the log and of TLS holds at once, and what needs a restart is
 named there.
-Exit codes: 0 stopped as told, 1 could not start or had to stop, 2 wrong command line or configuration.")]
+Exit codes: 0 stopped as told, 1 failed and may be restarted, 2 wrong command line or configuration, 3 a restart cannot
+help: the node was removed, its cluster refuses it, or its data directory is foreign, damaged or not writable.")]
 pub(crate) struct ServerArgs {
     /// The configuration file (TOML); - for standard input.
     #[arg(long, value_name = "FILE")]
@@ -149,7 +150,7 @@ async fn serve_once(
     supervisor: Supervisor,
 ) -> Result<ExitCode, Error> {
     let mut signals = Signals::catch_but_hangup()?;
-    let tls = reload.tls();
+    let (tls, audited_spaces) = (reload.tls(), reload.audited_spaces());
     tokio::spawn(reload.on_hangup()?);
     if is_of_dev(&config.data) {
         let path = config.data.display();
@@ -162,11 +163,11 @@ async fn serve_once(
     let addresses = nodes.into_iter().chain(config.services.addresses().map(|(_, address)| address));
     let addresses: Vec<_> = addresses.map(|address| (id, address)).collect();
     running::check_addresses(&addresses, TAKEN_ADDRESS_ADVICE)?;
-    ownership::check(id, &config.data)?;
+    ownership::check(id, &config.data).map_err(|error| Error::Permanent(error.to_string()))?;
     let mut node_config: NodeConfig = (&config).into();
     descriptors::share(files, &mut node_config);
     let settings = config.services.0.clone();
-    let access = access_of(&config, id);
+    let access = access_of(&config, id, audited_spaces);
     let first_token = first_token(&config)?;
     let secured = |audience| Arc::new(Secured { tcp: TcpNetwork::default(), tls: tls.clone(), audience });
     let (network, clients) = (secured(Audience::Nodes), secured(Audience::Clients));
@@ -184,6 +185,9 @@ async fn serve_once(
             return Ok(ExitCode::SUCCESS);
         }
     };
+    if config.auto_spread {
+        node.enable_auto_spread();
+    }
     let http = node.http_address();
     tracing::info!(node = %node.node(), cluster = config.cluster, %http, peer = config.peer_listen, "node is up");
     supervisor.started(&http.to_string());
@@ -203,12 +207,14 @@ async fn serve_once(
 }
 
 /// Who may ask a node.
-fn access_of(config: &Config, id: NodeId) -> Access {
+fn access_of(config: &Config, id: NodeId, audited_spaces: Arc<AuditedSpaces>) -> Access {
     let mode = config.access.tokens;
     let own = (mode != Mode::Off).then(|| fresh_token(&format!("{NODE_PREFIX}{}", id.0)));
     Access {
         authenticator: Arc::new(
-            Authenticator::new(mode, own).with_services(config.services.0.keys().cloned()),
+            Authenticator::new(mode, own)
+                .with_services(config.services.0.keys().cloned())
+                .with_audited_spaces(audited_spaces),
         ),
         public: config.access.public.0.clone().into(),
     }
@@ -238,7 +244,11 @@ fn first_token(config: &Config) -> Result<Option<Token>, Error> {
 /// Adds to the error of a node that could not join the right address, where its seeds are clients' addresses
 /// that it took for nodes': the node there knows it.
 async fn direct(error: Error, seeds: &[String]) -> Error {
-    let Error::Failed(why) = error else { return error };
+    let (kind, why): (fn(String) -> Error, _) = match error {
+        Error::Failed(why) => (Error::Failed, why),
+        Error::Permanent(why) => (Error::Permanent, why),
+        error => return error,
+    };
     let asking = async {
         let http = credentials::own().http().build().ok()?;
         for seed in seeds {
@@ -250,10 +260,8 @@ async fn direct(error: Error, seeds: &[String]) -> Error {
         None
     };
     match timeout(DIRECTIONS_TIME, asking).await {
-        Ok(Some(peer)) => {
-            Error::Failed(format!("{why}; other nodes are served at another address: --join {peer}"))
-        }
-        Ok(None) | Err(_) => Error::Failed(why),
+        Ok(Some(peer)) => kind(format!("{why}; other nodes are served at another address: --join {peer}")),
+        Ok(None) | Err(_) => kind(why),
     }
 }
 

@@ -1,11 +1,11 @@
 //! One configuration out of three layers: the file, over it the environment, over that the flags. This owns the
 //! order and the errors, which say where the wrong word stands; it reads the file and nothing else.
 
+use super::precedence::{self, Layer};
 use super::schema::{self, Field, fields};
 use super::{Config, Members, standard};
 use crate::error::Error;
 use crate::likeness::nearest;
-use proto::NodeId;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
@@ -29,7 +29,7 @@ pub(crate) struct Layers<'a> {
     pub(crate) flags: &'a [String],
 }
 
-/// The valid configuration, and warnings about variables that look like settings and are none.
+/// The valid configuration, and warnings about settings that conflict and variables that look like settings and are none.
 pub(crate) fn load(file: Option<&Path>, layers: &Layers<'_>) -> Result<(Config, Vec<String>), Error> {
     let text = match file {
         None => String::new(),
@@ -42,11 +42,13 @@ pub(crate) fn load(file: Option<&Path>, layers: &Layers<'_>) -> Result<(Config, 
         }
     };
     let fields = fields();
-    let warnings = environment(&mut table, &fields, &layers.environment)?;
+    let in_file = table.clone();
+    let mut warnings = environment(&mut table, &fields, &layers.environment)?;
     flags(&mut table, &fields, layers.flags)?;
-    let config: Config = table.try_into().map_err(|error: toml::de::Error| {
+    let mut config: Config = table.try_into().map_err(|error: toml::de::Error| {
         Error::Usage(format!("the configuration makes no sense: {}", error.message()))
     })?;
+    warnings.extend(precedence::resolve(&mut config, &|path| layer_of(path, &in_file, &fields, layers)));
     config.validate().map_err(|error| {
         let message = error.to_string();
         let source = source_of(&message, &fields, layers, &text);
@@ -59,6 +61,22 @@ pub(crate) fn load(file: Option<&Path>, layers: &Layers<'_>) -> Result<(Config, 
         Error::Usage(format!("{place}{message}"))
     })?;
     Ok((config, warnings))
+}
+
+/// The last layer that sets the field at `path`.
+fn layer_of(path: &str, file: &Table, fields: &[Field], layers: &Layers<'_>) -> Layer {
+    let variable = fields.iter().find(|field| field.path == path).map(Field::variable);
+    let mut names = path.split('.');
+    let section = names.next().and_then(|name| file.get(name));
+    if layers.flags.iter().any(|flag| flag.split_once('=').is_some_and(|(name, _)| name.trim() == path)) {
+        Layer::Flag
+    } else if layers.environment.iter().any(|(name, _)| Some(name) == variable.as_ref()) {
+        Layer::Environment
+    } else if section.and_then(|section| names.try_fold(section, |at, name| at.get(name))).is_some() {
+        Layer::File
+    } else {
+        Layer::Default
+    }
 }
 
 /// Where a setting was said.
@@ -214,8 +232,6 @@ fn environment(table: &mut Table, fields: &[Field], all: &[(String, String)]) ->
             None => warnings.push(stray_variable(name, fields)),
         }
     }
-    let says = |variable| all.iter().any(|(name, text)| name == variable && !text.is_empty());
-    replace_founding(table, says("FLOTILLA_JOIN"), says("FLOTILLA_MEMBERS"))?;
     Ok(warnings)
 }
 
@@ -239,36 +255,6 @@ fn flags(table: &mut Table, fields: &[Field], settings: &[String]) -> Result<(),
         let field = field.ok_or_else(|| refuse(unknown(path.trim(), fields)))?;
         let value = field.parse(text).map_err(refuse)?;
         set(table, field, value).map_err(refuse)?;
-    }
-    let says = |path| {
-        let mut said = settings.iter().filter_map(|setting| setting.split_once('='));
-        said.any(|(name, text)| name.trim() == path && !text.is_empty())
-    };
-    replace_founding(table, says("join"), says("members"))
-}
-
-/// A node is among the first or joins them later: where a layer says one of the two, the other of an earlier layer holds
-/// no more, so that `--join` does for a file that was written for the first nodes. Where `members` told others to reach
-/// this node, they do.
-fn replace_founding(table: &mut Table, joins: bool, founds: bool) -> Result<(), Error> {
-    if founds && !joins {
-        table.remove("join");
-    }
-    if !joins || founds {
-        return Ok(());
-    }
-    let Some(members) = table.remove("members") else { return Ok(()) };
-    let known = ["node"].into_iter().filter_map(|name| Some((name.to_owned(), table.get(name)?.clone())));
-    let known = Table::from_iter(known.chain([("members".to_owned(), members)]));
-    let known: Config = known.try_into().map_err(|error: toml::de::Error| {
-        Error::Usage(format!("the configuration makes no sense: {}", error.message()))
-    })?;
-    if let Some(own) = known.members.0.get(&NodeId(known.node)) {
-        for (name, address) in [("peer_advertise", &own.peer), ("http_advertise", &own.http)] {
-            if table.get(name).and_then(Value::as_str).unwrap_or_default().is_empty() {
-                table.insert(name.to_owned(), Value::String(address.clone()));
-            }
-        }
     }
     Ok(())
 }

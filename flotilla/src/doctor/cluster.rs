@@ -1,7 +1,7 @@
 //! A cluster that runs, judged by what its nodes say of themselves. Asks nobody: what was heard comes in, findings go out.
 
-use super::certificates;
 use super::finding::Finding;
+use super::{balance, certificates};
 use crate::cause::Remedy;
 use crate::figures::Figures;
 use crate::status::{Report, Summary};
@@ -41,9 +41,11 @@ pub(crate) fn examine(
     answers: &BTreeMap<u64, Answers>,
 ) -> Vec<Finding> {
     let mut findings = reach(&reports, map);
+    let node_count = reports.len();
     let statuses: Vec<NodeStatus> = reports.iter().filter_map(|report| report.status.clone()).collect();
     findings.extend(serving(&Summary::of(reports, groups)));
-    findings.push(clocks(answers));
+    findings.extend(balance::examine(answers.iter().map(|(node, answers)| (*node, &answers.figures)), map));
+    findings.push(clocks(answers, node_count));
     findings.extend(statuses.iter().map(room));
     findings.extend(answers.iter().filter_map(|(node, answers)| syncs(*node, &answers.figures)));
     findings.extend(answers.iter().filter_map(|(node, answers)| files(*node, &answers.figures)));
@@ -113,19 +115,38 @@ fn serving(summary: &Summary) -> Vec<Finding> {
     vec![Finding::ok("groups", "all are served, and no replica is behind")]
 }
 
-/// Names the nodes that find their own clocks wrong; failing that, compares the clocks from here.
-fn clocks(answers: &BTreeMap<u64, Answers>) -> Finding {
+/// How far each clock is ahead of those of a majority of `node_count` nodes, in milliseconds, for the clocks that are not among them.
+/// `None` if no majority agrees. This machine's clock is only the common reference, and cancels out.
+fn outliers(clocks: &[(u64, Ahead)], node_count: usize) -> Option<Vec<(u64, i64)>> {
+    let agrees = |one: &Ahead, other: &Ahead| {
+        (one.ms - other.ms).abs() - one.within_ms - other.within_ms <= CLOCK_SKEW_MS_MAX.cast_signed()
+    };
+    let mut sorted: Vec<Ahead> = clocks.iter().map(|(_, clock)| *clock).collect();
+    sorted.sort_by_key(|clock| clock.ms);
+    let majorities = sorted.windows(node_count / 2 + 1);
+    let closest = majorities.min_by_key(|clocks| clocks[clocks.len() - 1].ms - clocks[0].ms)?;
+    let median = closest[closest.len() / 2];
+    let outliers = clocks.iter().filter(|(_, clock)| !agrees(clock, &median));
+    agrees(&closest[0], &closest[closest.len() - 1])
+        .then(|| outliers.map(|(node, clock)| (*node, clock.ms - median.ms)).collect())
+}
+
+/// Names the nodes whose clocks differ from the majority's. Where no majority answers here and agrees, it goes by what the nodes have
+/// measured themselves, and failing that says which clocks are furthest apart.
+fn clocks(answers: &BTreeMap<u64, Answers>, node_count: usize) -> Finding {
     let advice = "have chrony or systemd-timesyncd set the clocks; data is safe, and so are schedules while most clocks are right";
-    let skewed = answers.iter().filter_map(|(node, answers)| {
-        let skew_ms = answers.figures.sum("flotilla_clock_skew_seconds")? * 1e3;
-        Some(format!("n{node}'s clock is {}", ClockSkew::describe(skew_ms as i64)?))
+    let clocks = answers.iter().filter_map(|(node, answers)| Some((*node, answers.clock?)));
+    let clocks: Vec<(u64, Ahead)> = clocks.collect();
+    let skews = outliers(&clocks, node_count).unwrap_or_else(|| {
+        let own_skew_ms =
+            |answers: &Answers| Some((answers.figures.sum("flotilla_clock_skew_seconds")? * 1e3) as i64);
+        answers.iter().filter_map(|(node, answers)| Some((*node, own_skew_ms(answers)?))).collect()
     });
-    let skewed: Vec<String> = skewed.collect();
+    let describe = |(node, skew_ms)| Some(format!("n{node}'s clock is {}", ClockSkew::describe(skew_ms)?));
+    let skewed: Vec<String> = skews.into_iter().filter_map(describe).collect();
     if !skewed.is_empty() {
         return Finding::warning("clocks", skewed.join("; "), advice);
     }
-    let clocks = answers.iter().filter_map(|(node, answers)| Some((*node, answers.clock?)));
-    let clocks: Vec<(u64, Ahead)> = clocks.collect();
     let slowest = clocks.iter().min_by_key(|(_, clock)| clock.ms);
     let fastest = clocks.iter().max_by_key(|(_, clock)| clock.ms);
     let Some(((slow, behind), (fast, ahead))) = slowest.zip(fastest) else {
@@ -133,7 +154,8 @@ fn clocks(answers: &BTreeMap<u64, Answers>) -> Finding {
     };
     let (apart, within) = (ahead.ms - behind.ms, ahead.within_ms + behind.within_ms);
     if apart - within > CLOCK_SKEW_MS_MAX.cast_signed() {
-        let saw = format!("n{fast} is {apart} ms ahead of n{slow}");
+        let saw =
+            format!("n{fast} is {apart} ms ahead of n{slow}, and no majority shows which of them is wrong");
         return Finding::warning("clocks", saw, advice);
     }
     Finding::ok("clocks", format!("{} nodes within {} ms of each other", clocks.len(), apart + within))
@@ -254,11 +276,25 @@ mod tests {
     fn clocks_are_compared() {
         let level = |ahead: [i64; 2]| {
             let answers = [1, 2].into_iter().zip(ahead.map(|ms| answers(ms, ""))).collect();
-            clocks(&answers).level
+            clocks(&answers, 2).level
         };
         assert_eq!(level([90_000, 90_900]), Level::Ok);
         assert_eq!(level([0, 1_005]), Level::Ok);
         assert_eq!(level([-700, 700]), Level::Warning);
+    }
+
+    /// The nodes whose clocks differ from the majority's are named and no others, however wrong this machine's clock is.
+    #[test]
+    fn the_minority_clock_is_named() {
+        let saw = |ahead: &[i64]| {
+            let answers = (1..).zip(ahead.iter().map(|ms| answers(*ms, ""))).collect();
+            clocks(&answers, ahead.len()).saw
+        };
+        assert_eq!(saw(&[0, 0, 60_000]), "n3's clock is 60.0 s ahead of most nodes'");
+        assert_eq!(saw(&[60_000, 0, 60_000]), "n2's clock is 60.0 s behind most nodes'");
+        let both = "n1's clock is 5.0 s behind most nodes'; n5's clock is 9.0 s ahead of most nodes'";
+        assert_eq!(saw(&[-5_000, 0, 0, 0, 9_000]), both);
+        assert!(saw(&[-5_000, 0, 9_000]).contains("no majority"));
     }
 
     /// A node without room, one with little, a slow disk and scarce files are each found, with what to do.

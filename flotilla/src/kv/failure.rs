@@ -58,7 +58,10 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         match error {
             Error::Usage(message) => Self::Usage(message),
-            Error::Failed(message) | Error::Full(message) | Error::Outdated(message) => Self::Failed(message),
+            Error::Failed(message)
+            | Error::Permanent(message)
+            | Error::Full(message)
+            | Error::Outdated(message) => Self::Failed(message),
         }
     }
 }

@@ -36,6 +36,8 @@ pub(super) struct Scene {
     /// Of all nodes together.
     requests: Load,
     nodes: Vec<Node>,
+    /// The members that `nodes` lacks.
+    down: Vec<DownNode>,
     /// The busiest first.
     shards: Vec<Shard>,
     #[serde(skip)]
@@ -65,6 +67,27 @@ struct Node {
     processors: f64,
     memory_bytes: u64,
     connections: f64,
+}
+
+/// A node without figures.
+#[derive(Debug, Serialize)]
+struct DownNode {
+    /// None for a seed whose id is not known.
+    id: Option<u64>,
+    address: String,
+    error: String,
+}
+
+impl DownNode {
+    fn of(report: &Report) -> Self {
+        let error = report.error.as_ref().map_or("it does not answer /metrics", |error| &error.why);
+        Self { id: report.id, address: report.address.clone(), error: error.to_owned() }
+    }
+
+    fn row(&self) -> Vec<String> {
+        let name = self.id.map_or("?".into(), |id| format!("n{id}"));
+        vec![name, self.address.clone(), format!("down or unreachable: {}", self.error)]
+    }
 }
 
 /// What was done on a shard, a second.
@@ -119,11 +142,14 @@ impl Scene {
             all.add_all(&requests);
             Node::between(report, Load::of(&requests, seconds), (earlier, figures), seconds)
         });
-        let nodes = nodes.collect();
+        let nodes: Vec<Node> = nodes.collect();
+        let down = after.reports.iter().filter(|report| nodes.iter().all(|node| Some(node.id) != report.id));
+        let down = down.map(DownNode::of).collect();
         Self {
             cluster: after.cluster.cluster.clone(),
             requests: Load::of(&all, seconds),
             nodes,
+            down,
             shards: hottest(before, after, seconds),
             groups: Summary::of(after.reports.clone(), &after.cluster.groups).groups_table(),
         }
@@ -153,7 +179,11 @@ impl Scene {
             "CONNECTIONS",
             "LEADS",
         ];
-        let nodes = [heads.map(str::to_owned).to_vec()].into_iter().chain(self.nodes.iter().map(Node::row));
+        let down = self.down.iter().map(|node| (node.id.unwrap_or(u64::MAX), node.row()));
+        let mut rows: Vec<_> = self.nodes.iter().map(|node| (node.id, node.row())).chain(down).collect();
+        rows.sort_by_key(|(id, _)| *id);
+        let nodes =
+            [heads.map(str::to_owned).to_vec()].into_iter().chain(rows.into_iter().map(|(_, row)| row));
         text += &columns(&nodes.collect::<Vec<_>>());
         text += &format!("\n{}", self.groups);
         if !self.shards.is_empty() {
@@ -273,6 +303,20 @@ mod tests {
             ..ClusterView::default()
         };
         Moment { at, cluster, reports: vec![report], figures: [(1, Figures::parse(page))].into() }
+    }
+
+    /// A node that does not answer has its row, with the reason.
+    #[test]
+    fn a_node_that_is_down_is_shown() {
+        let mut moment = moment(Instant::now(), "");
+        let error = Some("connection refused".to_owned().into());
+        moment.reports.push(Report { id: Some(2), address: "h:2".into(), status: None, error });
+        let scene = Scene::between(&moment, &moment);
+        let text = scene.to_text();
+        assert!(text.contains("\nn2    h:2      down or unreachable: connection refused\n"), "{text}");
+        assert!(
+            scene.to_json().contains(r#""down":[{"id":2,"address":"h:2","error":"connection refused"}]"#)
+        );
     }
 
     /// What a node counted between two looks is told by the second; looking at the cluster is no load.

@@ -117,13 +117,13 @@ async fn somebody_elses_data() {
     let other_node = [&listen[..], &["--node", "2"]].concat();
     assert_refused(
         &server(&other_node).await,
-        1,
+        3,
         &[r#"data directory belongs to n1 of cluster "flotilla", not to n2 of cluster "flotilla""#],
     );
     let other_cluster = [&listen[..], &["--set", "cluster=elsewhere"]].concat();
     assert_refused(
         &server(&other_cluster).await,
-        1,
+        3,
         &[r#"data directory belongs to n1 of cluster "flotilla", not to n1 of cluster "elsewhere""#],
     );
     cluster.start_all().await;

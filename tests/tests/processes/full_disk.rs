@@ -202,7 +202,7 @@ async fn a_node_fills_its_disk() {
         known.check(&cluster).await;
         let address = cluster.nodes()[0].http().to_owned();
         let put = run(["kv", "--nodes", &address, "put", "more", "than there is room for"]).await;
-        assert!(put.code() == Some(1) && put.stderr.contains("disk is full"), "{put:?}");
+        assert!(put.code() == Some(1) && put.stderr.contains("disk is full at /"), "{put:?}");
         let status = cluster.nodes()[0].get_json("/v1/status").await.expect("a status");
         assert!(
             status["refuses_data"][0].as_str().is_some_and(|why| why.contains("disk is full")),

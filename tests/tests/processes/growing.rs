@@ -14,7 +14,7 @@ fn second(directory: &Path, ports: Ports, more: &[&str]) -> Vec<String> {
 /// What a server says that cannot start so.
 async fn refused(args: Vec<String>) -> String {
     let ended = run(std::iter::once("server".to_owned()).chain(args)).await;
-    assert_eq!(ended.code(), Some(1), "{}", ended.stderr);
+    assert_eq!(ended.code(), Some(3), "{}", ended.stderr);
     ended.stderr.lines().last().unwrap_or_default().to_owned()
 }
 

@@ -66,3 +66,4 @@ mod topics;
 mod traces;
 mod upgrade;
 mod web;
+mod write_audit;

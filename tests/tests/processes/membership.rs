@@ -165,7 +165,7 @@ async fn a_node_joins_and_leaves() {
     drain_and_remove(&cluster.nodes()[0], 4).await;
     settled(&cluster.nodes()[0], &[4]).await;
     let ended = cluster.node(4).ended().await;
-    assert_eq!(ended.code(), Some(1));
+    assert_eq!(ended.code(), Some(3), "the systemd unit must not restart it");
     let log = cluster.node(4).log();
     assert!(log.contains("n4 was removed from the cluster"), "{}", cluster.node(4).log_end());
     writer.goes_on(50).await;
@@ -318,7 +318,8 @@ async fn bad_joins() {
         (told(&seed, "3", "flotilla"), "n3 is in use: the cluster hears of it at".to_owned()),
     ] {
         let refused = run(args).await;
-        assert_eq!(refused.code(), Some(1), "{}", refused.stderr);
+        let code = if reason.starts_with("no seed") { 1 } else { 3 };
+        assert_eq!(refused.code(), Some(code), "{}", refused.stderr);
         assert!(refused.stderr.contains(&reason), "should say \"{reason}\": {}", refused.stderr);
     }
     let both = run(["server", "--join", &seed, "--members", "1=a:1/a:2"]).await;

@@ -1,0 +1,118 @@
+//! What `/readyz` waits for beyond the node's replicas: the cluster's tokens, and the endpoints of the services.
+//!
+//! These conditions hold back the first 200 after a start, and no later one. Each wait ends by itself or names its cause: services
+//! that an unfinished upgrade holds back and doors that the access settings keep shut are not waited for.
+
+use access::{Authenticator, Mode};
+use service_host::{PartStatus, Services};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a cluster that requires tokens and has no admin may take to get its first token from another node. It may never have one.
+const FIRST_TOKEN_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// How long services may take to load their state. One that cannot, as with a site whose files are lost, must not keep all nodes out
+/// of service.
+const LOADING_WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// The answer of `/readyz`, shared between the node's front end and the task that starts its services.
+pub(crate) struct Readiness {
+    /// What is missing beside the replicas; `None` for good once nothing is.
+    missing: Mutex<Option<String>>,
+}
+
+impl Readiness {
+    pub(crate) fn new() -> Self {
+        Self { missing: Mutex::new(Some("services have not started yet".to_owned())) }
+    }
+
+    /// Adds the conditions of this module to the readiness of the node's `replicas`.
+    pub(crate) fn check(&self, replicas: Result<(), String>) -> Result<(), String> {
+        replicas?;
+        lock(&self.missing).clone().map_or(Ok(()), Err)
+    }
+
+    /// Notes what is `missing` beside the replicas; returns whether nothing is, now or before.
+    pub(crate) fn update(&self, missing: Option<String>) -> bool {
+        let mut known = lock(&self.missing);
+        if known.is_some() {
+            *known = missing;
+        }
+        known.is_none()
+    }
+}
+
+/// The bounded waits of one start.
+#[derive(Default)]
+pub(crate) struct StartupWaits {
+    tokens_read_at: Option<Instant>,
+    doors_open_at: Option<Instant>,
+}
+
+impl StartupWaits {
+    /// Why a request with a valid token would fail.
+    pub(crate) fn missing_tokens(&mut self, authenticator: &Authenticator) -> Option<String> {
+        if authenticator.mode() == Mode::Off {
+            return None;
+        }
+        let has_admin = match authenticator.knows_admin() {
+            Ok(has_admin) => has_admin,
+            Err(unread) => return Some(unread.message),
+        };
+        let may_come = self.tokens_read_at.get_or_insert_with(Instant::now).elapsed() < FIRST_TOKEN_WAIT_MAX;
+        (authenticator.mode() == Mode::Required && !has_admin && may_come)
+            .then(|| "the cluster has no admin token yet".to_owned())
+    }
+
+    /// Why a request to an endpoint of `services`, which have been started, would fail.
+    pub(crate) fn missing_endpoints(&mut self, services: &Services) -> Option<String> {
+        let closed: Vec<String> = services.closed_doors().iter().map(describe_closed).collect();
+        if !closed.is_empty() {
+            return Some(closed.join(", "));
+        }
+        let may_load = self.doors_open_at.get_or_insert_with(Instant::now).elapsed() < LOADING_WAIT_MAX;
+        let loading = services.loading();
+        (may_load && !loading.is_empty())
+            .then(|| format!("services are loading their state: {}", loading.join(", ")))
+    }
+}
+
+fn describe_closed(door: &PartStatus) -> String {
+    let why = door.last_failure.as_deref().unwrap_or("it has not started yet");
+    format!("the {} endpoint of service {} does not listen: {why}", door.name, door.service)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Tokens and endpoints hold back the first 200 alone; replicas count at any time.
+    #[test]
+    fn only_the_start_is_held_back() {
+        let readiness = Readiness::new();
+        assert!(readiness.check(Ok(())).is_err());
+        assert!(!readiness.update(Some("no tokens".into())));
+        assert_eq!(readiness.check(Ok(())), Err("no tokens".into()));
+        assert!(readiness.update(None) && readiness.update(Some("no tokens".into())));
+        assert_eq!(readiness.check(Ok(())), Ok(()));
+        assert_eq!(readiness.check(Err("no leader".into())), Err("no leader".into()));
+    }
+
+    /// A node waits for the tokens as long as it takes, and for a first admin token only for a while.
+    #[tokio::test(start_paused = true)]
+    async fn a_cluster_without_an_admin_becomes_ready() {
+        let (mut waits, authenticator) = (StartupWaits::default(), Authenticator::new(Mode::Required, None));
+        assert_eq!(waits.missing_tokens(&Authenticator::default()), None);
+        tokio::time::advance(FIRST_TOKEN_WAIT_MAX).await;
+        assert!(waits.missing_tokens(&authenticator).is_some_and(|why| why.contains("has not read")));
+        authenticator.learn([], 0);
+        assert!(waits.missing_tokens(&authenticator).is_some_and(|why| why.contains("no admin token")));
+        tokio::time::advance(FIRST_TOKEN_WAIT_MAX).await;
+        assert_eq!(waits.missing_tokens(&authenticator), None);
+    }
+}
