@@ -1,6 +1,7 @@
 //! Knows all tokens of the cluster by heart, and from a token who asks.
 
 use crate::NODE_PREFIX;
+use crate::audited_spaces::AuditedSpaces;
 use crate::caller::{CLUSTER, Caller, Holder};
 use crate::clock::TokenClock;
 use crate::grant::{Grant, Role};
@@ -57,6 +58,7 @@ pub struct Authenticator {
     clock_corrected: Notify,
     deeds: mpsc::Sender<Deed>,
     written: Mutex<Option<mpsc::Receiver<Deed>>>,
+    audited_spaces: Arc<AuditedSpaces>,
 }
 
 /// The secrets of all tokens, and the time at which they were last judged.
@@ -108,6 +110,7 @@ impl Authenticator {
             clock_corrected: Notify::new(),
             deeds,
             written: Mutex::new(Some(written)),
+            audited_spaces: Arc::default(),
         }
     }
 
@@ -115,6 +118,17 @@ impl Authenticator {
     #[must_use]
     pub fn with_services(self, services: impl IntoIterator<Item = String>) -> Self {
         Self { services: Some(services.into_iter().collect()), ..self }
+    }
+
+    /// The same on a node that records who writes to these spaces.
+    #[must_use]
+    pub fn with_audited_spaces(self, audited_spaces: Arc<AuditedSpaces>) -> Self {
+        Self { audited_spaces, ..self }
+    }
+
+    /// The spaces whose writes this node records; `None` where there are none.
+    pub fn audited_spaces(&self) -> Option<Arc<[String]>> {
+        self.audited_spaces.get()
     }
 
     /// Refuses a grant for a service that there is not: its token would open nothing.

@@ -1,6 +1,7 @@
 //! Who asks, and whether they may.
 
-use crate::grant::Grant;
+use crate::grant::{Grant, Role};
+use crate::refusal::{display_key, limits};
 use crate::token::Digest;
 use crate::token_role::TokenRole;
 use crate::{NODE_PREFIX, SPACE, is_protected_space};
@@ -124,40 +125,60 @@ impl Holder {
 
     fn may(&self, needs: Right, what: What<'_>) -> Result<(), Error> {
         let Self { token, grant, .. } = self;
-        let needs = self.required_right(needs, what);
-        if needs > Right::from(grant.role) {
-            let needs = match needs {
-                Right::Read => "read",
-                Right::Write => "write",
-                Right::Admin => "admin",
-            };
-            let why = format!(
-                "this needs a token whose role is {needs}, and that of {token} is {}",
-                grant.token_role()
-            );
-            return Err(Error::new(Code::Forbidden, why));
-        }
-        let (is_covered, what) = match what {
-            What::Anything => return Ok(()),
-            What::Key(space, key) => (grant.covers(space, key), format!("this key of the space {space}")),
-            What::Keys(space, prefix) => {
-                (grant.covers(space, prefix), format!("these keys of the space {space}"))
-            }
-            What::KeyAnywhere(key) => (grant.covers_anywhere(key), "this key in any space".to_owned()),
-            What::SomeKeys(space) => (grant.touches(space), format!("the space {space}")),
-            What::AllKeys => (grant.covers_all_keys(), "all keys, which this can reach".to_owned()),
-            What::Service(name) => (grant.covers_service(name), format!("the service {name}")),
-            What::Cluster => (grant.covers_service(CLUSTER), "the cluster itself".to_owned()),
+        let required = self.required_right(needs, what);
+        let reason = if required > Right::from(grant.role) {
+            let role = if required == Right::Admin { Role::Admin } else { Role::Write };
+            format!("that needs the role {role}, and it has the role {}", grant.token_role())
+        } else if !self.covers(what) {
+            limits(grant)
+        } else {
+            return Ok(());
         };
-        let why = || Error::new(Code::Forbidden, format!("the token {token} is not for {what}"));
-        if is_covered { Ok(()) } else { Err(why()) }
+        Err(Error::new(
+            Code::Forbidden,
+            format!("the token {token} may not {}: {reason}", action(needs, what)),
+        ))
+    }
+
+    fn covers(&self, what: What<'_>) -> bool {
+        match what {
+            What::Anything => true,
+            What::Key(space, key) | What::Keys(space, key) => self.grant.covers(space, key),
+            What::KeyAnywhere(key) => self.grant.covers_anywhere(key),
+            What::SomeKeys(space) => self.grant.touches(space),
+            What::AllKeys => self.grant.covers_all_keys(),
+            What::Service(name) => self.grant.covers_service(name),
+            What::Cluster => self.grant.covers_service(CLUSTER),
+        }
+    }
+}
+
+/// What a refused caller tried. A key is named with its space in front, as `--keys` takes it.
+fn action(needs: Right, what: What<'_>) -> String {
+    let (verb, on_service) = match needs {
+        Right::Read => ("read", "read from"),
+        Right::Write => ("write", "write to"),
+        Right::Admin => ("administer", "administer"),
+    };
+    match what {
+        What::Anything => verb.to_owned(),
+        What::Key(space, key) => format!("{verb} the key {space}/{}", display_key(key)),
+        What::Keys(space, []) => format!("{verb} all keys of the space {space}"),
+        What::Keys(space, prefix) => {
+            format!("{verb} the keys that begin with {space}/{}", display_key(prefix))
+        }
+        What::KeyAnywhere(key) => format!("{verb} the key {} in any space", display_key(key)),
+        What::SomeKeys(space) => format!("{verb} keys of the space {space}"),
+        What::AllKeys => format!("{verb} all keys (--keys '*'), which this request can reach"),
+        What::Service(name) => format!("{on_service} the service {name}"),
+        What::Cluster if needs == Right::Read => "read the cluster's status (--service cluster)".to_owned(),
+        What::Cluster => "administer the cluster".to_owned(),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::grant::Role;
     use crate::token::{SECRET_BYTES, Token};
 
     fn holder(role: Role, keys: &[&str], services: &[&str]) -> Caller {
@@ -217,6 +238,24 @@ mod tests {
         let monitoring = holder(Role::Read, &[], &["cluster"]);
         assert_eq!(refused(&monitoring, Right::Read, What::Cluster), None);
         assert_eq!(refused(&monitoring, Right::Read, What::SomeKeys("default")), Some(Code::Forbidden));
+    }
+
+    /// A refusal names the token, the key and the missing right.
+    #[test]
+    fn refusals_name_the_key_and_the_right() {
+        let message = |caller: Caller, what| caller.may(Right::Write, what).unwrap_err().message;
+        assert_eq!(
+            message(holder(Role::Write, &["default/stock/"], &["chat"]), What::Key("default", b"locks/a")),
+            "the token t may not write the key default/locks/a: it is limited to --keys default/stock/ --service chat"
+        );
+        assert_eq!(
+            message(holder(Role::Read, &[], &[]), What::Keys("app", b"jobs/")),
+            "the token t may not write the keys that begin with app/jobs/: that needs the role write, and it has the role read"
+        );
+        assert_eq!(
+            message(holder(Role::Write, &[], &[]), What::Key("balancer", b"k")),
+            "the token t may not write the key balancer/k: that needs the role admin, and it has the role write"
+        );
     }
 
     /// Only admins and nodes write to the spaces that configure the cluster; readers still read them.

@@ -16,6 +16,7 @@
 //! # What this is not
 //! Where records are kept and how nodes hear of them is `kvserver`'s matter; how a protocol says a token, each door's.
 
+mod audited_spaces;
 mod authenticator;
 mod caller;
 mod clock;
@@ -24,10 +25,12 @@ mod presented;
 mod quota;
 mod record;
 mod redaction;
+mod refusal;
 mod token;
 mod token_role;
 mod witness;
 
+pub use audited_spaces::AuditedSpaces;
 pub use authenticator::{Authenticator, Deed, Mode};
 pub use caller::{Caller, Holder, What};
 pub use grant::{Grant, Keys, Role};
@@ -35,6 +38,7 @@ pub use presented::{COOKIE, token_in};
 pub use quota::{StreamOwner, StreamPermit, StreamQuota};
 pub use record::{Record, Secret, is_last_admin};
 pub use redaction::{redact_audit_entry, redact_secrets};
+pub use refusal::display_key;
 pub use token::{Digest, SECRET_BYTES, Token, is_token_name};
 pub use token_role::TokenRole;
 pub use witness::{UNANSWERED, Witness};

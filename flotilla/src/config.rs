@@ -81,7 +81,7 @@ pub(crate) struct Config {
     /// How much this node can carry, beside the others.
     pub(crate) weight: u32,
     /// Whether this node adds a group if it joins a cluster that has no replica to give it.
-    pub(crate) auto_spread: bool,
+    pub(crate) spread_groups: bool,
     /// How many data groups the cluster is born with; a data directory refuses another number later.
     pub(crate) groups: u32,
     /// How many shards keys are spread over; fixed when the cluster is born.
@@ -127,7 +127,7 @@ impl Default for Config {
             memory_bytes_max: 0,
             zone: String::new(),
             weight: 1,
-            auto_spread: true,
+            spread_groups: true,
             groups: 1,
             shards: proto::SHARDS_DEFAULT,
             members: Members::default(),

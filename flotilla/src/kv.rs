@@ -13,6 +13,7 @@ mod removal;
 mod single;
 mod transaction;
 mod watch;
+mod who;
 
 use crate::arguments::{NO_ANSWER_ADVICE, NODES_DEFAULT, nodes_help, parse_nodes, parse_time};
 use crate::credentials;
@@ -136,6 +137,13 @@ enum Command {
     /// Print changes as they happen
     #[command(long_about = watch::ABOUT, after_help = EXIT_CODES)]
     Watch(watch::Args),
+    /// Show who changed a key last, and when
+    #[command(long_about = who::ABOUT, after_help = EXIT_CODES)]
+    Who {
+        /// The key
+        #[arg(value_parser = key_parser())]
+        key: OsString,
+    },
     /// Put every line of a file
     #[command(long_about = import::ABOUT, after_help = EXIT_CODES)]
     Import(import::ImportArgs),
@@ -191,6 +199,7 @@ async fn carry_out(args: KvArgs) -> Result<(), Failure> {
             single::scan(&client, output, range, limit, keys_only).await
         }
         Command::Watch(args) => watch::run(&client, output, args).await,
+        Command::Who { key } => who::run(&client, output, &space, &bytes(key)).await,
         Command::Import(args) => import::run(&client, output, args).await,
         Command::Export(args) => export::run(&client, output, args).await,
     }
@@ -211,13 +220,17 @@ pub(crate) fn config(nodes: Option<&str>, timeout: Duration) -> Result<client::C
 
 /// A client of the cluster of `nodes`, see [`config`].
 pub(crate) async fn connect(nodes: Option<&str>, timeout: Duration) -> Result<Client, Failure> {
-    let connected = Client::builder().config(config(nodes, timeout)?).connect().await;
-    connected.map_err(|error| match error {
-        client::Error::Unavailable { last, .. } => {
-            Failure::Failed(format!("no node answered: {last}; {NO_ANSWER_ADVICE}"))
+    let config = config(nodes, timeout)?;
+    let seeds = config.seeds.clone();
+    match Client::builder().config(config).connect().await {
+        Err(client::Error::Unavailable { last, .. }) => {
+            let unready = crate::ready::first_unready(seeds).await?;
+            Err(Failure::Failed(
+                unready.unwrap_or_else(|| format!("no node answered: {last}; {NO_ANSWER_ADVICE}")),
+            ))
         }
-        error => error.into(),
-    })
+        connected => Ok(connected?),
+    }
 }
 
 /// An argument's bytes as they were typed, UTF-8 or not.

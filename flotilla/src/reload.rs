@@ -186,7 +186,7 @@ impl Reload {
         match self.tls.reload(config.tls.mode, config.tls.settings()) {
             Ok(true) => {
                 let mode = format!("{:?}", config.tls.mode).to_lowercase();
-                tracing::info!(mode, "SIGHUP: tls has changed, for new connections")
+                tracing::info!(%mode, "SIGHUP: tls has changed, for new connections")
             }
             Ok(false) => {}
             Err(error) => {

@@ -6,6 +6,7 @@ use crate::descriptors;
 use crate::dev::is_of_dev;
 use crate::error::Error;
 use crate::ownership;
+use crate::peer_check::{Diagnosis, PeerCheck, Situation};
 use crate::reload::{Origin, Reload};
 use crate::running;
 use crate::secured::Secured;
@@ -171,6 +172,7 @@ async fn serve_once(
     let first_token = first_token(&config)?;
     let secured = |audience| Arc::new(Secured { tcp: TcpNetwork::default(), tls: tls.clone(), audience });
     let (network, clients) = (secured(Audience::Nodes), secured(Audience::Clients));
+    let peer_check = PeerCheck { config: node_config.clone(), network: network.clone() };
     let parts = Parts { first_token, network, clients, ..Parts::default() };
     let traces = config.traces.destination().map_err(|what| Error::Usage(format!("traces.{what}")))?;
     let proxy_allow = config.services.proxy_allow().map_err(Error::Usage)?;
@@ -178,6 +180,12 @@ async fn serve_once(
     let node = tokio::select! {
         node = running::start(node_config, parts, surroundings, TAKEN_ADDRESS_ADVICE) => match node {
             Ok(node) => node,
+            Err(Error::Failed(why)) if !config.join.0.is_empty() => {
+                let situation = Situation { is_running: false, uses_tls: config.tls.mode.connects_securely() };
+                let found = peer_check.diagnose(&peer_check.observe(None).await, situation);
+                let why = Diagnosis { absent: Vec::new(), ..found }.describe(&why);
+                return Err(direct(Error::Failed(why), &config.join.0).await);
+            }
             Err(error) => return Err(direct(error, &config.join.0).await),
         },
         signal = signals.recv() => {
@@ -185,8 +193,8 @@ async fn serve_once(
             return Ok(ExitCode::SUCCESS);
         }
     };
-    if config.auto_spread {
-        node.enable_auto_spread();
+    if config.spread_groups {
+        node.enable_group_spreading();
     }
     let http = node.http_address();
     tracing::info!(node = %node.node(), cluster = config.cluster, %http, peer = config.peer_listen, "node is up");

@@ -17,6 +17,8 @@ mod groups;
 mod headers;
 mod health;
 mod keys;
+mod last_change;
+mod leadership;
 mod leases;
 mod listing;
 mod map;
@@ -46,10 +48,12 @@ pub(crate) const ROUTES: Routes = &[
     leases::ROUTES,
     sequences::ROUTES,
     watch::ROUTES,
+    last_change::ROUTES,
     spaces::ROUTES,
     cluster::ROUTES,
     map::ROUTES,
     groups::ROUTES,
+    leadership::ROUTES,
     shards::ROUTES,
     moves::ROUTES,
     nodes::ROUTES,

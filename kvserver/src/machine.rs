@@ -19,6 +19,8 @@
 //! keys of 16 bytes with values of 256, in order 145, at random 124): its slot in a B-tree that is half to
 //! three quarters full (56 bytes: two lengths, two pointers, version, two revisions) and two allocations.
 
+mod audit;
+mod author;
 mod backup;
 mod bookkeeping;
 pub mod bounds;
@@ -38,6 +40,7 @@ mod locks;
 mod mutated;
 mod outcome;
 mod piece;
+mod ranges;
 mod records;
 mod scan;
 mod session;
@@ -49,6 +52,7 @@ mod tests;
 mod transactions;
 mod usage;
 
+pub(crate) use author::{Author, LastChange, encode_authored};
 pub use backup::{BackupRecord, KeyStay, backup_records};
 pub(crate) use contention::LockKey;
 pub use copy::EXPORT_BYTES_MAX;
@@ -58,7 +62,8 @@ pub(crate) use keys::holds;
 pub(crate) use leases::{attached_in, attached_to};
 pub use lifecycle::Garbage;
 pub(crate) use piece::check as check_piece;
-pub(crate) use records::{BULK_ID_BITS, BULK_PREPARE_MS};
+pub(crate) use ranges::KeyRange;
+pub(crate) use records::{BULK_ID_BITS, BULK_PREPARE_MS, last_change_key};
 pub use scan::ScanRange;
 pub use shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused, ShardCopyStep};
 pub use transactions::Errand;
@@ -336,13 +341,33 @@ impl KvMachine {
         answer
     }
 
+    /// As [`execute`](Self::execute), and records `author`, where there is one, for each key that changes.
+    fn execute_by(&mut self, author: Option<Author>, space: SpaceId, write: &Write<'_>) -> Answer<'static> {
+        let Some(author) = author else { return self.execute(space, write) };
+        let step = step_in(&write.operation);
+        let elsewhere = step.iter().flat_map(Step::parts_elsewhere).map(|(id, _)| *id);
+        let shards: Vec<ShardId> = elsewhere.chain([write.shard]).collect();
+        self.set_author(&shards, Some(&author));
+        let answer = self.execute(space, write);
+        self.set_author(&shards, None);
+        answer
+    }
+
+    fn set_author(&mut self, shards: &[ShardId], author: Option<&Author>) {
+        for id in shards {
+            if let Some(shard) = self.shards.get_mut(id) {
+                shard.author = author.cloned().map(Box::new);
+            }
+        }
+    }
+
     fn carry_out_command(&mut self, at: Moment, command: &[u8]) -> Applied {
-        let command = read(command).unwrap_or_else(|why| raftstore::unreadable(at, &why));
+        let (author, command) = read(command).unwrap_or_else(|why| raftstore::unreadable(at, &why));
         self.time_ms = self.time_ms.max(at.time_ms);
         self.expire_sessions();
         match command {
-            Command::Write(write) => Applied::Write(self.execute(SpaceId::DEFAULT, &write)),
-            Command::WriteIn { space, write } => Applied::Write(self.execute(space, &write)),
+            Command::Write(write) => Applied::Write(self.execute_by(author, SpaceId::DEFAULT, &write)),
+            Command::WriteIn { space, write } => Applied::Write(self.execute_by(author, space, &write)),
             Command::Own { shards, epoch } => Applied::Lifecycle(self.own(&shards, epoch)),
             Command::Move(command) => Applied::Lifecycle(self.step(at.index, &command)),
             Command::Spaces(known) => Applied::Lifecycle(self.learn_spaces(&known)),
@@ -394,6 +419,7 @@ fn carry_out(
     if let (Some((existed, exists)), Some(key)) = (outcome.presence(), operation.key()) {
         copies.mark(id, &Part::Key(space, Cow::Borrowed(key)), existed, exists);
         copies.mark(id, &Part::Tail, true, true);
+        audit::record_change(id, shard, (space, key), outcome, copies);
         if shard.derived.has_bonds() && !matches!(operation, Operation::Append { .. }) {
             leases::unbind(id, shard, (space, key), copies);
         }
@@ -402,8 +428,8 @@ fn carry_out(
 }
 
 /// A command, where this build can read it and what it may carry: a piece of a copy, or a step of a transaction.
-fn read(command: &[u8]) -> Result<Command<'_>, String> {
-    let command = proto::decode(command).map_err(|error| error.to_string())?;
+fn read(command: &[u8]) -> Result<(Option<Author>, Command<'_>), String> {
+    let (author, command) = author::decode_entry(command).map_err(|error| error.to_string())?;
     match &command {
         Command::Move(MoveCommand { step: MoveStep::ImportPiece { bytes, .. }, .. }) => {
             piece::check_version(bytes)?;
@@ -411,7 +437,7 @@ fn read(command: &[u8]) -> Result<Command<'_>, String> {
         Command::Write(write) | Command::WriteIn { write, .. } => drop(read_step(&write.operation)?),
         _ => {}
     }
-    Ok(command)
+    Ok((author, command))
 }
 
 /// The step of a transaction that an operation carries, where it carries one. A node must read it before it proposes the

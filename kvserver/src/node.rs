@@ -136,7 +136,7 @@ pub struct Node {
     server: http::Server,
     moves: Arc<Progress>,
     voter_readiness: Arc<VoterReadiness>,
-    auto_spread: Arc<AtomicBool>,
+    spread_groups: Arc<AtomicBool>,
     #[cfg(feature = "watch")]
     latency_monitor: tokio::task::AbortHandle,
     /// Everything that goes on beside requests.
@@ -369,12 +369,12 @@ impl Node {
             disk: disk.clone(),
         };
         tasks.spawn(renewal.run());
-        let auto_spread = Arc::new(AtomicBool::new(false));
+        let spread_groups = Arc::new(AtomicBool::new(false));
         let idle_node = IdleNode {
             node: config.node,
             controller: controller.clone(),
             is_newcomer: is_new && config.join.is_some(),
-            auto_spread: auto_spread.clone(),
+            spread_groups: spread_groups.clone(),
         };
         tasks.spawn(idle_node.run());
         let _latency_monitor = tasks.spawn(monitor::run(leadership.clone()));
@@ -401,7 +401,7 @@ impl Node {
             server,
             moves: progress,
             voter_readiness,
-            auto_spread,
+            spread_groups,
             #[cfg(feature = "watch")]
             latency_monitor: _latency_monitor,
             tasks,
@@ -431,8 +431,8 @@ impl Node {
     }
 
     /// Lets this node add a group if it has just joined a cluster that has too few replicas to give it one.
-    pub fn enable_auto_spread(&self) {
-        self.auto_spread.store(true, Ordering::Relaxed);
+    pub fn enable_group_spreading(&self) {
+        self.spread_groups.store(true, Ordering::Relaxed);
     }
 
     /// Waits until the cluster is at a level, as far as this node knows; see [`Level`].

@@ -14,8 +14,9 @@ mod waiting_writers;
 pub(crate) use backup::BACKUP_SERVICE;
 pub(crate) use local::LocalReplicas;
 
+use crate::audit::has_author;
 use crate::encoded::{ANSWER_OVERHEAD, Encoded};
-use crate::machine::{KvMachine, LockKey, read_step};
+use crate::machine::{KvMachine, LockKey, encode_authored, read_step};
 use crate::refusal::{too_stale, unread, unwritten};
 use crate::request::{RequestOptions, Routed};
 use crate::service::ReadAfterWrite;
@@ -383,7 +384,10 @@ impl Replica {
                 SpaceId::DEFAULT => Command::Write(write),
                 space => Command::WriteIn { space, write },
             };
-            proto::encode_into(&command, &mut commands);
+            match terms.author.filter(|_| has_author(&item.operation)) {
+                Some(author) => encode_authored(author, &command, &mut commands),
+                None => proto::encode_into(&command, &mut commands),
+            }
             ends.push(commands.len());
             under_way.push((at, hold, item));
         }

@@ -1,6 +1,7 @@
 //! What a batch carries on its way to a replica, and what comes back.
 
 use crate::encoded::Encoded;
+use crate::machine::Author;
 use crate::service::ReadAfterWrite;
 use proto::{Consistency, Error, Item, SpaceId};
 use std::time::Duration;
@@ -43,6 +44,8 @@ pub(crate) struct RequestOptions<'a> {
     pub(crate) forward: bool,
     /// The writes that stale reads must see.
     pub(crate) after: Option<&'a ReadAfterWrite>,
+    /// Who sent the writes, where they change an audited space. The router sets it.
+    pub(crate) author: Option<&'a Author>,
 }
 
 impl RequestOptions<'_> {

@@ -7,7 +7,10 @@
 mod admin;
 mod answer;
 mod backup;
+mod last_change;
+mod leadership;
 mod metrics;
+mod optimistic;
 mod spaces;
 mod tokens;
 mod transaction;
@@ -21,7 +24,11 @@ pub use admin::{
 };
 pub use answer::{Answer, Answers, LeaseView, Operation, Record, Reply};
 pub use backup::{BACKUP_PIECE_BYTES_MAX, BackupAsk, BackupQuestion, BackupWord, HOLD_MS_MAX};
+pub use last_change::LastChangeJson;
+pub use leadership::{LeaderJson, TransferError};
 pub use metrics::{MetricKind, MetricsText, MoreMetrics};
+pub use optimistic::ExtendedTransaction;
+pub(crate) use optimistic::{NumberClaim, ScannedRange};
 pub use spaces::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
 pub use tokens::{AuditJson, DeedJson, MadeTokenJson, NewTokenJson, TokenJson, TokensJson};
 pub use transaction::{
@@ -38,8 +45,8 @@ pub use watch::{FreshnessCheck, KeyChange, Told, Wanted, Watch, Watched};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::{
-    ClusterMap, Code, Consistency, ControllerChange, ControllerReply, DEFAULT_SPACE, Epoch, LeaseId, Level,
-    Limits, Revision, ShardId, ShardMap, SpaceId,
+    ClusterMap, Code, Consistency, ControllerChange, ControllerReply, DEFAULT_SPACE, Epoch, GroupId, LeaseId,
+    Level, Limits, NodeId, Revision, ShardId, ShardMap, SpaceId,
 };
 use shardctrler::{ExecuteError, Plan};
 use std::collections::BTreeMap;
@@ -145,6 +152,18 @@ pub trait Service: Send + Sync + 'static {
         self.transact(space, transaction)
     }
 
+    /// As [`transact`](Self::transact), for a transaction that relies on scans or sequences.
+    ///
+    /// # Errors
+    /// As [`transact`](Self::transact), and `bad_request` below [`Level::RANGES`].
+    fn transact_extended<'a>(
+        &'a self,
+        _space: &'a str,
+        _extended: ExtendedTransaction,
+    ) -> BoxFuture<'a, Result<proto::ExtendedReply, proto::Error>> {
+        Box::pin(ready(Err(proto::Error::new(Code::Unavailable, "this service carries out no transactions"))))
+    }
+
     /// Grants a lease, or does something with one.
     ///
     /// # Errors
@@ -169,6 +188,20 @@ pub trait Service: Send + Sync + 'static {
         _deadline: Instant,
     ) -> BoxFuture<'_, Result<Vec<KeyPlace<String>>, proto::Error>> {
         Box::pin(ready(Err(proto::Error::new(Code::Unavailable, "this service grants no leases"))))
+    }
+
+    /// Who changed a key last, in the space of that name.
+    ///
+    /// # Errors
+    /// `not_found` where that change was not recorded, and what a read is refused with.
+    fn last_change<'a>(
+        &'a self,
+        _space: &'a str,
+        _key: Bytes,
+        _deadline: Instant,
+        _request_id: u128,
+    ) -> BoxFuture<'a, Result<LastChangeJson, proto::Error>> {
+        Box::pin(ready(Err(proto::Error::new(Code::NotFound, "this service records no changes"))))
     }
 
     /// Carries out a write of one key that has to do with leases, once.
@@ -305,6 +338,20 @@ pub trait Service: Send + Sync + 'static {
         change: ControllerChange,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Plan, ExecuteError>>;
+
+    /// Makes `node` the leader of `group` and returns its term; refused where the map is not at the epoch `expect`.
+    ///
+    /// # Errors
+    /// [`TransferError`] says whether leadership may have moved.
+    fn transfer_leadership(
+        &self,
+        _expect: Option<Epoch>,
+        _group: GroupId,
+        _node: NodeId,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<u64, TransferError>> {
+        Box::pin(ready(Err(TransferError::Unavailable("this service transfers no leadership".into()))))
+    }
 
     /// Which builds the nodes run.
     ///

@@ -24,8 +24,14 @@ impl Level {
     /// Spaces, transactions, leases, sequences, and conditions on a key's revision.
     pub const SPACES: Self = Self(2);
 
+    /// Scans and sequences in transactions.
+    pub const RANGES: Self = Self(3);
+
+    /// Writes that carry their author, and each key's record of its last change.
+    pub const AUDIT: Self = Self(3);
+
     /// The highest that this build reads.
-    pub const LATEST: Self = Self::SPACES;
+    pub const LATEST: Self = Self::AUDIT;
 }
 
 impl fmt::Display for Level {

@@ -6,12 +6,12 @@
 
 use bytes::Bytes;
 use client::{
-    Client, Cluster, Config, Group, Listening, Node, Request, Response, TraceContext, Transport,
+    Client, Cluster, Config, Group, Listening, Node, Principal, Request, Response, TraceContext, Transport,
     TransportError,
 };
 use futures_util::future::BoxFuture;
-use kvserver::service::{BatchAnswer, Transaction};
-use kvserver::{Service, traced};
+use kvserver::service::{BatchAnswer, ExtendedTransaction, Transaction};
+use kvserver::{Service, traced, writing_as};
 use proto::{Code, ControllerChange, DEFAULT_SPACE, GroupId, NodeId, Space};
 use serde::Deserialize;
 use serde_json::json;
@@ -38,6 +38,8 @@ pub(super) struct Inside {
     http: Arc<dyn Transport>,
     /// Whether a space that is not there is created when it is first used.
     founds: bool,
+    /// The name under which the write audit records what a service does on its own account.
+    own_name: Arc<str>,
 }
 
 impl Inside {
@@ -63,7 +65,8 @@ impl Inside {
             groups: vec![Group { id: group, leader: Some(id), term: 0, replicas: vec![id] }],
             shard_groups: vec![group; node.shards() as usize],
         };
-        let inside = Self { node, tracer, address, http, founds };
+        let own_name = format!("{}{}", access::NODE_PREFIX, id.0).into();
+        let inside = Self { node, tracer, address, http, founds, own_name };
         let client = Client::builder().config(config).transport(Arc::new(inside)).start(cluster);
         client.expect("the settings are the defaults, and the view has a group for each shard")
     }
@@ -71,6 +74,12 @@ impl Inside {
     /// Begins a span for what a service asks of the node as a part of a trace.
     fn go_on(&self, trace: Option<TraceContext>, name: &'static str) -> Option<Span> {
         self.tracer.go_on(trace?, name, Kind::Internal)
+    }
+
+    /// Runs `work` for the caller whom the service is serving, or else for this node.
+    fn attributed<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
+        let name = Principal::current().map_or_else(|| self.own_name.clone(), |caller| caller.name().clone());
+        writing_as(name, work)
     }
 
     async fn batch(&self, space: &str, batch: Bytes) -> Response {
@@ -91,25 +100,28 @@ impl Inside {
     }
 
     async fn transact(&self, space: &str, message: &Bytes) -> Response {
-        let transacted = async {
-            let transaction = Transaction::read(message, u64::MAX)?;
-            if space == access::SPACE || transaction.spaces().flatten().any(|space| space == access::SPACE) {
-                return Err(not_for_services());
-            }
-            let answered = self.node.transact_bulk(space, transaction).await;
-            match &answered {
-                Err(error) if error.code == Code::UnknownSpace && self.founds => {
-                    self.found(space).await;
-                    self.node.transact_bulk(space, Transaction::read(message, u64::MAX)?).await
-                }
-                _ => answered,
-            }
-        };
-        match transacted.await {
-            Ok(transacted) => {
-                Response { status: 200, body: transacted.message().into(), ..Response::default() }
-            }
+        let mut reply = self.transact_once(space, message).await;
+        if self.founds && matches!(&reply, Err(error) if error.code == Code::UnknownSpace) {
+            self.found(space).await;
+            reply = self.transact_once(space, message).await;
+        }
+        match reply {
+            Ok(reply) => Response { status: 200, body: reply.into(), ..Response::default() },
             Err(error) => refusal(&error),
+        }
+    }
+
+    /// The encoded reply to a transaction, with or without an extension.
+    async fn transact_once(&self, space: &str, message: &Bytes) -> Result<Vec<u8>, proto::Error> {
+        let is_forbidden = |name: &Option<String>| name.as_deref() == Some(access::SPACE);
+        match Transaction::read(message, u64::MAX) {
+            _ if space == access::SPACE => Err(not_for_services()),
+            Ok(transaction) if transaction.spaces().any(is_forbidden) => Err(not_for_services()),
+            Ok(transaction) => Ok(self.node.transact_bulk(space, transaction).await?.message()),
+            Err(error) => match ExtendedTransaction::read(message, u64::MAX).ok_or(error)? {
+                extended if extended.spaces().any(is_forbidden) => Err(not_for_services()),
+                extended => Ok(proto::encode(&self.node.transact_extended(space, extended).await?)),
+            },
         }
     }
 
@@ -231,11 +243,13 @@ impl Inside {
         match (space_of(request.path), request) {
             (Some(space), Request { body: Some(batch), .. }) => {
                 let span = self.go_on(trace, "batch");
-                Box::pin(async move { Ok(traced(span, self.batch(space, batch)).await) })
+                Box::pin(self.attributed(async move { Ok(traced(span, self.batch(space, batch)).await) }))
             }
             (None, Request { body: Some(message), path, .. }) if let Some(space) = transacted_in(path) => {
                 let span = self.go_on(trace, "transaction");
-                Box::pin(async move { Ok(traced(span, self.transact(space, &message)).await) })
+                Box::pin(
+                    self.attributed(async move { Ok(traced(span, self.transact(space, &message)).await) }),
+                )
             }
             (_, Request { body: None, path: CLUSTER_PATH, address, .. }) if address == self.address => {
                 Box::pin(self.cluster())

@@ -16,16 +16,14 @@ use crate::http::needs::Needs;
 use crate::http::problem::Problem;
 use crate::http::route::{Endpoint, Route};
 use crate::http::target::Query;
-use crate::machine::bounds::KEY_BYTES_MAX;
 use crate::service::{Answer, BatchAnswer, Call, Operation, Reply};
 use crate::whole::whole_or_null;
 use bytes::Bytes;
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
-use proto::{Code, Error, Expect, Limits, Outcome, Right, Version};
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use proto::{Code, Error, Expect, Outcome, Right, Version};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -35,7 +33,7 @@ pub(super) const ROUTES: &[Route] = &[Route {
     endpoints: &[Endpoint {
         methods: &["POST"],
         answer: |exchange| Box::pin(exchange.work(batch)),
-        needs: Needs::Keys(Right::Read),
+        needs: Needs::Anything(Right::Read),
         about: &BATCH,
     }],
 }];
@@ -43,19 +41,16 @@ pub(super) const ROUTES: &[Route] = &[Route {
 pub(super) const BATCH: About = About {
     id: "batch",
     summary: "Carry out many independent operations",
-    details: "Consistency and deadline come from the query for JSON and from the message for a binary batch, which takes no \
-              query but `token`.",
+    details: "The Rust client sends `application/vnd.flotilla.batch` instead of JSON, and gets the same type back. Such a batch \
+              carries its own consistency and deadline, and takes no query but `token`.",
     takes: &[CONSISTENCY, MAX_LAG, TIMEOUT, ONCE, TOKEN, TOKENS],
-    body: Some(Body {
-        is_required: true,
-        contents: &[Content::taken::<Batch<'static>>(), Content::bytes(BINARY_TYPE)],
-    }),
+    body: Some(Body { is_required: true, contents: &[Content::taken::<Batch<'static>>()] }),
     answers: &[Status::new(
         200,
         "One answer for each operation, in their order.",
         &[headers::MAP_EPOCH, headers::FORWARDED, headers::LAG_MS, headers::NODE, headers::CONSISTENCY],
     )
-    .with(&[Content::given::<Answered<'static>>(), Content::bytes(BINARY_TYPE)])],
+    .with(&[Content::given::<Answered<'static>>()])],
     refuses: &[OF_WORK, OF_BODIES],
 };
 
@@ -121,29 +116,34 @@ async fn binary(asked: Asked<'_>) -> Result<Response, Problem> {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Batch")]
 struct Batch<'a> {
-    /// `version` is the version that the key must be at, 0 where it must not exist. With `b64`, key and value are base64.
     #[serde(borrow)]
     #[schemars(with = "Vec<Item<'static>>", length(max = Config::default().batch_operations_max))]
     operations: Vec<Object<Item<'a>>>,
 }
 
-/// One operation of the JSON body; with `b64`, key and value are base64.
-#[derive(Deserialize)]
+/// One operation of a batch.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "Operation")]
 struct Item<'a> {
     op: Kind,
     #[serde(borrow)]
+    #[schemars(length(min = 1))]
     key: Cow<'a, str>,
+    /// Required for `put`, `append` and `cas`; the others take none.
     #[serde(borrow)]
     value: Option<Cow<'a, str>>,
+    /// Whether key and value are base64.
     #[serde(default)]
     b64: bool,
+    /// The version that the key must be at, 0 if it must not exist. Required for `cas`; `get` takes none.
     #[serde(default, deserialize_with = "whole_or_null")]
     version: Option<u64>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 enum Kind {
     Get,
     Put,
@@ -153,48 +153,9 @@ enum Kind {
 }
 
 impl Kind {
-    const ALL: [Self; 5] = [Self::Get, Self::Put, Self::Append, Self::Delete, Self::Cas];
-
     /// Whether it takes a value, and may so be the first of its key.
     fn adds(self) -> bool {
         matches!(self, Self::Put | Self::Append | Self::Cas)
-    }
-
-    /// An operation of this kind, with or without base64.
-    fn schema(self, b64: bool) -> Value {
-        let limits = Limits::default();
-        let key_bytes_max = if self.adds() { limits.key_bytes_max } else { KEY_BYTES_MAX };
-        let version = json::whole(0..=u64::MAX);
-        let required = [("value", self.adds()), ("version", self == Self::Cas), ("b64", b64)];
-        let required = required.into_iter().filter_map(|(name, is_required)| is_required.then_some(name));
-        let required: Vec<&str> = ["op", "key"].into_iter().chain(required).collect();
-        json!({
-            "type": "object",
-            "required": required,
-            "properties": {
-                "op": {"const": self},
-                "key": json::schema(1..=key_bytes_max, b64),
-                "value": if self.adds() { json::schema(0..=limits.value_bytes_max, b64) } else { json!({"type": "null"}) },
-                "version": match self {
-                    Self::Get => json!({"type": "null"}),
-                    Self::Cas => version,
-                    _ => json!({"anyOf": [version, {"type": "null"}]}),
-                },
-                "b64": {"const": b64},
-            },
-            "additionalProperties": false,
-        })
-    }
-}
-
-impl JsonSchema for Item<'_> {
-    fn schema_name() -> Cow<'static, str> {
-        "Operation".into()
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        let kinds = Kind::ALL.into_iter().flat_map(|kind| [kind.schema(false), kind.schema(true)]);
-        json_schema!({"oneOf": kinds.collect::<Vec<_>>()})
     }
 }
 
@@ -301,6 +262,7 @@ struct Answered<'a> {
 
 /// One operation's answer: the status that it would have had alone, and the members that go with it.
 #[derive(Default, Serialize, JsonSchema)]
+#[schemars(rename = "OperationResult")]
 struct AnsweredItem<'a> {
     /// As the operation would have been answered alone.
     status: u16,
@@ -308,7 +270,6 @@ struct AnsweredItem<'a> {
     #[schemars(with = "String")]
     value: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    #[schemars(extend("const" = true))]
     b64: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "u64")]

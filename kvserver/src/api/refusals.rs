@@ -64,6 +64,13 @@ pub(super) const MAP_CONFLICT: Status = refusal(
      `shard_moving`, `shard_there`, `shard_not_moving`, `space_name_used`, `level_too_low`, `earlier_build`.",
     &[],
 );
+pub(super) const TRANSFER_REFUSED: Status = refusal(
+    409,
+    "TransferRefused",
+    "The node cannot lead the group (`transfer_refused`; the detail says why), or the map is at another epoch \
+     (`epoch_mismatch`). Nothing has changed.",
+    &[],
+);
 pub(super) const PRECONDITION_FAILED: Status = refusal(
     412,
     "PreconditionFailed",
@@ -75,6 +82,12 @@ pub(super) const UNKNOWN_LEASE: Status = refusal(
     404,
     "UnknownLease",
     "The lease has ended or never was: `not_found`.",
+    &[CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
+);
+pub(super) const NO_LAST_CHANGE: Status = refusal(
+    404,
+    "NoLastChange",
+    "The key's last change was not recorded (`not_found`), or there is no such space (`unknown_space`).",
     &[CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
 );
 pub(super) const NO_TOKEN: Status =

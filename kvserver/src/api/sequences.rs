@@ -1,6 +1,6 @@
 //! `/v1/sequences/{key}`: values under a prefix and the next number. `/v1/sequences`: which number that is at least.
 
-use crate::api::calls::{self, IF_LEASE, STAY, TIMEOUT};
+use crate::api::calls::{self, ATTACH_LEASE, IF_LEASE, KEY_TTL, TIMEOUT};
 use crate::api::keys::{KEY, NEW_KEY, check_new_key, key};
 use crate::api::refusals::{INSUFFICIENT_STORAGE, LEASE_ENDED, OF_BODIES, OF_WORK, UNKNOWN_SPACE};
 use crate::api::spaces::SPACE;
@@ -17,7 +17,7 @@ use crate::whole::whole;
 use hyper::StatusCode;
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
 use proto::{Code, DEFAULT_SPACE, Limits, Outcome, Right};
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::borrow::Cow;
@@ -62,7 +62,7 @@ pub(super) const ROUTES: &[Route] = &[
         endpoints: &[Endpoint {
             methods: &["POST"],
             answer: |exchange| Box::pin(exchange.work(raise)),
-            needs: Needs::Keys(Right::Write),
+            needs: Needs::Anything(Right::Read),
             about: &RAISE,
         }],
     },
@@ -71,7 +71,7 @@ pub(super) const ROUTES: &[Route] = &[
         endpoints: &[Endpoint {
             methods: &["POST"],
             answer: |exchange| Box::pin(exchange.work(raise)),
-            needs: Needs::Keys(Right::Write),
+            needs: Needs::Anything(Right::Read),
             about: &RAISE_IN_SPACE,
         }],
     },
@@ -95,8 +95,8 @@ const PUSH: About = About {
     id: "putNext",
     summary: "Write a value under the next number",
     details: "The key is the prefix and ten digits: `jobs/0000000042`. Numbers come in the order of the writes, without a gap.",
-    takes: &[PREFIX, TIMEOUT, IF_LEASE, STAY],
-    body: Some(Body { is_required: true, contents: &[Content::bytes("*/*")] }),
+    takes: &[PREFIX, TIMEOUT, IF_LEASE, ATTACH_LEASE, KEY_TTL],
+    body: Some(Body { is_required: true, contents: &[Content::BYTES] }),
     answers: &[
         Status::new(200, "The key that was created.", &[]).with(&[Content::given::<Numbered<'static>>()])
     ],
@@ -105,7 +105,7 @@ const PUSH: About = About {
 
 const PUSH_IN_SPACE: About = About {
     id: "putNextInSpace",
-    takes: &[SPACE, PREFIX, TIMEOUT, IF_LEASE, STAY],
+    takes: &[SPACE, PREFIX, TIMEOUT, IF_LEASE, ATTACH_LEASE, KEY_TTL],
     refuses: &[OF_WORK, OF_BODIES, &[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]],
     ..PUSH
 };
@@ -148,36 +148,18 @@ const RAISE_IN_SPACE: About = About {
 };
 
 /// Which sequence is to be how far. With `b64`, the prefix is base64.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "SequenceRaise")]
 struct Raising<'a> {
     #[serde(borrow)]
+    #[schemars(length(min = 1))]
     prefix: Cow<'a, str>,
     #[serde(default)]
     b64: bool,
     #[serde(deserialize_with = "whole")]
+    #[schemars(range(min = 1, max = SEQUENCE_NUMBER_MAX))]
     last: u64,
-}
-
-impl JsonSchema for Raising<'_> {
-    fn schema_name() -> Cow<'static, str> {
-        "SequenceRaise".into()
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        let of = |b64: bool| {
-            let prefix = json::schema(1..=prefix_bytes_max(), b64);
-            let last = json::whole(1..=SEQUENCE_NUMBER_MAX);
-            let needed = if b64 { &["prefix", "last", "b64"][..] } else { &["prefix", "last"] };
-            json!({
-                "type": "object",
-                "required": needed,
-                "properties": {"prefix": prefix, "b64": {"const": b64}, "last": last},
-                "additionalProperties": false,
-            })
-        };
-        json_schema!({"oneOf": [of(false), of(true)]})
-    }
 }
 
 /// How far a sequence is.

@@ -1,6 +1,9 @@
 //! `/v1/spaces`: spaces listed, created, changed and removed; and the paths of keys, with the name of their space in front.
 
-use crate::api::calls::{CONSISTENCY, IF_LEASE, IF_MATCH, IF_NONE_MATCH, MAX_LAG, ONCE, STAY, TIMEOUT};
+use crate::api::calls::{
+    ATTACH_LEASE, CONSISTENCY, IF_LEASE, IF_MATCH, IF_NONE_MATCH, KEY_TTL, MAX_LAG, ONCE, TIMEOUT, TOKEN,
+    TOKENS,
+};
 use crate::api::controller::{self, CHANGE, CHANGE_AS_SAID, Changing, IF_EPOCH, at_epoch};
 use crate::api::keys::{KEY, NEW_KEY};
 use crate::api::refusals::{
@@ -15,7 +18,7 @@ use crate::http::needs::Needs;
 use crate::http::problem::Problem;
 use crate::http::route::{Endpoint, READ, Route};
 use crate::service::{NewSpaceJson, SpaceChangeJson, SpacesJson};
-use proto::{ControllerChange, DEFAULT_SPACE, Epoch, Right};
+use proto::{ControllerChange, Epoch, Right};
 use serde_json::json;
 
 pub(super) const ROUTES: &[Route] = &[
@@ -102,7 +105,7 @@ pub(super) const ROUTES: &[Route] = &[
         endpoints: &[Endpoint {
             methods: &["POST"],
             answer: |exchange| Box::pin(exchange.work(batch::batch)),
-            needs: Needs::Keys(Right::Read),
+            needs: Needs::Anything(Right::Read),
             about: &BATCH,
         }],
     },
@@ -115,15 +118,7 @@ pub(super) const SPACE: Parameter = Parameter::path(
 );
 
 /// One that may be changed.
-const OTHER: Parameter = Parameter {
-    says: "The name of a space other than `default`.",
-    schema: || {
-        let mut schema = (SPACE.schema)();
-        schema["not"] = json!({"const": DEFAULT_SPACE});
-        schema
-    },
-    ..SPACE
-};
+const OTHER: Parameter = Parameter { says: "The name of a space other than `default`.", ..SPACE };
 
 const LIST: About = About {
     id: "listSpaces",
@@ -160,7 +155,7 @@ const REMOVE: About = About {
 
 const GET: About = About {
     id: "getInSpace",
-    takes: &[SPACE, KEY, CONSISTENCY, MAX_LAG, TIMEOUT, IF_MATCH, IF_NONE_MATCH],
+    takes: &[SPACE, KEY, CONSISTENCY, MAX_LAG, TIMEOUT, IF_MATCH, IF_NONE_MATCH, TOKEN],
     refuses: &[OF_WORK, &[NOTHING_THERE, PRECONDITION_FAILED]],
     ..keys::GET
 };
@@ -169,7 +164,7 @@ const HEAD: About = About { id: "headInSpace", takes: GET.takes, refuses: GET.re
 
 const PUT: About = About {
     id: "putInSpace",
-    takes: &[SPACE, NEW_KEY, TIMEOUT, IF_MATCH, IF_NONE_MATCH, ONCE, IF_LEASE, STAY],
+    takes: &[SPACE, NEW_KEY, TIMEOUT, IF_MATCH, IF_NONE_MATCH, ONCE, IF_LEASE, ATTACH_LEASE, KEY_TTL],
     refuses: &[OF_WORK, OF_BODIES, &[UNKNOWN_SPACE, PRECONDITION_FAILED, KEY_REUSED, INSUFFICIENT_STORAGE]],
     ..keys::PUT
 };
@@ -202,7 +197,7 @@ const LIST_KEYS: About = About {
 
 const BATCH: About = About {
     id: "batchInSpace",
-    takes: &[SPACE, CONSISTENCY, MAX_LAG, TIMEOUT, ONCE],
+    takes: &[SPACE, CONSISTENCY, MAX_LAG, TIMEOUT, ONCE, TOKEN, TOKENS],
     refuses: &[OF_WORK, OF_BODIES, &[UNKNOWN_SPACE]],
     ..batch::BATCH
 };

@@ -3,6 +3,7 @@
 //! Whatever a handler returns, the answer carries the request's id and leaves the connection in order: a body that
 //! was refused is either read away or takes the connection with it.
 
+use crate::audit::Writer;
 use crate::http::about::{Parameter, Place};
 use crate::http::activity::Activity;
 use crate::http::answer_body::{AnswerBody, disable_proxy_buffering};
@@ -23,7 +24,7 @@ use hyper::body::Incoming;
 use hyper::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::http::request::Parts;
 use hyper::{Method, Request, StatusCode};
-use proto::{Code, DEFAULT_SPACE, Error, Right};
+use proto::{Code, DEFAULT_SPACE, EMPTY_BODY_BYTES_MAX, Error, Right, is_empty_body};
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -53,6 +54,8 @@ pub(crate) struct Exchange {
     pub(crate) place: Option<usize>,
     /// The parameters that its endpoint takes.
     pub(crate) takes: &'static [Parameter],
+    /// Whether its endpoint reads a body; if not, a request with one is rejected.
+    pub(crate) accepts_body: bool,
     /// What its caller must be allowed.
     pub(crate) needs: Needs,
 }
@@ -70,6 +73,7 @@ pub(crate) struct Asked<'a> {
     /// The route's path, as documents write it.
     path: &'static str,
     takes: &'static [Parameter],
+    accepts_body: bool,
 }
 
 impl<'a> Asked<'a> {
@@ -104,8 +108,35 @@ impl<'a> Asked<'a> {
 
     /// The parameters of the query, all of which the endpoint must take.
     pub(crate) fn query(&self) -> Result<Query<'a>, Problem> {
-        let known = self.takes.iter().filter(|parameter| parameter.place == Place::Query);
-        Query::parse(self.head.uri.query(), known.flat_map(|parameter| parameter.names()).copied())
+        Query::parse(self.head.uri.query(), self.query_names())
+    }
+
+    fn query_names(&self) -> impl Iterator<Item = &'static str> + Clone + use<> {
+        self.takes.iter().filter(|parameter| parameter.place == Place::Query).map(|parameter| parameter.name)
+    }
+
+    /// Whether the request has a body that the handler would ignore.
+    fn has_unread_body(&self) -> bool {
+        !self.accepts_body && !self.body.has_ended()
+    }
+
+    /// Reads such a body, and rejects it unless it says nothing.
+    async fn check_unread_body(&mut self) -> Result<(), Problem> {
+        match self.body.read(self.front.body_limits(EMPTY_BODY_BYTES_MAX, Code::BatchTooLarge)).await {
+            Ok((body, _)) if is_empty_body(&body) => return Ok(()),
+            Err(problem) if problem.status == StatusCode::UNAUTHORIZED || problem.asks_to_wait() => {
+                return Err(problem);
+            }
+            Ok(_) | Err(_) => {}
+        }
+        let advice = match self.query_names().collect::<Vec<_>>().join(", ") {
+            names if names.is_empty() => "send the request without one".to_owned(),
+            names => format!("send its options in the query string, which takes {names}"),
+        };
+        Err(Problem::bad_request(format!(
+            "{} {} takes no request body: {advice}",
+            self.head.method, self.path
+        )))
     }
 }
 
@@ -139,7 +170,7 @@ impl Exchange {
         H: AsyncFnOnce(Asked<'_>) -> Result<M, Problem>,
         M: Made,
     {
-        let Self { front, connection, peer, request, place, takes, needs } = self;
+        let Self { front, connection, peer, request, place, takes, accepts_body, needs } = self;
         let began = Instant::now();
         let (head, incoming) = request.into_parts();
         let mut body = RequestBody::new(incoming, &head.headers);
@@ -148,8 +179,18 @@ impl Exchange {
         let answering = async {
             let caller = Caller::default();
             let body = &mut body;
-            let asked =
-                Asked { front: &front, head: &head, id, body, caller, peer, witness: None, path, takes };
+            let asked = Asked {
+                front: &front,
+                head: &head,
+                id,
+                body,
+                caller,
+                peer,
+                witness: None,
+                path,
+                takes,
+                accepts_body,
+            };
             told(admitted(is_bounded, needs, asked, handler).await.map(|made| made.ready(&connection)), id)
         };
         let traced = traced::begin(&front.tracer, &head, id, began);
@@ -251,8 +292,11 @@ where
         // Seldom, and so no part of every request's future.
         return Box::pin(noted(asked, handler)).await;
     }
+    if asked.has_unread_body() {
+        Box::pin(asked.check_unread_body()).await?;
+    }
     let reader = is_read.then(|| asked.caller.clone());
-    let made = handler(asked).await?;
+    let made = Writer::scope(Some(Writer::Caller(asked.caller.clone())), handler(asked)).await?;
     reader.map_or(Ok(()), |reader| front.check_still_known(&reader)).map(|()| made)
 }
 
@@ -266,7 +310,11 @@ where
     let witness = Witness::new(&asked.front.authenticator, &asked.caller, what);
     let mut asked: Asked<'_> = asked;
     asked.witness = Some(&witness);
-    let made = handler(asked).await;
+    let checked = if asked.has_unread_body() { asked.check_unread_body().await } else { Ok(()) };
+    let made = match checked {
+        Ok(()) => Writer::scope(Some(Writer::Caller(asked.caller.clone())), handler(asked)).await,
+        Err(problem) => Err(problem),
+    };
     let status = made.as_ref().map_or_else(|problem| problem.status, Made::status);
     witness.saw(status.as_u16());
     made
@@ -280,11 +328,28 @@ fn let_in(asked: &Asked<'_>, needs: Needs) -> Result<Caller, Problem> {
     let caller = asked.front.identify(asked.head)?;
     match needs {
         Needs::Nothing => {}
-        Needs::Anything(right) => caller.may(right, What::Anything)?,
-        Needs::Keys(right) => caller.may(right, What::SomeKeys(asked.space().unwrap_or(DEFAULT_SPACE)))?,
+        Needs::Anything(right) => caller
+            .may(right, What::Anything)
+            .map_err(|error| naming_key(asked, &caller, right).unwrap_or(error))?,
+        Needs::Keys(right) => {
+            let what = What::SomeKeys(asked.space().unwrap_or(DEFAULT_SPACE));
+            caller.may(right, what).map_err(|error| naming_key(asked, &caller, right).unwrap_or(error))?;
+        }
         Needs::Cluster(right) => caller.may(right, What::Cluster)?,
     }
     Ok(caller)
+}
+
+/// The refusal of a caller who lacks `right`, with the key that the request's path or query names; `None` where it names none.
+fn naming_key(asked: &Asked<'_>, caller: &Caller, right: Right) -> Option<Error> {
+    let (space, query) = (asked.space().unwrap_or(DEFAULT_SPACE), asked.query().ok()?);
+    let in_path = target::decode(asked.part("key"), target::Plus::Literal).ok()?;
+    let key = Some(&*in_path).filter(|key| !key.is_empty()).or_else(|| query.bytes("key"));
+    let what = key
+        .map(|key| What::Key(space, key))
+        .or_else(|| query.bytes("prefix").map(|prefix| What::Keys(space, prefix)))
+        .or_else(|| query.bytes("near").map(What::KeyAnywhere));
+    caller.may(right, what?).err()
 }
 
 /// The answer, or the problem as one; either is traced.

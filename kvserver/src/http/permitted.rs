@@ -5,8 +5,9 @@
 //! looked at here.
 
 use crate::service::{
-    Answer, Answers, BatchAnswer, Call, KeyAction, KeyNumbered, KeyPlace, LeaseAsk, LeaseTerms, LeaseView,
-    Operation, ReadAfterWrite, Service, Transacted, Transaction, Wanted, Watch, Watched,
+    Answer, Answers, BatchAnswer, Call, ExtendedTransaction, KeyAction, KeyNumbered, KeyPlace, LeaseAsk,
+    LeaseTerms, LeaseView, Operation, ReadAfterWrite, Service, Transacted, Transaction, Wanted, Watch,
+    Watched,
 };
 use crate::tokens::Leases;
 use access::{Authenticator, Caller, Mode, SPACE, What, Witness, is_protected_space};
@@ -128,9 +129,14 @@ impl<'a> Permitted<'a> {
         if self.caller.may_write_all_keys() && !is_protected_space(space) {
             return Ok(unlooked);
         }
-        let Ok(batch) = proto::decode::<BatchRequest<'_>>(request) else { return Ok(unlooked) };
+        let check_space = || self.caller.may(Right::Read, What::SomeKeys(space));
+        let Ok(batch) = proto::decode::<BatchRequest<'_>>(request) else {
+            return check_space().map(|()| unlooked);
+        };
         let operations = || batch.items.iter().map(|item| &item.operation);
         operations().try_for_each(|operation| check_operation(self.caller, space, operation))?;
+        // After the keys, whose refusal says more.
+        check_space()?;
         let kept = operations().filter_map(|operation| match operation {
             proto::Operation::Lease { word: LeaseWord::KeepAlive(lease), .. } => Some(*lease),
             _ => None,
@@ -147,6 +153,49 @@ impl<'a> Permitted<'a> {
         space: &'a str,
         transaction: Transaction,
     ) -> BoxFuture<'a, Result<Transacted, Error>> {
+        let beside = match self.check_transaction(space, &transaction, &[]) {
+            Ok(beside) => beside,
+            Err(error) => return refused(error),
+        };
+        let terms = (transaction.deadline, transaction.request_id);
+        self.beside(beside, terms, |_| DONE, self.service.transact(space, transaction))
+    }
+
+    /// See [`Service::transact_extended`].
+    pub(crate) fn transact_extended(
+        &self,
+        space: &'a str,
+        extended: ExtendedTransaction,
+    ) -> BoxFuture<'a, Result<proto::ExtendedReply, Error>> {
+        let beside = match self.check_extended(space, &extended) {
+            Ok(beside) => beside,
+            Err(error) => return refused(error),
+        };
+        let terms = (extended.transaction.deadline, extended.transaction.request_id);
+        self.beside(beside, terms, |_| DONE, self.service.transact_extended(space, extended))
+    }
+
+    fn check_extended(&self, space: &str, extended: &ExtendedTransaction) -> Result<Beside, Error> {
+        let may = |needs, prefix: &KeyPlace| {
+            self.caller.may(needs, What::Keys(space_of(prefix, space), &prefix.key))
+        };
+        let claimed: Vec<_> = extended.claims.iter().map(|claim| &claim.prefix).collect();
+        extended.ranges.iter().try_for_each(|range| may(Right::Read, &range.prefix))?;
+        claimed
+            .iter()
+            .copied()
+            .chain(&extended.sequences)
+            .try_for_each(|prefix| may(Right::Write, prefix))?;
+        self.check_transaction(space, &extended.transaction, &claimed)
+    }
+
+    /// Checks the keys of a transaction. `claimed` has the prefixes of the sequences that it advances, for the audit log.
+    fn check_transaction(
+        &self,
+        space: &str,
+        transaction: &Transaction,
+        claimed: &[&KeyPlace],
+    ) -> Result<Beside, Error> {
         let may =
             |needs, place: &KeyPlace| self.caller.may(needs, What::Key(space_of(place, space), &place.key));
         let of_action = |action: &KeyAction| match action {
@@ -156,14 +205,14 @@ impl<'a> Permitted<'a> {
         let mut conditions = transaction.conditions.iter();
         let actions = || transaction.then.iter().chain(&transaction.otherwise);
         let checked = conditions.try_for_each(|(place, _)| may(Right::Read, place));
-        if let Err(error) = checked.and_then(|()| actions().try_for_each(of_action)) {
-            return refused(error);
-        }
+        checked.and_then(|()| actions().try_for_each(of_action))?;
         let writes = actions().filter_map(|action| match action {
             KeyAction::Put(place, ..) => Some(("put", space_of(place, space), &*place.key)),
             KeyAction::Delete(place) => Some(("delete", space_of(place, space), &*place.key)),
             KeyAction::Get(_) => None,
         });
+        let writes =
+            writes.chain(claimed.iter().map(|prefix| ("put next", space_of(prefix, space), &*prefix.key)));
         let mut beside = Beside { deed: protected_writes(writes), ..Beside::default() };
         for action in actions() {
             if let KeyAction::Put(place, _, Stay::WithLease(lease)) = action {
@@ -173,8 +222,7 @@ impl<'a> Permitted<'a> {
                 }
             }
         }
-        let terms = (transaction.deadline, transaction.request_id);
-        self.beside(beside, terms, |_| DONE, self.service.transact(space, transaction))
+        Ok(beside)
     }
 
     /// See [`Service::lease`].

@@ -46,6 +46,9 @@ pub const EVICTED_PER_COMMAND_MAX: usize = 4;
 /// How many keys of dropped spaces one command may free: a fraction of a millisecond's work.
 pub const FREED_PER_COMMAND_MAX: usize = 1024;
 
+/// The most deleted keys of one shard whose last change is kept; the oldest deletion goes first.
+pub const DELETIONS_AUDITED_MAX: usize = 1024;
+
 /// No version or revision of a copy may be above this: counting does not get there, damage does.
 pub const COUNTER_MAX: u64 = 1 << 62;
 

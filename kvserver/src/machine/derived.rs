@@ -1,9 +1,10 @@
 //! What follows from a shard's [own records](super::records), kept up as they come and go: which keys are held, what time brings,
 //! and which spaces they are about.
 
+use super::author::LastChange;
 use super::locks::Locks;
-use super::records::{BOND, Due, Open, Timed, space_in, timed};
-use proto::SpaceId;
+use super::records::{BOND, Due, LAST_CHANGE, Open, Timed, space_in, timed};
+use proto::{Revision, SpaceId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// See the [module](self).
@@ -18,6 +19,10 @@ pub(super) struct Derived {
     spaces: BTreeMap<SpaceId, u64>,
     /// How many keys go by themselves.
     bonds: u64,
+    /// How many keys of each space have a record of their last change; none is kept without any.
+    last_changes: BTreeMap<SpaceId, u64>,
+    /// The keys of those records that are of deletions, the oldest first.
+    deletions: BTreeSet<(Revision, Box<[u8]>)>,
 }
 
 impl Derived {
@@ -33,6 +38,12 @@ impl Derived {
             *self.spaces.entry(space).or_default() += 1;
         }
         self.bonds += u64::from(key.first() == Some(&BOND));
+        if let Some((space, change)) = last_change(key, record) {
+            *self.last_changes.entry(space).or_default() += 1;
+            if change.version.is_none() {
+                self.deletions.insert((change.revision, key.into()));
+            }
+        }
     }
 
     /// Takes in that a record is there no more.
@@ -52,6 +63,23 @@ impl Derived {
             }
         }
         self.bonds -= u64::from(key.first() == Some(&BOND));
+        if let Some((space, change)) = last_change(key, record) {
+            self.last_changes.entry(space).and_modify(|count| *count -= 1);
+            self.last_changes.retain(|_, count| *count > 0);
+            if change.version.is_none() {
+                self.deletions.remove(&(change.revision, key.into()));
+            }
+        }
+    }
+
+    /// Whether any key of `space` has a record of its last change.
+    pub(super) fn has_last_changes(&self, space: SpaceId) -> bool {
+        self.last_changes.contains_key(&space)
+    }
+
+    /// The key of the oldest record of a deletion, where there are more than `most`.
+    pub(super) fn deletion_beyond(&self, most: usize) -> Option<Box<[u8]>> {
+        self.deletions.first().filter(|_| self.deletions.len() > most).map(|(_, key)| key.clone())
     }
 
     /// Whether any key goes by itself.
@@ -82,4 +110,9 @@ impl Derived {
     pub(super) fn spaces(&self) -> impl Iterator<Item = SpaceId> {
         self.spaces.keys().copied()
     }
+}
+
+/// The space and the contents of a record, where it is that of a key's last change.
+fn last_change(key: &[u8], record: &[u8]) -> Option<(SpaceId, LastChange)> {
+    if key.first() == Some(&LAST_CHANGE) { space_in(key).zip(proto::decode(record).ok()) } else { None }
 }

@@ -4,6 +4,7 @@
 //! Owns the format of these records, which are copied and move with their shard like all its keys. What begins a record's key
 //! says of which kind it is.
 
+use super::author::{Author, LastChange};
 use super::bounds::{KEY_BYTES_MAX, SESSION_IDLE_MIN_MS};
 use bincode::{Decode, Encode};
 use proto::{Effect, LeaseId, Part, ShardId, SpaceId, Step, Tally, TransactionId};
@@ -26,6 +27,10 @@ pub(super) const ATTACHED: u8 = b'a';
 pub(super) const BOND: u8 = b'k';
 /// Then the space and the prefix of the sequence. The record is the last number.
 pub(super) const SEQUENCE: u8 = b's';
+/// Then the place of the key. The record is a [`LastChange`].
+pub(super) const LAST_CHANGE: u8 = b'w';
+/// Then a transaction that has prepared. The record is its [`Author`].
+pub(super) const AUTHOR: u8 = b'u';
 
 /// How long a coordinator is given to finish a transaction before the leaders of its shards do. No part of the format.
 const LEFT_ALONE_MS: u64 = 1_000;
@@ -131,6 +136,11 @@ pub(super) fn of_space(kind: u8, space: SpaceId) -> Vec<u8> {
     [vec![kind], place_key((space, b""))].concat()
 }
 
+/// The key, in [`SpaceId::SYSTEM`], of the record of a key's last change.
+pub(crate) fn last_change_key(space: SpaceId, key: &[u8]) -> Vec<u8> {
+    [&of_space(LAST_CHANGE, space), key].concat()
+}
+
 /// The key of the last number that was taken of a sequence.
 pub(super) fn sequence_key(tally: &Tally<'_>) -> Vec<u8> {
     [vec![SEQUENCE], place_key((tally.space, tally.prefix))].concat()
@@ -153,7 +163,7 @@ pub(super) fn place_in(bytes: &[u8]) -> Option<(SpaceId, &[u8])> {
 /// The space of the keys that a record is about by which a space is not forgotten before they are.
 pub(super) fn space_in(key: &[u8]) -> Option<SpaceId> {
     match key.split_first()? {
-        (&(BOND | SEQUENCE), place) => place_in(place).map(|(space, _)| space),
+        (&(BOND | SEQUENCE | LAST_CHANGE), place) => place_in(place).map(|(space, _)| space),
         _ => None,
     }
 }
@@ -235,6 +245,8 @@ fn is_record(key: &[u8], record: &[u8]) -> bool {
         ATTACHED => record.is_empty() && rest.get(8..).is_some_and(is_place),
         BOND => proto::decode::<Bond>(record).is_ok() && is_place(rest),
         SEQUENCE => record.len() == 8 && is_place(rest),
+        LAST_CHANGE => proto::decode::<LastChange>(record).is_ok() && is_place(rest),
+        AUTHOR => rest.len() == 16 && proto::decode::<Author>(record).is_ok(),
         _ => false,
     }
 }

@@ -5,6 +5,7 @@
 //! hands it here, and tells the copies what changed. Every write that takes effect raises the revision by
 //! one, whatever its space.
 
+use super::author::Author;
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::derived::Derived;
 use super::events::{Change, Events};
@@ -35,6 +36,8 @@ pub(super) struct Shard {
     pub(super) derived: Derived,
     /// Counts `data`, `spaces`, `sessions` and the keys that are held.
     pub(super) usage: Usage,
+    /// The author of the write that is being applied; `None` between commands, so no part of the state.
+    pub(super) author: Option<Box<Author>>,
 }
 
 impl Shard {

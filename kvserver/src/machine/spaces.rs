@@ -10,7 +10,7 @@ use super::bookkeeping::keep;
 use super::bounds::FREED_PER_COMMAND_MAX;
 use super::copy::{Copies, Part};
 use super::leases::unbind;
-use super::records::{BOND, SEQUENCE, of_space};
+use super::records::{BOND, LAST_CHANGE, SEQUENCE, of_space};
 use super::shard::Shard;
 use super::usage::SpaceUsage;
 use proto::{
@@ -114,7 +114,7 @@ impl KvMachine {
 
 /// Frees what a shard keeps for itself about the keys of a space, `left` records at most.
 fn forget_records(id: ShardId, shard: &mut Shard, space: SpaceId, left: &mut usize, copies: &mut Copies) {
-    for kind in [BOND, SEQUENCE] {
+    for kind in [BOND, SEQUENCE, LAST_CHANGE] {
         let prefix = of_space(kind, space);
         let records: Vec<Vec<u8>> =
             shard.own_records_of(&prefix).take(*left).map(|(key, _)| key.to_vec()).collect();

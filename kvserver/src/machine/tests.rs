@@ -1,6 +1,7 @@
 //! The machine's rules, one by one. This file owns the rig that the tests share; properties over random
 //! histories are in the crate's `tests/` folder.
 
+mod audit;
 mod copies;
 mod format;
 mod leases;

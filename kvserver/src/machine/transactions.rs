@@ -8,11 +8,13 @@
 //! never let a key change that a transaction which has prepared relies on, nor forget such a transaction before it hears
 //! what became of it.
 
+use super::audit::{store_author, take_author};
 use super::bookkeeping::keep;
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::copy::Copies;
 use super::keys::holds;
 use super::outcome::Outcome;
+use super::ranges::KeyRange;
 use super::records::{
     Bond, DECIDED, Decision, Open, PREPARED, number_in, prepared, prepared_part, prepared_record, record_key,
     sequence_key,
@@ -205,6 +207,7 @@ pub(super) fn transact(
                 return refused;
             }
             keep(id, shard, &record_key(PREPARED, transaction), Some(&record), copies);
+            store_author(id, shard, transaction, copies);
             Standing::Prepared
         }
         Step::Commit { transaction, part, others } => {
@@ -253,9 +256,11 @@ pub(super) fn conclude(
             let key = record_key(PREPARED, transaction);
             if let Some(record) = shard.own(&key).map(Box::<[u8]>::from) {
                 keep(id, shard, &key, None, copies);
+                shard.author = take_author(id, shard, transaction, copies);
                 if let (true, Some(part)) = (committed, prepared_part(&key, &record)) {
                     apply(id, shard, &part, (now_ms, copies));
                 }
+                shard.author = None;
             }
             if committed { Standing::Committed } else { Standing::CalledOff }
         }
@@ -284,6 +289,12 @@ fn refusal(shard: &Shard, part: &Part<'_>, record_bytes: usize) -> Option<Outcom
         }
     }
     for guard in &part.guards {
+        if let Some(range) = KeyRange::of_guard(guard) {
+            if !range.is_unchanged(shard.keys(range.space), guard.expect) {
+                return Some(Outcome::VersionMismatch { current: Version(0) });
+            }
+            continue;
+        }
         let entry = shard.keys(guard.space).and_then(|keys| keys.get(guard.key));
         let (current, modified) =
             entry.map_or((Version(0), Revision(0)), |entry| (entry.version, entry.modified));

@@ -38,6 +38,7 @@ impl Frontend {
             space: SpaceId::SYSTEM,
             forward: true,
             after: None,
+            author: None,
         };
         let Routed { answers, .. } = self.router.route(&[Item { stamp: None, operation: scan }], terms).await;
         let records = match answers[0].answer()? {

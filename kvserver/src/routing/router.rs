@@ -9,6 +9,7 @@
 //! Relies on stamps for writes that are sent again, which is its callers' business. Must never report "no effect"
 //! for a write of which any attempt may be in a log, nor answer more than a reply may hold.
 
+mod authored;
 mod forward;
 mod in_space;
 mod listing;
@@ -16,10 +17,11 @@ mod listing;
 pub(crate) mod tests;
 mod traced;
 
+pub(crate) use authored::AUTHORED_BATCH_SERVICE;
 pub(crate) use traced::{TRACED_SERVICE, Traceless};
 
 use crate::encoded::{self, Encoded};
-use crate::machine::KvMachine;
+use crate::machine::{Author, KvMachine};
 use crate::refusal::{lost, not_leader, within};
 use crate::replica::{LocalReplicas, Replica};
 use crate::request::{ITEMS_MAX, RequestOptions, Routed};
@@ -27,6 +29,7 @@ use crate::routing::routes::Routes;
 use crate::routing::shard_traffic::ShardTraffic;
 use crate::routing::spaces::{SpaceDirectory, SpaceRules};
 use crate::stages::{SlowLog, Stages};
+use access::Authenticator;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::{
@@ -88,6 +91,8 @@ pub(crate) struct Router {
     pub(crate) slow_log: SlowLog,
     pub(crate) tracer: Tracer,
     pub(crate) traceless: Traceless,
+    /// Knows which spaces are audited, and the time of day for their records.
+    pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) limits: Limits,
     /// The most bytes of keys and values that a message between nodes carries, either way, and that the reads of
     /// one batch are answered.
@@ -137,6 +142,8 @@ impl Router {
         terms: RequestOptions<'_>,
     ) -> (Routed, usize) {
         let began = Instant::now();
+        let author = self.author_of(items, terms.space);
+        let terms = RequestOptions { author: author.as_deref(), ..terms };
         let mut all = self.attempt(items, terms).await;
         let mut pause = Duration::ZERO;
         loop {
@@ -441,7 +448,7 @@ impl Router {
     /// # Errors
     /// [`Refusal::Unsupported`], with nothing done, where the sender speaks another format.
     pub(crate) async fn serve(&self, body: Bytes, deadline: Duration) -> Result<Bytes, Refusal> {
-        self.serve_in(SpaceId::DEFAULT, &body, deadline, None).await
+        self.serve_in(SpaceId::DEFAULT, &body, deadline, None, None).await
     }
 
     /// Answers a batch as [`serve`](Self::serve) does, that names the space of its keys.
@@ -451,7 +458,7 @@ impl Router {
     pub(crate) async fn serve_in_space(&self, body: Bytes, deadline: Duration) -> Result<Bytes, Refusal> {
         let (space, batch) =
             forward::of_space(&body).ok_or_else(|| Refusal::Unsupported("batch names no space".into()))?;
-        self.serve_in(space, batch, deadline, None).await
+        self.serve_in(space, batch, deadline, None, None).await
     }
 
     /// Answers a batch in a space, in the trace that `came` with it.
@@ -461,6 +468,7 @@ impl Router {
         body: &[u8],
         deadline: Duration,
         came: Option<Context>,
+        author: Option<&Author>,
     ) -> Result<Bytes, Refusal> {
         let (group, request) =
             forward::of_group(body).ok_or_else(|| Refusal::Unsupported("batch names no group".into()))?;
@@ -477,6 +485,7 @@ impl Router {
             space,
             forward: false,
             after: None,
+            author,
         };
         let items: Vec<&Item<'_>> = request.items.iter().collect();
         let answering = async {

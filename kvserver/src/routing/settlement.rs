@@ -127,6 +127,7 @@ pub(crate) async fn settle_after(
         space,
         forward: true,
         after,
+        author: None,
     };
     let (mut settlement, mut pending) = Settlement::begin(space, stamps, shards, call);
     let (mut lag, mut pause) = (Duration::ZERO, RETRY_MIN);

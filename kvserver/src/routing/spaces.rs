@@ -6,6 +6,7 @@
 
 use crate::machine::{KvMachine, SpaceUsage};
 use crate::replica::LocalReplicas;
+use access::display_key;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -49,7 +50,14 @@ impl SpaceRules {
     /// Refuses what may not be done in the space, and a value that is too long for it.
     pub(crate) fn admit(&self, operation: &Operation<'_>) -> Result<(), Error> {
         let needs = if operation.is_read() { Right::Read } else { Right::Write };
-        permit(&Caller::Anonymous, needs, self.access)?;
+        permit(&Caller::Anonymous, needs, self.access).map_err(|error| {
+            let Some(key) = operation.key().filter(|key| !key.is_empty()) else { return error };
+            let verb = if operation.is_read() { "read" } else { "write" };
+            Error {
+                message: format!("{}: cannot {verb} the key {}", error.message, display_key(key)),
+                ..error
+            }
+        })?;
         match operation {
             Operation::Put { value, .. } | Operation::Append { value, .. } => self.fits(value.len()),
             _ => Ok(()),

@@ -8,6 +8,7 @@ use super::backoff::Backoff;
 use super::numbers::Numbers;
 use super::plan::{Change, Key, Plan, changes};
 use super::{Shards, draw, standing};
+use crate::audit::Writer;
 use crate::machine::{BULK_ID_BITS, BULK_PREPARE_MS, SpaceUsage, holds};
 use crate::moves::failpoint::{Failpoint, reach};
 use crate::refusal::within;
@@ -137,7 +138,7 @@ impl Coordinator {
         {
             let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
             while tasks.try_join_next().is_some() {}
-            tasks.spawn(task);
+            tasks.spawn(Writer::scope(Writer::current(), task));
         }
         let stopped =
             || Error::unknown(Code::Unavailable, "the node stopped in the middle of the transaction");
@@ -146,7 +147,7 @@ impl Coordinator {
 }
 
 /// Refuses a transaction that no cluster would carry out.
-fn check(transaction: &Transaction<SpaceId>, class: SizeClass) -> Result<(), Error> {
+pub(super) fn check(transaction: &Transaction<SpaceId>, class: SizeClass) -> Result<(), Error> {
     let Transaction { leases, conditions, then, otherwise, .. } = transaction;
     let lists = [
         ("leases", leases.len()),
@@ -189,7 +190,7 @@ impl Run {
     }
 
     /// Refuses what the sizes of keys and values and the rules of their spaces forbid.
-    fn admit(&self) -> Result<(), Error> {
+    pub(super) fn admit(&self) -> Result<(), Error> {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
         let router = &self.shards.router;
         let judge = |place: &Key, operation: proto::Operation<'_>| self.admit_operation(place, &operation);
@@ -285,11 +286,16 @@ impl Run {
             return None;
         }
         let leases = self.transaction.leases.clone();
-        Some(Plan { guards: guards.collect::<Option<_>>()?, changes: changes(then), leases, number: None })
+        Some(Plan {
+            guards: guards.collect::<Option<_>>()?,
+            changes: changes(then),
+            leases,
+            ..Plan::default()
+        })
     }
 
     /// Whether it matters how much the space of a key holds.
-    fn is_limited(&self, place: &Key) -> bool {
+    pub(super) fn is_limited(&self, place: &Key) -> bool {
         let rules = self.shards.router.rules(place.space).ok().flatten();
         rules.is_some_and(|rules| rules.limits != SpaceLimits::default())
     }
@@ -345,7 +351,7 @@ impl Run {
         let guard = |place: &Key| (place.clone(), as_seen(seen[place].as_ref()));
         let guards = rests_on.into_iter().map(guard).collect();
         let leases = self.transaction.leases.clone();
-        (Transacted { held, results }, Plan { guards, changes: changes(actions), leases, number: None })
+        (Transacted { held, results }, Plan { guards, changes: changes(actions), leases, ..Plan::default() })
     }
 
     /// Refuses changes that would take a space beyond its limits.

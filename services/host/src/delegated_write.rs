@@ -2,10 +2,23 @@
 
 use crate::host::Host;
 use access::{Caller, What, Witness, is_protected_space};
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode};
+use client::Principal;
 use proto::{Error, Right};
 
 impl Host {
+    /// `caller` for [`Principal::scope`], in which the write audit records this host's writes under the caller's name; `None` where
+    /// the node audits no space. Routes and HTTP doors set that scope themselves.
+    pub fn principal(&self, caller: &Caller) -> Option<Principal> {
+        let audited_spaces = self.authenticator().audited_spaces()?;
+        Some(Principal::new(caller.name(), audited_spaces))
+    }
+
+    /// The principal of an HTTP request. What a service tidies up while it answers a read is not the reader's change.
+    pub(crate) fn principal_of_request(&self, caller: &Caller, method: &Method) -> Option<Principal> {
+        if method.is_safe() { None } else { self.principal(caller) }
+    }
+
     /// Runs `write`, which changes a key that `caller` has named, under the rules of the node's own API: the caller must be
     /// allowed to write that key, and a write to a [protected space](is_protected_space) leaves an audit entry. `verb` names the
     /// change there, as in `put`; `status` tells how it ended.

@@ -162,6 +162,10 @@ impl Host {
         self.node.context.access.authenticator.identify(Some(token))
     }
 
+    pub(crate) fn authenticator(&self) -> &access::Authenticator {
+        &self.node.context.access.authenticator
+    }
+
     /// Whether callers of this node can only come by TLS.
     pub fn is_secure(&self) -> bool {
         !self.tls().mode().takes_plain()

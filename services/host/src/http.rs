@@ -17,6 +17,7 @@ use axum::http::header::CONNECTION;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use client::Principal;
 use futures_util::StreamExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -130,9 +131,11 @@ async fn answer(
         Err(error) => return closing((status_of(&error.code), error.message)),
     };
     let caller = visitor.caller.clone();
+    let principal = host.principal_of_request(&caller, &head.method);
     head.extensions.insert(visitor);
     let request = Request::from_parts(head, Body::new(body));
-    let answering = caught(async { Ok(door.router.clone().call(request).await) });
+    let answering =
+        caught(async { Ok(Principal::scope(principal, door.router.clone().call(request)).await) });
     let answered = tokio::select! {
         // Revocation first: the rest of a body that arrived with it must not reach the handler.
         biased;

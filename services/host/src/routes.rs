@@ -6,6 +6,7 @@ use crate::problem::Problem;
 use crate::relative_url::relative_url;
 use crate::route_table::RouteTable;
 use crate::supervisor::caught;
+use crate::unread_input::AcceptedInput;
 use access::{Caller, Witness};
 use axum::Router;
 use axum::body::{Body, HttpBody, to_bytes};
@@ -16,6 +17,7 @@ use axum::http::{Method, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{MethodFilter, MethodRouter, any, on};
+use client::Principal;
 use http_body_util::Limited;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use proto::{Code, Right};
@@ -28,7 +30,7 @@ pub const BODY_BYTES_MAX: usize = 1 << 20;
 pub const SIGN_IN: &str = "/sign-in";
 
 /// Paths, methods and their handlers: functions of axum's extractors. `State<Host>` gives them the host,
-/// `Extension<Caller>` who asks.
+/// `Extension<Caller>` who asks. A request with a body or a query that no extractor of its handler reads is answered 400.
 #[derive(Default)]
 pub struct Routes(Vec<Route>);
 
@@ -38,6 +40,7 @@ struct Route {
     needs: Right,
     body_bytes_max: usize,
     is_open: bool,
+    input: AcceptedInput,
     handler: MethodRouter<Host>,
 }
 
@@ -79,7 +82,8 @@ impl Routes {
         T: 'static,
     {
         let (path, handler) = (path.to_owned(), on(filter, handler));
-        self.0.push(Route { path, filter, needs, body_bytes_max: BODY_BYTES_MAX, is_open: false, handler });
+        let (body_bytes_max, input) = (BODY_BYTES_MAX, AcceptedInput::of_handler::<T>());
+        self.0.push(Route { path, filter, needs, body_bytes_max, is_open: false, input, handler });
         self
     }
 
@@ -103,16 +107,18 @@ impl Routes {
         self
     }
 
-    /// The routes below `prefix`, which is empty or starts with a slash.
+    /// The routes below `prefix`, which starts with a slash, or is empty for the pages of a site.
     pub(crate) fn mount(self, prefix: &str, host: &Host) -> Router {
         let mut paths: BTreeMap<String, MethodRouter> = BTreeMap::new();
-        for Route { path, filter, needs, body_bytes_max, is_open, handler } in self.0 {
+        for Route { path, filter, needs, body_bytes_max, is_open, input, handler } in self.0 {
             let path = match path.as_str() {
                 "/" if !prefix.is_empty() => prefix.to_owned(),
                 path => format!("{prefix}{path}"),
             };
             host.shared::<RouteTable>().add_route(host.name(), &path, filter);
-            let gate = Gate { host: host.clone(), entrance: host.entrance(needs), is_open, body_bytes_max };
+            let input = if prefix.is_empty() { input.with_any_query() } else { input };
+            let gate =
+                Gate { host: host.clone(), entrance: host.entrance(needs), is_open, body_bytes_max, input };
             let handler = handler.route_layer(from_fn_with_state(gate, pass)).with_state(host.clone());
             let others = paths.remove(&path).unwrap_or_default();
             paths.insert(path, others.merge(handler));
@@ -143,6 +149,7 @@ struct Gate {
     entrance: Entrance,
     is_open: bool,
     body_bytes_max: usize,
+    input: AcceptedInput,
 }
 
 /// Lets a request through to its handler, bounded, where its caller may ask; a handler that panics harms this request
@@ -166,6 +173,7 @@ async fn pass(State(gate): State<Gate>, mut request: Request, next: Next) -> Res
         let what = format!("{} {}", request.method(), request.uri().path());
         Witness::new(&gate.entrance.access.authenticator, &caller, what)
     });
+    let principal = gate.host.principal_of_request(&caller, request.method());
     request.extensions_mut().insert(caller);
     let (bytes, bytes_max) = (request.body().size_hint().lower(), gate.body_bytes_max);
     if bytes > bytes_max as u64 {
@@ -178,7 +186,10 @@ async fn pass(State(gate): State<Gate>, mut request: Request, next: Next) -> Res
     // However the handler reads it. This bound takes the place of axum's own.
     let mut request = request.map(|body| Body::new(Limited::new(body, bytes_max)));
     DefaultBodyLimit::disable().apply(&mut request);
-    let answered = caught(async { Ok(next.run(request).await) }).await;
+    let answered = match gate.input.check(request).await {
+        Ok(request) => caught(async { Ok(Principal::scope(principal, next.run(request)).await) }).await,
+        Err(problem) => Ok(problem.into_response()),
+    };
     if let Some(witness) = witness {
         let status = answered.as_ref().map_or(StatusCode::INTERNAL_SERVER_ERROR, Response::status);
         witness.saw(status.as_u16());

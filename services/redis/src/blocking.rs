@@ -72,7 +72,8 @@ pub(crate) async fn execute(caller: &Caller, command: Asked, timeout_ms: u64) ->
     let reply = loop {
         changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
         // The timeout does not interrupt this: the item that it pops would be lost.
-        let mut replies = node.engine.write(vec![attempt], Vec::new()).await.unwrap_or_default();
+        let mut replies =
+            caller.writing(node.engine.write(vec![attempt], Vec::new())).await.unwrap_or_default();
         match replies.pop() {
             Some(Reply::Nothing | Reply::NoArray) | None if has_expired => break Reply::NoArray,
             Some(Reply::Nothing | Reply::NoArray) | None => attempt = resumed.clone(),

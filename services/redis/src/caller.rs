@@ -2,6 +2,7 @@
 
 use crate::clients::Registered;
 use crate::node::Node;
+use client::Principal;
 use service_host::Pass;
 use std::sync::Arc;
 
@@ -15,4 +16,16 @@ pub(crate) struct Caller {
     pub(crate) db: u16,
     /// Whether it reads RESP3.
     pub(crate) is_modern: bool,
+}
+
+impl Caller {
+    /// Runs `work`, whose writes the node's write audit records under this caller's token.
+    pub(crate) fn writing<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
+        Principal::scope(self.principal(), work)
+    }
+
+    /// `None` where the node audits no space.
+    pub(crate) fn principal(&self) -> Option<Principal> {
+        self.node.host.principal(&self.pass.caller())
+    }
 }

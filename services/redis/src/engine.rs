@@ -22,7 +22,7 @@ use crate::store::{Store, failed};
 use crate::unit::{Asked, Commands, Told, Unit, carry_out};
 use crate::view::{View, Viewed};
 use bytes::Bytes;
-use client::{ClusterTime, Error, Expect, Value};
+use client::{ClusterTime, Error, Expect, Principal, Value};
 use service_host::{Failure, Host, Task};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -121,7 +121,9 @@ impl Engine {
             Some(vec![reply; count])
         };
         let commands = Commands { asked, watched, script_time_left: BATCHED_SCRIPT_TIME_MAX };
-        if self.queue.send(Unit { commands, tell, has_departed }).await.is_err() {
+        let principal = Principal::current()
+            .filter(|caller| self.store.spaces().any(|space| caller.is_audited_in(space)));
+        if self.queue.send(Unit { commands, tell, has_departed, principal }).await.is_err() {
             return stopped(count);
         }
         let Ok((told, not_before)) = told.await else { return stopped(count) };

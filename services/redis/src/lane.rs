@@ -13,7 +13,7 @@ use crate::script_host::ScriptHost;
 use crate::size::{CommitPlan, TAG_BYTES_MAX, TOO_LARGE, total_bytes};
 use crate::store::{Store, failed};
 use crate::unit::Unit;
-use client::Error;
+use client::{Error, Principal};
 use commit::{CommitOutcome, Committer};
 use evaluation::{Evaluator, UncommittedBatch};
 use service_host::Host;
@@ -119,12 +119,13 @@ impl Lane {
                 self.reservations.release().await;
                 return handed_back;
             }
-            count = count.clamp(1, units.len());
+            let principal = units[0].principal.clone();
+            count = units.iter().take(count.max(1)).take_while(|unit| unit.principal == principal).count();
             let batch = &mut units.make_contiguous()[..count];
             let reservations = self.reservations.clone();
             let outcome = tokio::select! {
                 biased;
-                outcome = self.attempt(batch, std::mem::take(&mut known), &mut attempts) => outcome,
+                outcome = Principal::scope(principal, self.attempt(batch, std::mem::take(&mut known), &mut attempts)) => outcome,
                 never = reservations.keep() => match never {},
             };
             match outcome {

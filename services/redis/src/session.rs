@@ -22,7 +22,7 @@ use crate::table::{Effect, Entry, find, takes};
 use crate::unit::Asked;
 use crate::{channels, dispatch, pipeline, strings, walk};
 use bytes::Bytes;
-use client::{Error, Expect, Value};
+use client::{Error, Expect, Principal, Value};
 use futures_util::future::join_all;
 use service_host::Pass;
 use std::collections::VecDeque;
@@ -301,15 +301,15 @@ impl Session {
             && strings::is_blind(&words[1..])
             && words[2].len() <= strings::TEXT_BYTES_MAX
         {
-            return vec![self.engine().set(*db, &words[1], &words[2]).await];
+            return vec![self.caller.writing(self.engine().set(*db, &words[1], &words[2])).await];
         }
-        pipeline::write(self.engine(), asked, &self.has_departed).await
+        self.caller.writing(pipeline::write(self.engine(), asked, &self.has_departed)).await
     }
 
     async fn in_transaction(&mut self, command: Vec<Bytes>) -> Reply {
         let name = command[0].to_ascii_lowercase();
         match &name[..] {
-            b"exec" => return self.exec().await,
+            b"exec" => return Principal::scope(self.caller.principal(), self.exec()).await,
             b"discard" => {
                 self.forget();
                 return Reply::OK;

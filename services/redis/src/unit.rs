@@ -7,7 +7,7 @@ use crate::stop::Stop;
 use crate::table::{Effect, Entry};
 use crate::view::View;
 use bytes::Bytes;
-use client::Expect;
+use client::{Expect, Principal};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -39,6 +39,8 @@ pub(crate) struct Unit {
     pub(crate) tell: oneshot::Sender<(Told, Option<Instant>)>,
     /// Set when the client closes its connection, see [`crate::departure`].
     pub(crate) has_departed: Option<Arc<AtomicBool>>,
+    /// Its caller, where a database is audited. Units of different principals never share a transaction.
+    pub(crate) principal: Option<Principal>,
 }
 
 /// An answer to each command; `None` where something that was watched has changed.

@@ -149,8 +149,8 @@ pub(super) fn common_level(builds: &Builds) -> Result<Level, String> {
     if let Some((node, _)) = builds.iter().find(|(_, build)| build.is_err()) {
         return Err(format!("{node} has not said yet which build it runs"));
     }
-    let reads = |build: &Build| build.latest >= Level::LATEST.0;
-    Ok(if builds.values().flatten().all(reads) { Level::LATEST } else { Level::FIRST })
+    let lowest = builds.values().flatten().map(|build| Level(build.latest)).min();
+    Ok(lowest.unwrap_or(Level::LATEST).clamp(Level::FIRST, Level::LATEST))
 }
 
 /// The level of a cluster whose map tells none but the first, by its nodes' own words and by that which this node's disk speaks
@@ -215,7 +215,12 @@ mod tests {
         let mut builds =
             Builds::from([(NodeId(1), Ok(Build::own(None))), (NodeId(2), Err("no route".into()))]);
         assert_eq!(common_level(&builds), Err("n2 has not said yet which build it runs".to_owned()));
-        for (second, level) in [(Build::own(None), Level::LATEST), (Build::earlier(true), Level::FIRST)] {
+        let release = Build { latest: Level::SPACES.0, ..Build::own(None) };
+        for (second, level) in [
+            (Build::own(None), Level::LATEST),
+            (release, Level::SPACES),
+            (Build::earlier(true), Level::FIRST),
+        ] {
             builds.insert(NodeId(2), Ok(second));
             assert_eq!(common_level(&builds), Ok(level));
         }

@@ -1,5 +1,6 @@
 //! Items on their way to the node that leads their group, and back.
 
+use super::authored::{self, AUTHORED_BATCH_SERVICE};
 use super::{BATCH_SERVICE, Router, SPACE_BATCH_SERVICE};
 use crate::encoded::{self, Encoded};
 use crate::refusal::{lost, not_leader, unanswered};
@@ -119,9 +120,10 @@ impl Router {
             items: items.iter().map(|&item| item.clone()).collect(),
         };
         let body = for_group(group, &proto::encode(&request));
-        let (service, body) = match terms.space {
-            SpaceId::DEFAULT => (BATCH_SERVICE, body),
-            space => (SPACE_BATCH_SERVICE, for_space(space, &body)),
+        let (service, body) = match (terms.author, terms.space) {
+            (Some(author), space) => (AUTHORED_BATCH_SERVICE, authored::encode(author, space, &body)),
+            (None, SpaceId::DEFAULT) => (BATCH_SERVICE, body),
+            (None, space) => (SPACE_BATCH_SERVICE, for_space(space, &body)),
         };
         let (began, time) = (Instant::now(), left + HOP_GRACE);
         let call = async {

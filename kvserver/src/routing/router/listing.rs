@@ -109,8 +109,15 @@ mod tests {
     async fn scans_take_turns() {
         let deadline = Instant::now() + Duration::from_millis(10);
         let (space, consistency) = (SpaceId::DEFAULT, Consistency::Linearizable);
-        let terms =
-            RequestOptions { deadline, consistency, request_id: 7, space, forward: true, after: None };
+        let terms = RequestOptions {
+            deadline,
+            consistency,
+            request_id: 7,
+            space,
+            forward: true,
+            after: None,
+            author: None,
+        };
         let mut first = std::pin::pin!(turn(1, terms));
         assert!(futures_util::poll!(first.as_mut()).is_pending());
         assert_eq!(first.await, Ok(()));

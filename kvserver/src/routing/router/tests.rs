@@ -105,6 +105,7 @@ async fn node(
         slow_log: SlowLog::new(Duration::ZERO),
         tracer,
         traceless: Traceless::default(),
+        authenticator: Arc::default(),
         limits: Limits { key_bytes_max: KEY_BYTES_MAX, value_bytes_max: 100, batch_bytes_max: 1_000 },
         payload_bytes_max: 1 << 20,
         touch_max: Duration::from_millis(1_500),
@@ -258,7 +259,7 @@ impl Bench {
 
 fn terms(time: Duration, consistency: Consistency) -> RequestOptions<'static> {
     let (deadline, space) = (Instant::now() + time, SpaceId::DEFAULT);
-    RequestOptions { deadline, consistency, request_id: 7, space, forward: true, after: None }
+    RequestOptions { deadline, consistency, request_id: 7, space, forward: true, after: None, author: None }
 }
 
 /// A key of `shard`.

@@ -2,6 +2,7 @@
 //!
 //! A node of an earlier build refuses that and has done nothing: it is sent the message alone, at once and for a while.
 
+use super::authored::AUTHORED_BATCH_SERVICE;
 use super::{BATCH_SERVICE, Router, SPACE_BATCH_SERVICE, forward};
 use crate::request::RequestOptions;
 use bytes::Bytes;
@@ -78,9 +79,10 @@ impl Router {
             SPACE_BATCH_SERVICE => {
                 forward::of_space(message).ok_or_else(|| unsupported("batch names no space"))?
             }
+            AUTHORED_BATCH_SERVICE => return self.serve_authored(message, deadline, Some(context)).await,
             _ => return Err(Refusal::Unsupported(format!("service {service} is not traced"))),
         };
-        self.serve_in(space, batch, deadline, Some(context)).await
+        self.serve_in(space, batch, deadline, Some(context), None).await
     }
 
     /// The span of a batch that came with its trace.

@@ -1,0 +1,40 @@
+//! `flotilla kv who`: who changed a key last, and when.
+
+use super::Failure;
+use crate::output::{OutputFormat, write_line};
+use client::Client;
+use kvserver::service::LastChangeJson;
+use serde_json::json;
+
+pub(super) const ABOUT: &str = "Show who changed a key last, and when
+
+The answer is the token's name, the time, and the version that the change produced. Nodes record it only for the spaces in their
+setting audit.writes; for any other change there is no answer, and the command fails with the reason.";
+
+pub(super) async fn run(
+    client: &Client,
+    output: OutputFormat,
+    space: &str,
+    key: &[u8],
+) -> Result<(), Failure> {
+    if !proto::is_space_name(space) {
+        return Err(Failure::Usage(format!("no space can have this name: {space}")));
+    }
+    let key: String = key.iter().map(|byte| format!("%{byte:02X}")).collect();
+    let body = client.look_anywhere(&format!("/v1/spaces/{space}/last-change/{key}")).await?;
+    let change: LastChangeJson = serde_json::from_slice(&body)
+        .map_err(|error| Failure::Failed(format!("the node's answer cannot be read: {error}")))?;
+    Ok(write_line(&match output {
+        OutputFormat::Text => text(&change),
+        OutputFormat::Json => json!(change).to_string(),
+    })?)
+}
+
+fn text(LastChangeJson { who, at_ms, deleted, version, revision, .. }: &LastChangeJson) -> String {
+    let time = i64::try_from(*at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    let time = time.map_or_else(|| format!("{at_ms} ms"), |time| time.to_string());
+    match deleted {
+        true => format!("deleted by {who} at {time} (revision {revision})"),
+        false => format!("written by {who} at {time} (version {version}, revision {revision})"),
+    }
+}

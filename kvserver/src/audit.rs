@@ -1,0 +1,101 @@
+//! The write audit on its way from a request to the log.
+//!
+//! ```text
+//!   HTTP or a service ── Writer ──▶ router: audited space? ── Author ──▶ leader's log ──▶ machine: the key's LastChange
+//! ```
+//! The node that authenticates a request names its author. Nothing that a caller sends is taken for one.
+
+use crate::machine::{Author, read_step};
+use access::{Authenticator, Caller};
+use proto::{DEFAULT_SPACE, Item, Operation, SpaceId, Spaces, Step};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+tokio::task_local! {
+    static WRITER: Option<Writer>;
+}
+
+/// Whom the current task writes for.
+#[derive(Clone, Debug)]
+pub(crate) enum Writer {
+    /// The caller of an HTTP request.
+    Caller(Caller),
+    /// A service in this process, under this token name.
+    Service(Arc<str>),
+}
+
+/// Runs `work`, whose writes to audited spaces are recorded under the token name `name`. For the services in a node's own process.
+pub fn writing_as<F: Future>(name: Arc<str>, work: F) -> impl Future<Output = F::Output> {
+    Writer::scope(Some(Writer::Service(name)), work)
+}
+
+impl Writer {
+    pub(crate) fn current() -> Option<Self> {
+        WRITER.try_with(Clone::clone).ok().flatten()
+    }
+
+    /// Runs `work` for `writer`. Tasks that it spawns do not inherit it.
+    pub(crate) fn scope<F: Future>(writer: Option<Self>, work: F) -> impl Future<Output = F::Output> {
+        WRITER.scope(writer, work)
+    }
+
+    fn name(&self) -> &str {
+        match self {
+            Self::Caller(caller) => caller.name(),
+            Self::Service(name) => name,
+        }
+    }
+}
+
+/// The author of `items` in `space`, where any of them changes a space called one of `audited`. `local_ms` reads this node's clock.
+pub(crate) fn author_of(
+    (items, space): (&[Item<'_>], SpaceId),
+    (audited, list): (&[String], &Spaces),
+    authenticator: &Authenticator,
+    local_ms: impl FnOnce() -> u64,
+) -> Option<Author> {
+    let mut spaces = BTreeSet::new();
+    let mut add = |space: SpaceId| {
+        let name = if space == SpaceId::DEFAULT {
+            Some(DEFAULT_SPACE)
+        } else {
+            list.live.get(&space).map(|space| &*space.name)
+        };
+        if audited.iter().any(|audited| Some(audited.as_str()) == name) {
+            spaces.insert(space);
+        }
+    };
+    for operation in items.iter().map(|item| &item.operation).filter(|operation| has_author(operation)) {
+        match read_step(operation) {
+            Ok(Some(step)) => changed_spaces(&step).for_each(&mut add),
+            Ok(None) => add(space),
+            // The replica refuses it.
+            Err(_) => {}
+        }
+    }
+    if spaces.is_empty() {
+        return None;
+    }
+    let token = Writer::current()?.name().to_owned();
+    Some(Author {
+        token,
+        at_ms: authenticator.corrected_time_ms(local_ms()),
+        spaces: spaces.into_iter().collect(),
+    })
+}
+
+/// Whether an operation changes keys that its caller has named. Those that go with their lease or TTL have no author.
+pub(crate) fn has_author(operation: &Operation<'_>) -> bool {
+    matches!(
+        operation,
+        Operation::Put { .. }
+            | Operation::Append { .. }
+            | Operation::Delete { .. }
+            | Operation::Transact { .. }
+    )
+}
+
+fn changed_spaces(step: &Step<'_>) -> impl Iterator<Item = SpaceId> {
+    let parts = step.parts_elsewhere().iter().map(|(_, part)| part).chain([step.part()]);
+    parts.flat_map(|part| &part.effects).map(|effect| effect.space)
+}

@@ -1,0 +1,69 @@
+//! The formats of the write audit: a log entry that carries its author, and the record of a key's last change.
+//!
+//! ```text
+//!   log entry    0xA1 · message of (Author, Command)
+//! ```
+//! Both need [`Level::AUDIT`](proto::Level::AUDIT). An earlier build takes the first byte for a format that it does not read.
+
+use bincode::{Decode, Encode};
+use proto::{Command, DecodeError, Revision, SpaceId, Version};
+
+/// The first byte of a log entry with an author. No version of a plain command may ever be this.
+const MARK: u8 = 0xA1;
+
+/// Who sent a write, as the node that authenticated the request says.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Author {
+    /// The token's name.
+    pub(crate) token: String,
+    /// The time of day at that node, in milliseconds since 1970.
+    pub(crate) at_ms: u64,
+    /// The audited spaces among those that the write changes.
+    pub(crate) spaces: Vec<SpaceId>,
+}
+
+/// A key's last change. The machine replaces or removes it with each change of the key, so it is never that of an earlier one.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct LastChange {
+    pub(crate) token: String,
+    pub(crate) at_ms: u64,
+    /// The key's version after the change; `None` where it was deleted.
+    pub(crate) version: Option<Version>,
+    pub(crate) revision: Revision,
+}
+
+/// Appends the log entry of `command` by `author`.
+pub(crate) fn encode_authored(author: &Author, command: &Command<'_>, bytes: &mut Vec<u8>) {
+    bytes.push(MARK);
+    proto::encode_into(&(author, command), bytes);
+}
+
+/// The command of a log entry, and its author where it has one.
+pub(super) fn decode_entry(entry: &[u8]) -> Result<(Option<Author>, Command<'_>), DecodeError> {
+    match entry {
+        [MARK, message @ ..] => proto::decode(message).map(|(author, command)| (Some(author), command)),
+        _ => proto::decode(entry).map(|command| (None, command)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::{Expect, Operation, ShardId, Write};
+
+    /// The bytes in logs and snapshots do not drift, and a truncated entry is refused.
+    #[test]
+    fn golden_formats() {
+        let author = Author { token: "t".into(), at_ms: 5, spaces: vec![SpaceId(2)] };
+        let operation = Operation::Delete { key: b"k", expect: Expect::Any };
+        let (command, mut entry) =
+            (Command::Write(Write { shard: ShardId(7), stamp: None, operation }), Vec::new());
+        encode_authored(&author, &command, &mut entry);
+        assert_eq!(entry, [0xA1, 1, 1, b't', 5, 1, 2, 0, 7, 0, 3, 1, b'k', 0]);
+        assert_eq!(decode_entry(&entry), Ok((Some(author), command)));
+        assert!((0..entry.len()).all(|length| decode_entry(&entry[..length]).is_err()));
+        let change =
+            LastChange { token: "t".into(), at_ms: 5, version: Some(Version(3)), revision: Revision(9) };
+        assert_eq!(proto::encode(&change), [1, 1, b't', 5, 1, 3, 9]);
+    }
+}

@@ -1,0 +1,134 @@
+//! The record of a key's last change names the author of exactly that change, or is absent.
+
+use super::super::bounds::DELETIONS_AUDITED_MAX;
+use super::*;
+use proto::{Effect, Part, Stay, Word};
+
+const DEFAULT: SpaceId = SpaceId::DEFAULT;
+const OTHER: SpaceId = SpaceId(1);
+
+/// A log entry for shard 0 by `token`, from a node that audits `audited`.
+fn entry(
+    token: &str,
+    (space, audited): (SpaceId, SpaceId),
+    stamp: Option<Stamp>,
+    operation: Operation<'_>,
+) -> Vec<u8> {
+    let (author, mut entry) = (Author { token: token.into(), at_ms: 5, spaces: vec![audited] }, Vec::new());
+    encode_authored(
+        &author,
+        &Command::WriteIn { space, write: Write { shard: S0, stamp, operation } },
+        &mut entry,
+    );
+    entry
+}
+
+fn set(space: SpaceId, key: &[u8]) -> Effect<'_> {
+    Effect { space, key, value: Some(b"v"), stay: Stay::Forever }
+}
+
+impl Rig {
+    fn write_by(&mut self, token: &str, stamp: Option<Stamp>, operation: Operation<'_>) {
+        self.apply_bytes(&entry(token, (DEFAULT, DEFAULT), stamp, operation));
+    }
+
+    fn step_by(&mut self, token: &str, step: &Step<'_>) {
+        self.write_by(
+            token,
+            None,
+            Operation::Transact { key: b"own", adds_data: true, step: &proto::encode(step) },
+        );
+    }
+
+    /// The token and the version in the record of a key.
+    fn author(&self, shard: ShardId, space: SpaceId, key: &[u8]) -> Option<(String, Option<u64>)> {
+        let record = self.machine.shards[&shard].own(&last_change_key(space, key))?;
+        let LastChange { token, version, .. } = proto::decode(record).expect("a record");
+        Some((token, version.map(|version| version.0)))
+    }
+
+    fn own_records(&self) -> usize {
+        self.machine.shards[&S0].own_records_of(b"").count()
+    }
+}
+
+/// Neither a refused write nor a replay of another caller's stamp takes the credit, and a change without an author leaves no record.
+#[test]
+fn only_a_write_that_takes_effect_is_recorded() {
+    let (mut rig, once) = (Rig::new(), Some(stamp(1, 1, 1)));
+    rig.write_by("ada", once, put(b"k", b"v"));
+    rig.write_by("eve", once, put(b"k", b"v"));
+    rig.write_by("eve", None, Operation::Put { key: b"k", value: b"", expect: Expect::Absent });
+    rig.apply(S0, once, put(b"k", b"v"));
+    assert_eq!(rig.author(S0, DEFAULT, b"k"), Some(("ada".into(), Some(1))));
+    rig.write_by("bob", None, append(b"k", b"!"));
+    assert_eq!(rig.author(S0, DEFAULT, b"k"), Some(("bob".into(), Some(2))));
+    rig.write_by("ada", None, delete(b"k"));
+    rig.write_by("eve", None, delete(b"k"));
+    assert_eq!(rig.author(S0, DEFAULT, b"k"), Some(("ada".into(), None)));
+    rig.write(put(b"k", b"unaudited"));
+    rig.write(delete(b"k"));
+    assert_eq!(rig.own_records(), 0);
+}
+
+/// A transaction is recorded in each shard and audited space that it changes, also where another command finishes it.
+#[test]
+fn transactions_keep_their_author() {
+    let mut rig = Rig::new();
+    rig.tell(1, &[1]);
+    let part = |effects| Part { effects, ..Part::default() };
+    let others = vec![(ShardId(1), part(vec![set(DEFAULT, b"b")]))];
+    rig.step_by(
+        "ada",
+        &Step::CommitTogether { part: part(vec![set(DEFAULT, b"a"), set(OTHER, b"a")]), others },
+    );
+    assert_eq!(rig.author(ShardId(1), DEFAULT, b"b"), Some(("ada".into(), Some(1))));
+    assert_eq!(rig.author(S0, OTHER, b"a"), None);
+    for (id, committed, expected) in [(7, false, ("ada".into(), Some(1))), (8, true, ("bob".into(), Some(2)))]
+    {
+        let (transaction, part) = (TransactionId(id), part(vec![set(DEFAULT, b"a")]));
+        rig.step_by("bob", &Step::Prepare { transaction, part, decider: ShardId(9) });
+        rig.write(Operation::Conclude {
+            key: b"own",
+            transaction: id.to_le_bytes(),
+            word: Word::Finish { committed },
+        });
+        assert_eq!((rig.author(S0, DEFAULT, b"a"), rig.own_records()), (Some(expected), 1));
+    }
+}
+
+/// The author of a key is not blamed for its expiry, and a dropped space takes its records along.
+#[test]
+fn records_end_with_their_keys() {
+    let mut rig = Rig::new();
+    let part =
+        Part { effects: vec![Effect { stay: Stay::For(10), ..set(DEFAULT, b"k") }], ..Part::default() };
+    rig.step_by("ada", &Step::CommitTogether { part, others: vec![] });
+    assert!(rig.author(S0, DEFAULT, b"k").is_some());
+    rig.time_ms += 10;
+    rig.write(Operation::Expire { key: b"own" });
+    rig.tell(1, &[1]);
+    for operation in [put(b"a", b"v"), put(b"b", b"v"), delete(b"b")] {
+        rig.apply_bytes(&entry("ada", (OTHER, OTHER), None, operation));
+    }
+    assert_eq!(rig.own_records(), 2);
+    rig.tell(1, &[]);
+    assert_eq!(rig.own_records(), 0);
+}
+
+/// A shard keeps the latest deletions only, and all records of keys that exist.
+#[test]
+fn deletions_are_bounded() {
+    let mut rig = Rig::new();
+    rig.write_by("ada", None, put(b"stays", b"v"));
+    for key in (0..DELETIONS_AUDITED_MAX + 2).map(usize::to_be_bytes) {
+        for operation in [put(&key, b"v"), delete(&key)] {
+            rig.machine
+                .apply(Moment { index: 1, time_ms: 0 }, &entry("ada", (DEFAULT, DEFAULT), None, operation));
+        }
+    }
+    rig.pass_time();
+    assert_eq!(rig.own_records(), DELETIONS_AUDITED_MAX + 1);
+    let is_recorded = |number: usize| rig.author(S0, DEFAULT, &number.to_be_bytes()).is_some();
+    assert!(!is_recorded(1) && is_recorded(2) && rig.author(S0, DEFAULT, b"stays").is_some());
+}
