@@ -42,6 +42,7 @@ pub(crate) struct Problem {
 const CODES: &[&str] = &[
     "bad_request",
     "bad_cursor",
+    "https_required",
     "host_not_allowed",
     "other_site",
     "unknown_path",
@@ -94,6 +95,7 @@ const CODES: &[&str] = &[
     "epoch_forgotten",
     "level_too_low",
     "earlier_build",
+    "transfer_refused",
 ];
 
 /// The document's members, in their order.
@@ -115,6 +117,8 @@ pub(crate) struct Document<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "u64")]
     version: Option<u64>,
+    /// Missing only with `https_required`.
+    #[schemars(skip_serializing_if = "String::is_empty")]
     request_id: String,
 }
 
@@ -132,6 +136,11 @@ impl Problem {
     /// The cursor is not one that this listing gave out.
     pub(crate) fn bad_cursor(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "bad_cursor", detail)
+    }
+
+    /// The node that an operator chose cannot lead the group.
+    pub(crate) fn transfer_refused(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::CONFLICT, "transfer_refused", detail)
     }
 
     /// Nothing is served under this path.

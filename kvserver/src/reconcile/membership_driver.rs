@@ -54,12 +54,10 @@ impl MembershipDriver {
         data.chain(self.controller.group().map(Held::Own)).collect()
     }
 
-    /// Whether a duty may be carried out now. A voter whose disk has stalled still answers heartbeats, so a successor
-    /// must hold the log up to `earlier_index`, where it ended at the previous look.
-    fn allows(&self, duty: &Duty, status: &GroupStatus, earlier_index: Option<u64>) -> bool {
+    /// Whether a duty may be carried out now: leadership does not go to a slow node, nor against an operator's choice.
+    fn allows(&self, duty: &Duty, status: &GroupStatus) -> bool {
         let Duty::HandOver(to) = duty else { return true };
-        let keeps_up = status.matched.get(to).copied().flatten() >= earlier_index;
-        keeps_up && self.leadership.allows_rebalance(status.group, status.term, *to)
+        self.leadership.allows_rebalance(status.group, status.term, *to)
     }
 
     /// Runs until it is dropped, and what it has begun with it.
@@ -71,7 +69,6 @@ impl MembershipDriver {
         // would report for ever.
         let mut heard: BTreeMap<GroupId, MembersReport> = BTreeMap::new();
         let mut lost: BTreeMap<GroupId, LostMembers> = BTreeMap::new();
-        let mut last_indexes: BTreeMap<GroupId, Option<u64>> = BTreeMap::new();
         // Why a group's last step was not taken: the same reason is said once.
         let mut told: BTreeMap<GroupId, String> = BTreeMap::new();
         loop {
@@ -96,7 +93,6 @@ impl MembershipDriver {
                         led_since.remove(&group);
                         heard.remove(&group);
                         lost.remove(&group);
-                        last_indexes.remove(&group);
                         continue;
                     }
                     let status = held.status();
@@ -108,7 +104,6 @@ impl MembershipDriver {
                         *since = (status.term, Instant::now());
                     }
                     let rested = since.1.elapsed() >= REST;
-                    let earlier_index = last_indexes.insert(group, status.last_index).flatten();
                     if under_way.contains(group) || !status.settled || status.joint {
                         continue;
                     }
@@ -125,7 +120,7 @@ impl MembershipDriver {
                     }
                     let lost = found.map(|found| &found.nodes);
                     let duty = duty(&map, &status, heard.get(&group), lost, rested);
-                    if let Some(duty) = duty.filter(|duty| self.allows(duty, &status, earlier_index)) {
+                    if let Some(duty) = duty.filter(|duty| self.allows(duty, &status)) {
                         let controller = self.controller.clone();
                         under_way.begin(group, async move { held.carry_out(&controller, duty).await });
                     }

@@ -7,10 +7,11 @@ use serde_json::{Value, json};
 use shardctrler::ExecuteError;
 
 /// One request for each of the paths, in an order in which none depends on another.
-pub(crate) const REQUESTS: [(&str, &[u8]); 17] = [
+pub(crate) const REQUESTS: [(&str, &[u8]); 18] = [
     ("GET /v1/cluster/map", b""),
     ("POST /v1/cluster/groups", br#"{"count":1}"#),
     ("PUT /v1/cluster/groups/1", br#"{"weight":2}"#),
+    ("POST /v1/cluster/groups/1/lead", br#"{"node":2}"#),
     ("DELETE /v1/cluster/groups/2", b""),
     ("POST /v1/cluster/shards/0/move", br#"{"to":2}"#),
     ("PUT /v1/cluster/moves", br#"{"paused":true}"#),

@@ -7,11 +7,11 @@ use futures_util::future::BoxFuture;
 use kvserver::service::{
     Answer, Answers, BatchAnswer, Call, ClusterView, KeyNumbered, KeyPlace, LeaseAsk, LeaseTerms, LeaseView,
     MetricKind, MetricsText, NodeStatus, Operation, Record, Reply, Service, SpacesJson, Told, Transacted,
-    Transaction, UpgradeJson, Wanted, Watch,
+    Transaction, TransferError, UpgradeJson, Wanted, Watch,
 };
 use proto::{
-    ClusterMap, Code, ControllerChange, ControllerCommand, ControllerReply, Epoch, Error, Expect, LeaseId,
-    Level, Limits, NodeId, Revision, ShardMap, Space, SpaceId, Stay, Version,
+    ClusterMap, Code, ControllerChange, ControllerCommand, ControllerReply, Epoch, Error, Expect, GroupId,
+    LeaseId, Level, Limits, NodeId, Revision, ShardMap, Space, SpaceId, Stay, Version,
 };
 use shardctrler::{Controller, ExecuteError, Plan};
 use std::collections::BTreeMap;
@@ -453,6 +453,27 @@ impl Service for Fake {
         _deadline: Instant,
     ) -> BoxFuture<'_, Result<ControllerReply, ExecuteError>> {
         self.controller(move |controller| controller.execute(&ControllerCommand { expect, change })).boxed()
+    }
+
+    fn transfer_leadership(
+        &self,
+        expect: Option<Epoch>,
+        _group: GroupId,
+        _node: NodeId,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<u64, TransferError>> {
+        let term = self.controller(move |controller| match controller.epoch() {
+            current if expect.is_some_and(|expect| expect != current) => {
+                Err(proto::ControllerError::EpochMismatch { current })
+            }
+            _ => Ok(2),
+        });
+        let failure = |error| match error {
+            ExecuteError::Refused(error) => TransferError::Map(error),
+            ExecuteError::Unreached(why) => TransferError::Unavailable(why),
+            ExecuteError::Unknown(why) => TransferError::Unknown(why),
+        };
+        term.map(move |term| term.map_err(failure)).boxed()
     }
 
     fn plan(

@@ -1,0 +1,180 @@
+//! A node's latency: what its disk, its CPU and its network add to a write.
+//!
+//! Leaders and followers measure the same three things, so their figures are comparable. Each figure is a median over
+//! several rounds, which a single pause does not move.
+
+use bincode::{Decode, Encode};
+use std::collections::VecDeque;
+use std::fmt;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The number of samples behind each median.
+const WINDOW_SAMPLES: usize = 5;
+
+/// The disk's latency is unknown with fewer samples than this.
+const DISK_SAMPLES_MIN: usize = 3;
+
+/// An idle disk yields no samples, so old ones expire. This is shorter than a leader must be slow to step down.
+const DISK_SAMPLE_AGE_MAX: Duration = Duration::from_secs(8);
+
+/// A node is much slower than another at this multiple of its latency, and at least [`EXCESS_US_MIN`] above it.
+const SLOW_FACTOR: u64 = 4;
+const EXCESS_US_MIN: u64 = 40_000;
+
+/// See the [module](self). All times are in microseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Latency {
+    /// One sync of the log; `None` while the node writes too little to tell.
+    pub(super) disk_us: Option<u32>,
+    /// How late a timer's task runs.
+    pub(super) cpu_us: u32,
+    /// The round trip within which half of the node's peers answer.
+    pub(super) network_us: u32,
+}
+
+/// The resource that makes a node slow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Bottleneck {
+    Disk,
+    Cpu,
+    Network,
+}
+
+impl Latency {
+    /// Why this node is much slower than `other`, if it is. Disks count only if both nodes have measured theirs.
+    pub(super) fn bottleneck_against(self, other: Self) -> Option<Bottleneck> {
+        let disks = self.disk_us.zip(other.disk_us).unwrap_or_default();
+        let parts = [disks, (self.cpu_us, other.cpu_us), (self.network_us, other.network_us)];
+        let own: u64 = parts.iter().map(|(own, _)| u64::from(*own)).sum();
+        let theirs: u64 = parts.iter().map(|(_, theirs)| u64::from(*theirs)).sum();
+        if own < theirs * SLOW_FACTOR || own < theirs + EXCESS_US_MIN {
+            return None;
+        }
+        // A starved CPU also delays the end of syncs and round trips, so those must stand out clearly.
+        let [disk, cpu, network] = parts.map(|(own, theirs)| u64::from(own.saturating_sub(theirs)));
+        Some(if disk > 3 * cpu && disk >= network {
+            Bottleneck::Disk
+        } else if network > 3 * cpu {
+            Bottleneck::Network
+        } else {
+            Bottleneck::Cpu
+        })
+    }
+}
+
+impl fmt::Display for Latency {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let time = |us: u32| Duration::from_micros(us.into());
+        if let Some(disk_us) = self.disk_us {
+            write!(f, "log sync {:.1?}, ", time(disk_us))?;
+        }
+        write!(f, "scheduling delay {:.1?}, round trip {:.1?}", time(self.cpu_us), time(self.network_us))
+    }
+}
+
+impl fmt::Display for Bottleneck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Disk => "its disk is slow",
+            Self::Cpu => "it is short of CPU time",
+            Self::Network => "its network link is slow",
+        })
+    }
+}
+
+/// The measurements of one round of about a second.
+pub(super) struct RoundSample {
+    /// The mean of the syncs that ended in the round.
+    pub(super) sync: Option<Duration>,
+    pub(super) scheduling_delay: Duration,
+    /// One for each peer that answered.
+    pub(super) round_trips: Vec<Duration>,
+}
+
+/// The latest samples, at most [`WINDOW_SAMPLES`] of each kind.
+#[derive(Default)]
+pub(super) struct LatencyWindow {
+    disk: VecDeque<(Instant, Duration)>,
+    cpu: VecDeque<Duration>,
+    network: VecDeque<Duration>,
+}
+
+impl LatencyWindow {
+    /// Adds a round, and returns the latency once the window is full.
+    pub(super) fn record(&mut self, now: Instant, sample: RoundSample) -> Option<Latency> {
+        self.disk.retain(|(at, _)| now - *at < DISK_SAMPLE_AGE_MAX);
+        if let Some(sync) = sample.sync {
+            // A sync that spans several rounds counts for each of them.
+            for _ in 0..=sync.as_secs().min(WINDOW_SAMPLES as u64) {
+                push(&mut self.disk, (now, sync));
+            }
+        }
+        push(&mut self.cpu, sample.scheduling_delay);
+        push(&mut self.network, lower_median(sample.round_trips));
+        let disk = self.disk.iter().map(|(_, sync)| *sync);
+        (self.cpu.len() == WINDOW_SAMPLES).then(|| Latency {
+            disk_us: (disk.len() >= DISK_SAMPLES_MIN).then(|| micros(lower_median(disk))),
+            cpu_us: micros(lower_median(self.cpu.iter().copied())),
+            network_us: micros(lower_median(self.network.iter().copied())),
+        })
+    }
+}
+
+fn push<T>(window: &mut VecDeque<T>, sample: T) {
+    if window.len() == WINDOW_SAMPLES {
+        window.pop_front();
+    }
+    window.push_back(sample);
+}
+
+/// Zero if there are no times.
+fn lower_median(times: impl IntoIterator<Item = Duration>) -> Duration {
+    let mut times: Vec<Duration> = times.into_iter().collect();
+    times.sort_unstable();
+    times.get(times.len().saturating_sub(1) / 2).copied().unwrap_or_default()
+}
+
+fn micros(time: Duration) -> u32 {
+    u32::try_from(time.as_micros()).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A node is slow only if it is far above another, both as a multiple and in milliseconds.
+    #[test]
+    fn slowness_is_relative() {
+        let ms = |disk: Option<u32>, cpu: u32, network: u32| Latency {
+            disk_us: disk.map(|disk| disk * 1_000),
+            cpu_us: cpu * 1_000,
+            network_us: network * 1_000,
+        };
+        for (own, other, expected) in [
+            (ms(Some(60), 1, 1), ms(Some(2), 1, 1), Some(Bottleneck::Disk)),
+            (ms(Some(90), 80, 70), ms(Some(2), 1, 1), Some(Bottleneck::Cpu)),
+            (ms(None, 1, 60), ms(None, 1, 1), Some(Bottleneck::Network)),
+            (ms(Some(30), 0, 0), ms(Some(1), 0, 0), None),
+            (ms(Some(900), 1, 1), ms(Some(300), 1, 1), None),
+            (ms(Some(900), 1, 1), ms(None, 1, 1), None),
+        ] {
+            assert_eq!(own.bottleneck_against(other), expected, "{own} against {other}");
+        }
+    }
+
+    /// One long pause and one slow peer leave the latency as it is, and the samples of an idle disk expire.
+    #[test]
+    fn outliers_are_ignored() {
+        let (start, mut window, ms) = (Instant::now(), LatencyWindow::default(), Duration::from_millis);
+        let mut round = |second: u64, sync: Option<u64>, delay: u64| {
+            let (sync, round_trips) = (sync.map(ms), vec![ms(500), ms(2)]);
+            let sample = RoundSample { sync, scheduling_delay: ms(delay), round_trips };
+            window.record(start + Duration::from_secs(second), sample)
+        };
+        assert!((0..4).all(|second| round(second, Some(3), 1).is_none()));
+        let usual = Latency { disk_us: Some(3_000), cpu_us: 1_000, network_us: 2_000 };
+        assert_eq!(round(4, Some(900), 20_000), Some(usual));
+        assert_eq!(round(12, None, 1), Some(Latency { disk_us: None, ..usual }));
+    }
+}

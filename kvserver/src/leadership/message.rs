@@ -1,0 +1,50 @@
+//! The messages of the leadership service, in the encoding of [`proto::encode`]. Variants are only added at the end.
+
+use super::latency::Latency;
+use bincode::{Decode, Encode};
+use proto::GroupId;
+
+/// The service's number on the transport's request lane.
+pub(crate) const LEADERSHIP_SERVICE: u8 = 25;
+
+/// A request from one node to another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(super) enum Request {
+    /// Answered with a [`HealthReport`]. The sender also measures the round trip.
+    Probe,
+    /// The receiver is to lead the group. Answered with `Result<u64, TransferError>`: its term as leader.
+    Acquire { group: GroupId },
+    /// The sender is to succeed the receiver, if that still leads in `term`. Answered with `Result<(), TransferError>`.
+    Release { group: GroupId, term: u64 },
+}
+
+/// How fit a node is to lead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(super) struct HealthReport {
+    /// `None` in the first seconds after a start.
+    pub(super) latency: Option<Latency>,
+    /// False while the node is short of disk or memory, and during the cooldown after it stepped down.
+    pub(super) accepts_leadership: bool,
+    /// Whether the node stepped down in the last few seconds.
+    pub(super) just_stepped_down: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::TransferError;
+
+    /// The bytes of the messages do not drift.
+    #[test]
+    fn golden_messages() {
+        let group = GroupId(3);
+        assert_eq!(proto::encode(&Request::Probe), [1, 0]);
+        assert_eq!(proto::encode(&Request::Acquire { group }), [1, 1, 3]);
+        assert_eq!(proto::encode(&Request::Release { group, term: 7 }), [1, 2, 3, 7]);
+        let latency = Some(Latency { disk_us: Some(4), cpu_us: 5, network_us: 6 });
+        let report = HealthReport { latency, accepts_leadership: true, just_stepped_down: false };
+        assert_eq!(proto::encode(&report), [1, 1, 1, 4, 5, 6, 1, 0]);
+        let refused: Result<u64, _> = Err(TransferError::Refused("a".into()));
+        assert_eq!(proto::encode(&refused), [1, 1, 1, 1, b'a']);
+    }
+}

@@ -1,0 +1,127 @@
+//! The task that measures this node's latency, compares it with its peers', and steps down where the policy says so.
+
+use super::latency::{LatencyWindow, RoundSample};
+use super::message::Request;
+use super::policy::ProbeResult;
+use super::transfer::{Leadership, PROBE_TIMEOUT};
+use crate::service::{MetricKind, MetricsText};
+use futures_util::future::{join, join_all};
+use proto::{ClusterMap, GroupView, NodeId, NodeState, NodeView};
+use raftstore::{CallError, Refusal, Role, StorageStats};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// A round consists of this many timers. Their interval is no multiple of the 100 ms in which the kernel hands out CPU
+/// quotas, so they fall into throttled periods, too.
+const TIMERS_PER_ROUND: u32 = 4;
+const TIMER_INTERVAL: Duration = Duration::from_millis(230);
+
+/// Runs until it is dropped.
+pub(crate) async fn run(leadership: Arc<Leadership>) {
+    let mut window = LatencyWindow::default();
+    loop {
+        let Some(map) = leadership.map() else {
+            sleep(TIMER_INTERVAL).await;
+            continue;
+        };
+        measure(&leadership, &map, &mut window).await;
+        leadership.policy().retain_pins(|group| map.groups.iter().any(|view| view.group == group));
+        join_all(map.groups.iter().map(|view| step_down_if_slow(&leadership, &map, view))).await;
+    }
+}
+
+/// Appends this node's latency, which `flotilla doctor` compares between nodes.
+pub(crate) fn metrics(leadership: &Leadership, into: &mut MetricsText) {
+    let name = "flotilla_node_latency_seconds";
+    let help = "Median of the last seconds: a sync of the log (disk), a task's scheduling delay (cpu), a round trip to \
+                peers (network); 0 while it is not measured.";
+    into.family(name, MetricKind::Gauge, help);
+    let latency = leadership.policy().latency();
+    let parts = latency.map(|latency| [latency.disk_us.unwrap_or(0), latency.cpu_us, latency.network_us]);
+    for (resource, us) in ["disk", "cpu", "network"].into_iter().zip(parts.unwrap_or_default()) {
+        into.sample(name, &[("resource", resource)], f64::from(us) / 1e6);
+    }
+}
+
+/// Measures for one round, and passes the result to the policy.
+async fn measure(leadership: &Leadership, map: &ClusterMap, window: &mut LatencyWindow) {
+    let before = leadership.host.storage_stats();
+    let peers = peers(map, leadership.host.node());
+    let probes = join_all(peers.iter().map(|peer| probe(leadership, peer)));
+    let (scheduling_delay, probes) = join(scheduling_delay(), probes).await;
+    let answered = probes.iter().filter(|(result, _)| !matches!(result, ProbeResult::Failed));
+    let round_trips = answered.map(|(_, round_trip)| *round_trip).collect();
+    let sync = mean_sync(&before, &leadership.host.storage_stats());
+    let now = Instant::now();
+    let latency = window.record(now, RoundSample { sync, scheduling_delay, round_trips });
+    let results = peers.iter().zip(probes).map(|(peer, (result, _))| (peer.node, result));
+    leadership.policy().observe(now, latency, results);
+}
+
+/// The live nodes that vote in a group together with `node`.
+fn peers(map: &ClusterMap, node: NodeId) -> Vec<&NodeView> {
+    let groups = map.groups.iter().filter(|view| view.voters.contains_key(&node));
+    let voters: BTreeSet<&NodeId> = groups.flat_map(|view| view.voters.keys()).collect();
+    let others = map.nodes.iter().filter(|view| view.node != node && voters.contains(&view.node));
+    others.filter(|view| view.state != NodeState::Dead && !view.spec.peer.is_empty()).collect()
+}
+
+async fn probe(leadership: &Leadership, peer: &NodeView) -> (ProbeResult, Duration) {
+    let sent = Instant::now();
+    let result = match leadership.call(peer.node, &peer.spec.peer, Request::Probe, PROBE_TIMEOUT).await {
+        Ok(report) => ProbeResult::Report(report),
+        Err(CallError::Refused(Refusal::Unsupported(_))) => ProbeResult::Unsupported,
+        Err(error) => {
+            tracing::trace!(node = %peer.node, %error, "a latency probe failed");
+            ProbeResult::Failed
+        }
+    };
+    (result, sent.elapsed())
+}
+
+/// How late this task runs after a timer, on average.
+async fn scheduling_delay() -> Duration {
+    let start = Instant::now();
+    for _ in 0..TIMERS_PER_ROUND {
+        sleep(TIMER_INTERVAL).await;
+    }
+    (start.elapsed() / TIMERS_PER_ROUND).saturating_sub(TIMER_INTERVAL)
+}
+
+fn mean_sync(before: &StorageStats, after: &StorageStats) -> Option<Duration> {
+    let total_us = after.sync_micros_sum - before.sync_micros_sum;
+    total_us.checked_div(after.syncs - before.syncs).map(Duration::from_micros)
+}
+
+async fn step_down_if_slow(leadership: &Leadership, map: &ClusterMap, view: &GroupView) {
+    let group = view.group;
+    if !leadership.policy().has_faster_peer() {
+        return;
+    }
+    let Some(status) = leadership.status(group).filter(|status| status.role == Role::Leader) else { return };
+    let mut successors = leadership.policy().successors(Instant::now(), group, status.term);
+    let is_up = |node| map.nodes.iter().any(|view| view.node == node && view.state == NodeState::Up);
+    successors.retain(|successor| status.voters.contains(&successor.node) && is_up(successor.node));
+    // Rotating by the group's id spreads a slow node's groups over its peers.
+    let Some(first) = group.0.checked_rem(successors.len() as u64) else { return };
+    successors.rotate_left(first as usize);
+    successors.sort_by_key(|successor| Some(successor.node) != view.preferred);
+    let candidates: Vec<NodeId> = successors.iter().map(|successor| successor.node).collect();
+    let to = match leadership.caught_up_voter(group, status.term, &candidates).await {
+        Ok(to) => to,
+        Err(error) => return tracing::debug!(%group, %error, "a slow leader has no successor"),
+    };
+    let successor = successors.iter().find(|successor| successor.node == to);
+    let Some((successor, own)) = successor.zip(leadership.policy().latency()) else { return };
+    leadership.policy().record_step_down(Instant::now());
+    let reason = format!("{} ({own}; on {to}: {})", successor.bottleneck, successor.latency);
+    match leadership.hand_over(group, to).await {
+        Ok(()) => tracing::warn!(%group, %to, "this leader cannot keep up and stepped down: {reason}"),
+        Err(error) => {
+            leadership.policy().record_failed_transfer(to);
+            tracing::warn!(%group, %to, %error, "this leader cannot keep up and failed to step down: {reason}");
+        }
+    }
+}

@@ -1,0 +1,307 @@
+//! Transfers leadership on an operator's request, and answers the leadership service.
+//!
+//! The request goes to the chosen node first, which pins the coming term before it asks the leader. The pin is
+//! therefore in place whenever the transfer happened, even if every reply is lost. A leader gives way only to a voter
+//! that has just caught up, because it takes no writes until the election ends.
+
+use super::message::{HealthReport, LEADERSHIP_SERVICE, Request};
+use super::policy::Policy;
+use crate::replica::LocalReplicas;
+use crate::service::TransferError;
+use bincode::BorrowDecode;
+use bytes::Bytes;
+use proto::{ClusterMap, ControllerError, Epoch, GroupId, NodeId, NodeState, NodeView};
+use raftstore::{CallError, Group, GroupStatus, Host, Machine, Refusal, Role};
+use shardctrler::ControllerHandle;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long a node may take to answer a probe.
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long the election after a transfer may take.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a successor may take to store what the leader's log held when the transfer was requested.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often a transfer checks the state of its group while it waits.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The pause before the chosen node asks again, while the group has no reachable leader.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// This node's part in leadership transfers.
+pub(crate) struct Leadership {
+    pub(super) host: Arc<Host>,
+    pub(super) controller: Arc<ControllerHandle>,
+    pub(super) replicas: Arc<LocalReplicas>,
+    policy: Mutex<Policy>,
+}
+
+impl Leadership {
+    pub(crate) fn new(
+        host: Arc<Host>,
+        controller: Arc<ControllerHandle>,
+        replicas: Arc<LocalReplicas>,
+    ) -> Arc<Self> {
+        Arc::new(Self { host, controller, replicas, policy: Mutex::default() })
+    }
+
+    /// Whether this node, which leads `group` in `term`, may hand it to the node that the map prefers.
+    pub(crate) fn allows_rebalance(&self, group: GroupId, term: u64, preferred: NodeId) -> bool {
+        self.policy().allows_rebalance(group, term, preferred)
+    }
+
+    /// Makes `node` the leader of `group`, if the map is at the epoch `expect`, and returns its term.
+    pub(crate) async fn transfer(
+        &self,
+        expect: Option<Epoch>,
+        group: GroupId,
+        node: NodeId,
+        deadline: Instant,
+    ) -> Result<u64, TransferError> {
+        let map = self.map().ok_or(ControllerError::Unborn)?;
+        let current = map.shard_map.epoch;
+        if expect.is_some_and(|expect| expect != current) {
+            return Err(ControllerError::EpochMismatch { current }.into());
+        }
+        let address = &eligible_node(&map, group, node)?.spec.peer;
+        if node == self.host.node() {
+            return self.acquire(group, deadline).await;
+        }
+        // A frozen node would leave the outcome of the request itself unknown.
+        self.call::<HealthReport>(node, address, Request::Probe, PROBE_TIMEOUT).await.map_err(|error| {
+            TransferError::Refused(match error {
+                CallError::Refused(Refusal::Unsupported(_)) => earlier_build(node),
+                CallError::MaybeDelivered(why) | CallError::NotDelivered(why) => {
+                    format!("{node} does not answer {}: {why}", self.host.node())
+                }
+                CallError::Refused(why) => format!("{node} is not ready: {why}"),
+            })
+        })?;
+        let reply = self.call(node, address, Request::Acquire { group }, remaining(deadline)).await;
+        reply.map_err(|error| call_failure(node, &error))?
+    }
+
+    /// Answers a request of the node `from`.
+    pub(crate) async fn serve(&self, from: NodeId, body: &[u8], time: Duration) -> Result<Bytes, Refusal> {
+        let request = proto::decode(body).map_err(|error| Refusal::Unsupported(error.to_string()))?;
+        Ok(Bytes::from(match request {
+            Request::Probe => proto::encode(&self.report()),
+            // The reply must leave before the caller gives up.
+            Request::Acquire { group } => {
+                proto::encode(&self.acquire(group, Instant::now() + time * 9 / 10).await)
+            }
+            Request::Release { group, term } => proto::encode(&self.release(group, term, from).await),
+        }))
+    }
+
+    fn report(&self) -> HealthReport {
+        let mut report = self.policy().report(Instant::now());
+        report.accepts_leadership &= self.host.intake().refusal().is_none();
+        report
+    }
+
+    /// Makes this node the leader of `group`, and returns its term.
+    async fn acquire(&self, group: GroupId, deadline: Instant) -> Result<u64, TransferError> {
+        let node = self.host.node();
+        if let Some(why) = self.host.intake().refusal() {
+            return Err(TransferError::Refused(format!("{node} takes no new data: {why}")));
+        }
+        loop {
+            let status = self.status(group);
+            let status = status.ok_or_else(|| TransferError::Refused(no_replica(node, group)))?;
+            let error = match self.request_release(&status, deadline).await {
+                Ok(term) => return Ok(term),
+                Err(error @ TransferError::Unknown(_)) => return Err(error),
+                Err(error) => error,
+            };
+            self.policy().retain_pins(|pinned| pinned != group);
+            if matches!(error, TransferError::Refused(_)) || remaining(deadline) < 2 * RETRY_INTERVAL {
+                return Err(error);
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// One attempt to succeed the leader that `status` names.
+    async fn request_release(&self, status: &GroupStatus, deadline: Instant) -> Result<u64, TransferError> {
+        let GroupStatus { group, node, term, .. } = *status;
+        if status.role == Role::Leader {
+            self.pin(group, term);
+            return Ok(term);
+        }
+        let leader = status.leader.and_then(|leader| Some((leader, status.members.get(&leader)?)));
+        let no_leader = || TransferError::Unavailable(format!("{node} knows no leader of {group}"));
+        let (leader, address) = leader.filter(|(leader, _)| *leader != node).ok_or_else(no_leader)?;
+        self.pin(group, term + 1);
+        let reply = self.call(leader, &address.peer, Request::Release { group, term }, remaining(deadline));
+        let released: Result<(), TransferError> =
+            reply.await.map_err(|error| call_failure(leader, &error))?;
+        released?;
+        loop {
+            if let Some(elected) = self.status(group).filter(|status| status.role == Role::Leader) {
+                self.pin(group, elected.term);
+                return Ok(elected.term);
+            }
+            if Instant::now() >= deadline {
+                return Err(TransferError::Unknown(format!(
+                    "{leader} stepped down, but {node} does not lead"
+                )));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Choosing the node that the map prefers returns the group to balancing.
+    fn pin(&self, group: GroupId, term: u64) {
+        let preferred =
+            self.map().and_then(|map| map.groups.iter().find(|view| view.group == group)?.preferred);
+        self.policy().pin(group, term, preferred != Some(self.host.node()));
+    }
+
+    /// Hands `group` to `successor`, if this node still leads it in `term`.
+    async fn release(&self, group: GroupId, term: u64, successor: NodeId) -> Result<(), TransferError> {
+        self.caught_up_voter(group, term, &[successor]).await?;
+        self.hand_over(group, successor).await?;
+        tracing::info!(%group, to = %successor, "leadership was transferred on an operator's request");
+        Ok(())
+    }
+
+    /// Waits for the first of `candidates` to store this leader's log as it is now.
+    pub(super) async fn caught_up_voter(
+        &self,
+        group: GroupId,
+        term: u64,
+        candidates: &[NodeId],
+    ) -> Result<NodeId, TransferError> {
+        let (deadline, mut required_index) = (Instant::now() + CATCH_UP_TIMEOUT, None);
+        loop {
+            let status =
+                self.status(group).filter(|status| status.role == Role::Leader && status.term == term);
+            let status = status
+                .ok_or_else(|| TransferError::Unavailable(format!("the leader of {group} has changed")))?;
+            let required_index = *required_index.get_or_insert(status.last_index);
+            let mut obstacles = Vec::new();
+            for &node in candidates {
+                match obstacle(&status, node, required_index) {
+                    Some(obstacle) => obstacles.push(obstacle),
+                    None => return Ok(node),
+                }
+            }
+            if Instant::now() >= deadline {
+                return Err(TransferError::Refused(obstacles.join("; ")));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Hands `group` to `successor` and waits for the election.
+    pub(super) async fn hand_over(&self, group: GroupId, successor: NodeId) -> Result<(), TransferError> {
+        let stopped = || TransferError::Unavailable(no_replica(self.host.node(), group));
+        match group {
+            GroupId::CONTROLLER => hand_over(&self.controller.group().ok_or_else(stopped)?, successor).await,
+            _ => hand_over(&self.replicas.get(group).ok_or_else(stopped)?.group, successor).await,
+        }
+    }
+
+    /// The status of this node's replica of `group`.
+    pub(super) fn status(&self, group: GroupId) -> Option<GroupStatus> {
+        match group {
+            GroupId::CONTROLLER => self.controller.group().map(|group| group.status()),
+            _ => self.replicas.get(group).map(|replica| replica.group.status()),
+        }
+    }
+
+    pub(super) async fn call<Reply: for<'a> BorrowDecode<'a, ()>>(
+        &self,
+        node: NodeId,
+        address: &str,
+        request: Request,
+        timeout: Duration,
+    ) -> Result<Reply, CallError> {
+        let body = Bytes::from(proto::encode(&request));
+        let reply = self.host.call(node, address, LEADERSHIP_SERVICE, body, timeout).await?;
+        proto::decode(&reply).map_err(|error| CallError::MaybeDelivered(error.to_string()))
+    }
+
+    pub(super) fn map(&self) -> Option<Arc<ClusterMap>> {
+        self.controller.map().borrow().clone()
+    }
+
+    pub(super) fn policy(&self) -> MutexGuard<'_, Policy> {
+        self.policy.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn hand_over<M: Machine>(group: &Group<M>, successor: NodeId) -> Result<(), TransferError> {
+    let result = group.hand_over(Some(successor), ELECTION_TIMEOUT).await;
+    result.map_err(|error| TransferError::Unknown(format!("the transfer to {successor} failed: {error}")))?;
+    // `hand_over` also succeeds at a replica that lost an election just before.
+    match group.leader() == Some(successor) {
+        true => Ok(()),
+        false => Err(TransferError::Unavailable(format!("the leader of {} has changed", group.id()))),
+    }
+}
+
+/// The map's entry for `node`, if the map allows it to lead `group`.
+fn eligible_node(map: &ClusterMap, group: GroupId, node: NodeId) -> Result<&NodeView, TransferError> {
+    let members = map.groups.iter().find(|view| view.group == group);
+    let members = members.ok_or(ControllerError::UnknownGroup { group })?;
+    let view =
+        map.nodes.iter().find(|view| view.node == node).ok_or(ControllerError::UnknownNode { node })?;
+    let why = match view.state {
+        NodeState::Dead => format!("{node} counts as dead; start it first"),
+        NodeState::Draining => format!("{node} is draining; `flotilla node undrain {node}` takes that back"),
+        NodeState::Up if members.voters.contains_key(&node) => return Ok(view),
+        NodeState::Up => not_a_voter(node, group, members.voters.keys()),
+    };
+    Err(TransferError::Refused(why))
+}
+
+/// Why `node` cannot succeed the leader whose `status` this is, if it cannot.
+fn obstacle(status: &GroupStatus, node: NodeId, required_index: Option<u64>) -> Option<String> {
+    let (group, leader) = (status.group, status.node);
+    let matched = status.matched.get(&node).copied().flatten();
+    if !status.voters.contains(&node) {
+        Some(not_a_voter(node, group, &status.voters))
+    } else if !status.heard.contains(&node) {
+        Some(format!(
+            "{node} does not acknowledge heartbeats of {leader}, the leader of {group}; check its disk and link"
+        ))
+    } else if matched < required_index {
+        let entries = status.last_index.unwrap_or(0).saturating_sub(matched.unwrap_or(0));
+        Some(format!(
+            "{node} lags behind the leader of {group} by {entries} entries; retry when it has caught up"
+        ))
+    } else {
+        None
+    }
+}
+
+fn call_failure(node: NodeId, error: &CallError) -> TransferError {
+    match error {
+        CallError::Refused(Refusal::Unsupported(_)) => TransferError::Refused(earlier_build(node)),
+        CallError::MaybeDelivered(_) => TransferError::Unknown(format!("{node} did not answer: {error}")),
+        _ => TransferError::Unavailable(format!("{node} is not reachable: {error}")),
+    }
+}
+
+fn not_a_voter<'a>(node: NodeId, group: GroupId, voters: impl IntoIterator<Item = &'a NodeId>) -> String {
+    let voters: Vec<String> = voters.into_iter().map(NodeId::to_string).collect();
+    format!("{node} is not a voter of {group}; its voters are {}", voters.join(", "))
+}
+
+fn no_replica(node: NodeId, group: GroupId) -> String {
+    format!("{node} has no open replica of {group}")
+}
+
+fn earlier_build(node: NodeId) -> String {
+    format!("{node} runs an earlier build, which cannot transfer leadership on request; upgrade it first")
+}
+
+fn remaining(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
+}
