@@ -65,6 +65,11 @@ impl AdminArgs {
     pub(crate) fn asking(nodes: Option<String>, timeout: Duration) -> Self {
         Self { nodes, output: OutputFormat::Text, timeout, expect: None }
     }
+
+    /// The same without `--expect`, for the questions that follow a change.
+    pub(crate) fn without_expect(&self) -> Self {
+        Self { nodes: self.nodes.clone(), expect: None, ..*self }
+    }
 }
 
 /// What the commands for operators take: which nodes to ask, and for what.
@@ -163,6 +168,17 @@ pub(crate) async fn wait(
     time_max: Duration,
     missing: impl Fn(&MapJson) -> Option<String>,
 ) -> Result<MapJson, Failure> {
+    let timed_out = |why| format!("it has not come to that in {} s: {why}", time_max.as_secs());
+    wait_or(args, time_max, missing, timed_out).await
+}
+
+/// As [`wait`]; `timed_out` words the failure from what was missing last.
+pub(crate) async fn wait_or(
+    args: &AdminArgs,
+    time_max: Duration,
+    missing: impl Fn(&MapJson) -> Option<String>,
+    timed_out: impl FnOnce(String) -> String,
+) -> Result<MapJson, Failure> {
     let until = Instant::now() + time_max;
     loop {
         let why = match map(args).await {
@@ -177,10 +193,7 @@ pub(crate) async fn wait(
             Err(failure) => again(failure)?,
         };
         if Instant::now() >= until {
-            return Err(Failure::Failed(format!(
-                "it has not come to that in {} s: {why}",
-                time_max.as_secs()
-            )));
+            return Err(Failure::Failed(timed_out(why)));
         }
         sleep(WAIT_PACE).await;
     }
@@ -248,7 +261,7 @@ async fn exchange(args: &AdminArgs, asking: &Asking) -> Result<Told, Failure> {
             request = request.header("content-type", "application/json").body(body.to_string());
         }
         match patiently(&node, args.timeout, request.send()).await {
-            Ok(response) => return answer(asking, response).await,
+            Ok(response) => return answer(asking, &node, response).await,
             Err(error) => match Cause::misfit(&http, &node, &error).await {
                 // The node could not read what it was asked.
                 Some(cause) => return Err(Failure::Failed(format!("{node}: {}", cause.advised()))),
@@ -272,7 +285,7 @@ async fn patiently<T>(node: &str, time_max: Duration, asked: impl Future<Output 
     }
 }
 
-async fn answer(asking: &Asking, response: reqwest::Response) -> Result<Told, Failure> {
+async fn answer(asking: &Asking, node: &str, response: reqwest::Response) -> Result<Told, Failure> {
     let status = response.status();
     let is_empty = status == StatusCode::NO_CONTENT;
     if !is_empty && response.content_length().is_none_or(|length| length > ANSWER_BYTES_MAX) {
@@ -281,6 +294,9 @@ async fn answer(asking: &Asking, response: reqwest::Response) -> Result<Told, Fa
     let body = response.text().await.map_err(|error| unknown(asking, cause::chain(error)))?;
     if status.is_success() {
         return Ok(Told::Answer(body));
+    }
+    if let Some(cause) = Cause::https_required(status, body.as_bytes()) {
+        return Err(Failure::Failed(format!("{node}: {}", cause.advised())));
     }
     let problem: Value = serde_json::from_str(&body).unwrap_or_default();
     let detail = escape::line(problem["detail"].as_str().unwrap_or(body.trim_end()));

@@ -5,6 +5,7 @@ mod balance;
 mod certificates;
 mod cluster;
 mod finding;
+mod formation;
 mod machine;
 
 use crate::arguments::{nodes_help, parse_timeout};
@@ -12,13 +13,14 @@ use crate::config::Config;
 use crate::error::Error;
 use crate::figures::Figures;
 use crate::output::OutputFormat;
+use crate::ready::unready;
 use crate::status::{Asker, get, get_bytes};
 use crate::terminal::say;
 use cluster::{Ahead, Answers};
 use finding::{Finding, Level};
 use kvserver::service::{ClusterView, MapJson, NodeStatus};
 use raftstore::{Clock, SystemClock};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -64,7 +66,15 @@ pub(crate) struct DoctorArgs {
 /// Examines a cluster.
 pub(crate) async fn of_cluster(args: DoctorArgs) -> Result<ExitCode, Error> {
     let asker = Asker::new(args.nodes.as_deref(), args.timeout)?;
-    let (view, reports) = asker.look().await?;
+    let looked = asker.look().await;
+    let members = looked.iter().flat_map(|(view, _)| &view.nodes).map(|node| node.http.clone());
+    let addresses: BTreeSet<String> = members.chain(asker.seeds.iter().cloned()).collect();
+    let mut findings = formation::of_cluster(&unready(addresses).await?);
+    let (view, reports) = match looked {
+        // Before a cluster has formed, its nodes know no token and answer nothing else.
+        Err(_) if !findings.is_empty() => return tell(&findings, args.output),
+        looked => looked?,
+    };
     let mut asking = JoinSet::new();
     for report in reports.iter().filter(|report| report.status.is_some()) {
         let (http, address, id) = (asker.http.clone(), report.address.clone(), report.id);
@@ -78,7 +88,11 @@ pub(crate) async fn of_cluster(args: DoctorArgs) -> Result<ExitCode, Error> {
             break;
         }
     }
-    tell(&cluster::examine(reports, &view.groups, map.as_ref(), &answers), args.output)
+    // A cluster that has not formed has no groups that could be served.
+    let has_groups = view.epoch > 0 || findings.is_empty();
+    let examined = cluster::examine(reports, &view.groups, map.as_ref(), &answers);
+    findings.extend(examined.into_iter().filter(|finding| has_groups || finding.check != "groups"));
+    tell(&findings, args.output)
 }
 
 /// Examines this machine for the node of `config`, of which `warnings` were said; it may open so many `files`.
@@ -101,7 +115,12 @@ pub(crate) async fn of_machine(
             format!("n{} of cluster {}, data in {}", config.node, config.cluster, config.data.display());
         findings.push(Finding::ok("settings", about));
     }
+    let peers = formation::of_machine(&config).await;
+    // Its peer port needs no token, and takes the node's own certificate.
+    let running =
+        running.or_else(|| peers.is_running.then(|| NodeStatus { id: config.node, ..NodeStatus::default() }));
     findings.extend(machine::examine(&config, running, files).await);
+    findings.extend(peers.findings);
     tell(&findings, output)
 }
 

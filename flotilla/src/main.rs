@@ -10,6 +10,7 @@ mod cause;
 mod cert;
 mod config;
 mod credentials;
+mod delay_notice;
 mod descriptors;
 mod dev;
 mod doctor;
@@ -31,6 +32,7 @@ mod mapreduce;
 mod node_command;
 mod output;
 mod ownership;
+mod peer_check;
 mod program;
 mod readiness;
 mod ready;
@@ -55,7 +57,9 @@ mod token;
 mod top;
 mod upgrade;
 mod vocabulary;
+mod waiting;
 mod whole_file;
+mod work;
 mod worker;
 
 use crate::admin::AdminCommand;
@@ -104,7 +108,7 @@ Environment: FLOTILLA_LOG is --log, FLOTILLA_NODES is --nodes; `flotilla server 
 )]
 struct Cli {
     /// What to log, on stderr: a level (off, error, warn, info, debug, trace), or levels by module as in
-    /// warn,raftstore=debug [env: FLOTILLA_LOG] [default: info for nodes, warn for other commands]
+    /// warn,raftstore=debug; libraries stay quiet unless named [env: FLOTILLA_LOG] [default: info for nodes, warn for other commands]
     #[arg(long, global = true, value_name = "FILTER")]
     log: Option<String>,
     /// A file with the token to ask nodes with; FLOTILLA_TOKEN may hold the token itself [env: FLOTILLA_TOKEN_FILE]
@@ -153,6 +157,7 @@ enum Asking {
     Run(registering::RunArgs),
     Pub(talking::PubArgs),
     Sub(talking::SubArgs),
+    Work(work::WorkArgs),
     Worker(worker::WorkerArgs),
     #[command(name = "mapreduce")]
     MapReduce(mapreduce::MapReduceArgs),
@@ -309,6 +314,10 @@ fn ask(asking: Asking, nodes: Option<String>) -> Result<ExitCode, Error> {
         Asking::Sub(mut args) => {
             args.nodes = args.nodes.or(nodes);
             Ok(ended(on_runtime(talking::subscribe(args))?))
+        }
+        Asking::Work(mut args) => {
+            args.nodes = args.nodes.or(nodes);
+            Ok(ended(on_runtime(work::run(args))?))
         }
         Asking::Worker(mut args) => {
             args.nodes = args.nodes.or(nodes);

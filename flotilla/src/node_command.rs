@@ -1,11 +1,12 @@
 //! `flotilla node …`: lists the nodes, and empties, keeps or forgets them.
 
 use crate::admin::{self, AdminCommand, Asking, EXIT_CODES};
-use crate::arguments::{parse_node, parse_time};
+use crate::arguments::{parse_node, parse_time, parse_wait};
+use crate::drain;
 use crate::kv::Failure;
 use crate::terminal::{columns, human_time};
 use clap::Subcommand;
-use kvserver::service::MapJson;
+use kvserver::service::{ChangedJson, MapJson};
 use serde_json::json;
 use shardctrler::bounds::DEAD_AFTER_MIN_MS;
 use std::time::Duration;
@@ -22,6 +23,12 @@ pub(crate) enum Command {
         /// The node, as n2 or 2
         #[arg(value_parser = parse_node)]
         node: u64,
+        /// Wait until the node holds no replica, with progress on stderr; exit code 1 and the reason if it still does at the end
+        #[arg(long)]
+        wait: bool,
+        /// How long to wait: 30s (or 30), 10m; at most 1440m. The drain continues afterwards
+        #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = parse_wait, requires = "wait")]
+        time_max: Duration,
     },
     /// Take a drain back
     #[command(after_help = EXIT_CODES)]
@@ -60,8 +67,12 @@ pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
     let AdminCommand { admin, command } = asked;
     let (asking, done) = match command {
         Command::List => return admin::ask(&admin, Asking::get("/v1/cluster/map"), list).await,
-        Command::Drain { node } => {
+        Command::Drain { node, wait, time_max } => {
             let asking = Asking::post(format!("/v1/cluster/nodes/{node}/drain"), None);
+            if wait {
+                let changed: ChangedJson = admin::fetch(&admin, asking).await?;
+                return drain::wait(&admin, node, changed.epoch, time_max).await;
+            }
             (asking, format!("n{node} gives its replicas away"))
         }
         Command::Undrain { node } => {

@@ -7,10 +7,12 @@ use crate::arguments::{NO_ANSWER_ADVICE, NODES_DEFAULT, nodes_help, parse_nodes,
 use crate::cause::{Cause, Remedy};
 use crate::credentials;
 use crate::error::Error;
+use crate::idle_nodes;
 use crate::output::OutputFormat;
+use crate::ready::first_unready;
 use crate::terminal::say;
 use futures_util::future::join_all;
-use kvserver::service::{ClusterView, NodeStatus, SpaceJson, SpacesJson};
+use kvserver::service::{ClusterView, MapJson, NodeStatus, SpaceJson, SpacesJson};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use service_host::{CLOCK_PATH, NodeClock};
@@ -59,7 +61,7 @@ pub(crate) struct StatusArgs {
 /// The way to ask a cluster's nodes, each within a time of its own.
 pub(crate) struct Asker {
     pub(crate) http: reqwest::Client,
-    seeds: BTreeSet<String>,
+    pub(crate) seeds: BTreeSet<String>,
 }
 
 impl Asker {
@@ -81,7 +83,10 @@ impl Asker {
         let cluster = cluster(&self.http, &self.seeds).await;
         let reports = one_for_each(&cluster, reports(&self.http, by_address(&cluster, &self.seeds)).await);
         match all_unreachable(&reports) {
-            Some(unreachable) => Err(Error::Failed(format!("no node answered: {unreachable}"))),
+            Some(unreachable) => {
+                let unready = first_unready(self.seeds.iter().cloned()).await?;
+                Err(Error::Failed(unready.unwrap_or_else(|| format!("no node answered: {unreachable}"))))
+            }
             None => Ok((cluster, reports)),
         }
     }
@@ -91,8 +96,15 @@ impl Asker {
 pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Error> {
     let asker = Asker::new(args.nodes.as_deref(), args.timeout)?;
     let (cluster, reports) = asker.look().await?;
-    let (spaces, skews) = tokio::join!(spaces(&asker.http, &reports), clock_skews(&asker.http, &reports));
-    let summary = Summary::of(reports, &cluster.groups).with_spaces(spaces).with_clock_skews(skews);
+    let (spaces, skews, idle) = tokio::join!(
+        spaces(&asker.http, &reports),
+        clock_skews(&asker.http, &reports),
+        idle(&asker.http, &reports)
+    );
+    let summary = Summary::of(reports, &cluster.groups)
+        .with_spaces(spaces)
+        .with_clock_skews(skews)
+        .with_idle_nodes(idle);
     say(&match args.output {
         OutputFormat::Text => summary.to_text(),
         OutputFormat::Json => {
@@ -170,6 +182,13 @@ async fn spaces(http: &reqwest::Client, reports: &[Report]) -> Vec<SpaceJson> {
     told.map(|told| told.spaces).unwrap_or_default()
 }
 
+/// The nodes that hold no data, by the map of the first node that answered; none if it has no map.
+async fn idle(http: &reqwest::Client, reports: &[Report]) -> Vec<u64> {
+    let Some(report) = reports.iter().find(|report| report.status.is_some()) else { return Vec::new() };
+    let map = get::<MapJson>(http, &report.address, "/v1/cluster/map").await;
+    map.map(|map| idle_nodes::find(&map)).unwrap_or_default()
+}
+
 /// How far each node that answered finds its clock ahead of most nodes', in milliseconds. Earlier builds do not tell.
 async fn clock_skews(http: &reqwest::Client, reports: &[Report]) -> BTreeMap<u64, i64> {
     let skews = reports.iter().map(async |report| {
@@ -224,6 +243,9 @@ pub(crate) async fn get_bytes(http: &reqwest::Client, address: &str, path: &str)
             Ok(None) => break,
             Err(error) => return Err(Cause::of(http, address, error).await),
         }
+    }
+    if let Some(cause) = Cause::https_required(status, &body) {
+        return Err(cause);
     }
     if !status.is_success() {
         let problem: Value = serde_json::from_slice(&body).unwrap_or_default();

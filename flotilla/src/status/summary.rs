@@ -1,6 +1,7 @@
 //! What all nodes' reports add up to: pure data in, a table or JSON out.
 
 use crate::cause::Cause;
+use crate::idle_nodes;
 use crate::terminal::{columns, human_bytes, human_time};
 use kvserver::service::{ClusterGroup, GroupStatus, MoveStatus, NodeStatus, Role, SpaceJson};
 use serde::Serialize;
@@ -39,6 +40,8 @@ pub(crate) struct Summary {
     spaces: Vec<SpaceJson>,
     /// By node, how far its clock is at least ahead of most nodes'; negative if it is behind.
     clock_skew_ms: BTreeMap<u64, i64>,
+    /// The nodes that are up and hold no data.
+    idle_nodes: Vec<u64>,
 }
 
 /// One group, as the replica with the best knowledge sees it.
@@ -102,7 +105,15 @@ impl Summary {
         let groups = views.into_iter().map(|(id, views)| Group::of(id, &views, members(id))).collect();
         let mut moves: Vec<MoveStatus> = statuses().flat_map(|status| status.moves.clone()).collect();
         moves.sort_by_key(|of| (of.shard, of.id));
-        Self { cluster, groups, moves, nodes: reports, spaces: Vec::new(), clock_skew_ms: BTreeMap::new() }
+        Self {
+            cluster,
+            groups,
+            moves,
+            nodes: reports,
+            spaces: Vec::new(),
+            clock_skew_ms: BTreeMap::new(),
+            idle_nodes: Vec::new(),
+        }
     }
 
     /// The same with what a node told of the spaces.
@@ -113,6 +124,11 @@ impl Summary {
     /// The same with what the nodes told of their clocks.
     pub(super) fn with_clock_skews(self, clock_skew_ms: BTreeMap<u64, i64>) -> Self {
         Self { clock_skew_ms, ..self }
+    }
+
+    /// The same with the nodes that hold no data.
+    pub(super) fn with_idle_nodes(self, idle_nodes: Vec<u64>) -> Self {
+        Self { idle_nodes, ..self }
     }
 
     /// Whether every group serves, the controller's own among them where a node that answers holds it, and there is one
@@ -133,6 +149,8 @@ impl Summary {
         words.extend(self.clock_skew_ms.iter().filter_map(|(node, skew_ms)| {
             Some(format!("n{node}: clock is {}\n", ClockSkew::describe(*skew_ms)?))
         }));
+        let idle = self.idle_nodes.iter().map(|node| idle_nodes::describe(*node));
+        words.extend(idle.map(|idle| format!("{idle}: {}\n", idle_nodes::ADVICE)));
         let mut text =
             format!("cluster {}\n\n{}{words}\n{}", self.cluster, columns(&nodes), self.groups_table());
         if self.spaces.len() > 1 {

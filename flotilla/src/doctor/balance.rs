@@ -1,0 +1,156 @@
+//! Compares the nodes with each other: which one is much slower than the rest, and which has no work.
+
+use super::finding::Finding;
+use crate::figures::Figures;
+use crate::idle_nodes;
+use kvserver::service::{GroupJson, MapJson};
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// A node is slow at this multiple of the others' latency, and at least [`EXCESS_MS_MIN`] above it. That is half the
+/// excess at which a leader steps down, so the doctor also names nodes that keep leading.
+const SLOW_FACTOR: f64 = 4.0;
+const EXCESS_MS_MIN: f64 = 20.0;
+
+/// A node's `flotilla_node_latency_seconds`, in milliseconds.
+#[derive(Clone, Copy)]
+struct Latency {
+    /// `None` while the node writes too little to tell.
+    disk_ms: Option<f64>,
+    cpu_ms: f64,
+    network_ms: f64,
+}
+
+impl Latency {
+    /// `None` for a node that has just started or runs an earlier build.
+    fn of(figures: &Figures) -> Option<Self> {
+        let ms = |resource| {
+            let mut samples = figures.of("flotilla_node_latency_seconds");
+            samples.find(|sample| sample.label("resource") == resource).map(|sample| sample.value * 1e3)
+        };
+        let (disk_ms, cpu_ms, network_ms) = (ms("disk")?, ms("cpu")?, ms("network")?);
+        let latency = Self { disk_ms: (disk_ms > 0.0).then_some(disk_ms), cpu_ms, network_ms };
+        (latency.total_ms() > 0.0).then_some(latency)
+    }
+
+    fn total_ms(self) -> f64 {
+        self.disk_ms.unwrap_or(0.0) + self.cpu_ms + self.network_ms
+    }
+
+    /// Disks count only if both nodes have measured theirs.
+    fn is_far_above(self, other: Self) -> bool {
+        let (own_disk, their_disk) = self.disk_ms.zip(other.disk_ms).unwrap_or_default();
+        let own = own_disk + self.cpu_ms + self.network_ms;
+        let theirs = their_disk + other.cpu_ms + other.network_ms;
+        own >= theirs * SLOW_FACTOR && own >= theirs + EXCESS_MS_MIN
+    }
+}
+
+impl fmt::Display for Latency {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.1} ms (", self.total_ms())?;
+        if let Some(disk_ms) = self.disk_ms {
+            write!(f, "disk {disk_ms:.1}, ")?;
+        }
+        write!(f, "waiting for CPU {:.1}, network {:.1})", self.cpu_ms, self.network_ms)
+    }
+}
+
+/// The findings on latency and idle nodes, from each node's metrics.
+pub(super) fn examine<'a>(
+    metrics: impl Iterator<Item = (u64, &'a Figures)>,
+    map: Option<&MapJson>,
+) -> Vec<Finding> {
+    let latencies: BTreeMap<u64, Latency> =
+        metrics.filter_map(|(node, figures)| Some((node, Latency::of(figures)?))).collect();
+    let mut findings: Vec<Finding> =
+        latencies.keys().filter_map(|node| slow_node(*node, &latencies, map)).collect();
+    if findings.is_empty() && latencies.len() > 1 {
+        let totals = || latencies.values().map(|latency| latency.total_ms());
+        let (least, most) = (totals().fold(f64::MAX, f64::min), totals().fold(0.0, f64::max));
+        findings.push(Finding::ok("latency", format!("no node stands out: {least:.1} to {most:.1} ms")));
+    }
+    let idle = map.map(idle_nodes::find).unwrap_or_default().into_iter();
+    findings.extend(
+        idle.map(|node| Finding::warning("placement", idle_nodes::describe(node), idle_nodes::ADVICE)),
+    );
+    findings
+}
+
+/// A warning if `node` is far above at least half of the other nodes.
+fn slow_node(node: u64, latencies: &BTreeMap<u64, Latency>, map: Option<&MapJson>) -> Option<Finding> {
+    let own = *latencies.get(&node)?;
+    let faster = latencies.iter().filter(|(_, other)| own.is_far_above(**other));
+    let mut faster: Vec<(u64, Latency)> = faster.map(|(node, latency)| (*node, *latency)).collect();
+    faster.sort_by(|(_, one), (_, other)| one.total_ms().total_cmp(&other.total_ms()));
+    let (reference, usual) = faster.get(latencies.len().checked_sub(2)? / 2)?;
+    let groups = map.into_iter().flat_map(|map| map.groups.iter().chain(&map.controller));
+    let led: Vec<&GroupJson> = groups.filter(|group| group.leader == Some(node)).collect();
+    let names: Vec<String> = led.iter().map(|group| format!("g{}", group.id)).collect();
+    let role = if led.is_empty() { "no group".to_owned() } else { names.join(", ") };
+    let saw = format!("n{node} is slow and leads {role}: {own}; n{reference} takes {usual}");
+    let transfer = led.iter().find_map(|group| {
+        let (successor, _) = faster.iter().find(|(other, _)| group.voters.contains(other))?;
+        Some(format!("`flotilla group lead g{} n{successor}` moves a leader away; ", group.id))
+    });
+    let advice = format!(
+        "{}check n{node}'s disk, CPU limit or link, whichever is highest",
+        transfer.unwrap_or_default()
+    );
+    Some(Finding::warning("latency", saw, advice))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::finding::Level;
+    use super::*;
+
+    /// The warnings for three nodes with these milliseconds of disk, CPU and network; n1 leads, and `spare` is n4's state.
+    fn warnings(nodes: [[f64; 3]; 3], spare: &str) -> Vec<Finding> {
+        let page = |ms: [f64; 3]| {
+            let line = |(resource, ms): (&str, f64)| {
+                format!("flotilla_node_latency_seconds{{resource=\"{resource}\"}} {}\n", ms / 1e3)
+            };
+            Figures::parse(&["disk", "cpu", "network"].into_iter().zip(ms).map(line).collect::<String>())
+        };
+        let map = serde_json::json!({"epoch": 7, "shards": 4, "shard_runs": [], "moves": [], "setbacks": [],
+            "settings": {"moves_paused": false, "moves_max": 2, "replicas": 3, "dead_after_ms": 90_000},
+            "nodes": [{"id": 4, "peer": "", "http": "", "state": spare, "zone": "", "weight": 1}],
+            "groups": [{"id": 1, "state": "serving", "weight": 1, "replicas": [1, 2, 3], "voters": [1, 2, 3],
+                "learners": [], "leader": 1}]});
+        let (pages, map) = (nodes.map(page), serde_json::from_value(map).expect("a map"));
+        let mut findings = examine((1..).zip(&pages), Some(&map));
+        findings.retain(|finding| finding.level != Level::Ok);
+        findings
+    }
+
+    /// A leader with a slow disk, CPU or link is named, with the command that moves its group to the fastest voter.
+    #[test]
+    fn a_slow_leader_is_named() {
+        for slow in [[50.0, 1.0, 1.0], [0.0, 50.0, 1.0], [2.0, 1.0, 50.0]] {
+            let found = warnings([slow, [3.0, 1.0, 1.0], [2.0, 1.0, 1.0]], "draining");
+            assert!(found.len() == 1 && found[0].saw.starts_with("n1 is slow and leads g1: "), "{found:?}");
+            assert!(found[0].advice.as_ref().is_some_and(|advice| advice.contains("group lead g1 n3")));
+        }
+    }
+
+    /// Nodes that are equally slow, idle, or not measured yet cause no warning.
+    #[test]
+    fn equal_nodes_cause_no_alarm() {
+        for nodes in [
+            [[300.0, 90.0, 50.0], [200.0, 40.0, 60.0], [150.0, 20.0, 50.0]],
+            [[0.0, 9.0, 1.0], [0.0, 1.0, 0.1], [0.0, 1.0, 0.1]],
+            [[80.0, 1.0, 1.0], [0.0, 1.0, 1.0], [0.0, 1.0, 1.0]],
+            [[80.0, 1.0, 1.0], [0.0; 3], [0.0; 3]],
+        ] {
+            assert_eq!(warnings(nodes, "dead"), []);
+        }
+    }
+
+    /// A node without a replica is named if it is up.
+    #[test]
+    fn an_idle_node_is_named() {
+        let found = warnings([[1.0; 3]; 3], "up");
+        assert!(found.len() == 1 && found[0].saw.starts_with("n4 holds no data"), "{found:?}");
+    }
+}

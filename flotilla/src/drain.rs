@@ -1,0 +1,114 @@
+//! `flotilla node drain --wait`: follows the map until a node holds no replica, and says what holds the drain up.
+
+use crate::admin::{self, AdminArgs};
+use crate::kv::Failure;
+use crate::output;
+use crate::terminal::human_time;
+use kvserver::service::{GroupJson, MapJson};
+use serde_json::json;
+use std::cell::Cell;
+use std::time::Duration;
+
+/// The most groups whose state one message explains.
+const GROUPS_SHOWN_MAX: usize = 5;
+
+/// Waits until `node`, which drains since `epoch`, is a member of no group. Progress goes to stderr.
+pub(crate) async fn wait(admin: &AdminArgs, node: u64, epoch: u64, timeout: Duration) -> Result<(), Failure> {
+    let shown = Cell::new(0);
+    let pending = |map: &MapJson| {
+        if map.shard_map.epoch < epoch {
+            return Some("the node that answers has not heard of the drain yet".to_owned());
+        }
+        let left = remaining_groups(map, node).len();
+        if left == 0 || state_of(map, node) == Some("up") {
+            return None;
+        }
+        let progress = progress(map, node);
+        if shown.replace(left) != left
+            && let Err(error) = output::write_stderr(&format!("{progress}\n"))
+        {
+            tracing::debug!(%error, "progress cannot be shown");
+        }
+        Some(progress)
+    };
+    let map = admin::wait_or(&admin.without_expect(), timeout, pending, |why| {
+        let waited = human_time(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
+        format!("n{node} is not drained after {waited}: {why}. The drain continues; `flotilla node undrain n{node}` cancels it")
+    })
+    .await?;
+    let epoch = map.shard_map.epoch;
+    if state_of(&map, node) == Some("up") {
+        return Err(Failure::Failed(format!(
+            "the drain of n{node} was cancelled by `flotilla node undrain`"
+        )));
+    }
+    let text = format!("n{node} is drained; `flotilla node remove n{node}` removes it (epoch {epoch})\n");
+    admin::show(admin, &json!({ "epoch": epoch }).to_string(), || Ok(text))
+}
+
+fn state_of(map: &MapJson, node: u64) -> Option<&str> {
+    map.nodes.iter().find(|view| view.id == node).map(|view| view.state.as_str())
+}
+
+/// The groups that keep `flotilla node remove` from succeeding, the controller's among them.
+fn remaining_groups(map: &MapJson, node: u64) -> Vec<&GroupJson> {
+    let involves = |group: &&GroupJson| {
+        [&group.replicas, &group.voters, &group.learners].iter().any(|nodes| nodes.contains(&node))
+    };
+    map.controller.iter().chain(&map.groups).filter(involves).collect()
+}
+
+fn progress(map: &MapJson, node: u64) -> String {
+    let groups = remaining_groups(map, node);
+    let shown = groups.iter().take(GROUPS_SHOWN_MAX);
+    let states: Vec<String> =
+        shown.map(|group| format!("g{} {}", group.id, next_step(map, group, node))).collect();
+    let more = if groups.len() > GROUPS_SHOWN_MAX { "; …" } else { "" };
+    let noun = if groups.len() == 1 { "replica" } else { "replicas" };
+    format!("{} {noun} left on n{node}: {}{more}", groups.len(), states.join("; "))
+}
+
+/// What `group` waits for before it can do without `node`.
+fn next_step(map: &MapJson, group: &GroupJson, node: u64) -> String {
+    let dead: Vec<&u64> =
+        group.voters.iter().filter(|voter| state_of(map, **voter) == Some("dead")).collect();
+    let newcomer = group.replicas.iter().find(|replica| !group.voters.contains(replica));
+    if 2 * dead.len() >= group.voters.len() {
+        let dead: Vec<String> = dead.iter().map(|voter| format!("n{voter}")).collect();
+        return format!("has no quorum: start {}", dead.join(" or "));
+    }
+    match newcomer {
+        _ if group.replicas.contains(&node) => "has no other node to move to: start or join one".to_owned(),
+        _ if group.leader.is_none() => "has no leader: see `flotilla status`".to_owned(),
+        Some(newcomer) if group.learners.contains(newcomer) => format!("waits for n{newcomer} to catch up"),
+        Some(newcomer) => format!("waits for n{newcomer} to answer and open a replica"),
+        None => format!("waits for its leader to remove n{node}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The progress line says for each group what it waits for, and leaves out groups that are done.
+    #[test]
+    fn progress_names_the_obstacles() {
+        let group = |id: u64, replicas: [u64; 3], voters: [u64; 3], learners: &[u64], leader: Option<u64>| {
+            json!({"id": id, "state": "serving", "weight": 1, "replicas": replicas, "voters": voters,
+                "learners": learners, "leader": leader})
+        };
+        let dead =
+            |id: u64| json!({"id": id, "peer": "", "http": "", "state": "dead", "zone": "", "weight": 1});
+        let map = json!({"epoch": 7, "shards": 4, "shard_runs": [], "moves": [], "setbacks": [],
+            "settings": {"moves_paused": false, "moves_max": 2, "replicas": 3, "dead_after_ms": 90_000},
+            "nodes": [dead(5), dead(6)],
+            "controller": group(0, [1, 2, 4], [1, 2, 3], &[4], Some(1)),
+            "groups": [group(1, [1, 2, 3], [1, 2, 3], &[], Some(1)), group(2, [1, 2, 4], [1, 2, 4], &[], Some(1)),
+                group(3, [4, 5, 6], [3, 5, 6], &[], None), group(4, [1, 2, 4], [1, 2, 3], &[], None)]});
+        assert_eq!(
+            progress(&serde_json::from_value(map).expect("a map"), 3),
+            "4 replicas left on n3: g0 waits for n4 to catch up; g1 has no other node to move to: start or join one; \
+             g3 has no quorum: start n5 or n6; g4 has no leader: see `flotilla status`"
+        );
+    }
+}
