@@ -247,6 +247,9 @@ impl Fleet {
         let started = Node::start_within(self.config(node), traced, peers, clients, Arc::new(clock)).await;
         let (presence, result) = match started {
             Ok(node) => {
+                if !self.plan.is_full() {
+                    node.stop_latency_monitor();
+                }
                 let running = Running { node, plug, refused, refused_since: None };
                 (Presence::Up(Box::new(running)), Ok(()))
             }

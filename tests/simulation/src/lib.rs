@@ -13,8 +13,8 @@
 //! # What a run does
 //!
 //! For so many simulated seconds clients read and write a few keys through the client crate (often one that
-//! another client was just told to have written), an operator moves shards and adds and removes groups, and
-//! faults happen. By half of the seeds a further node joins, and mostly one of all is drained and removed
+//! another client was just told to have written), an operator moves shards and adds and removes groups and transfers
+//! leadership, and faults happen. By half of the seeds a further node joins, and mostly one of all is drained and removed
 //! then; by half of them nodes go for a while and come back. At the end everything is mended, the cluster must
 //! come to rest with all voters that its groups should have, every key is read once more, what must hold within
 //! a time is tried, and the history is held against what is promised.
@@ -63,6 +63,7 @@ pub mod sentinel;
 pub mod services;
 pub mod sweep;
 pub mod trace;
+pub mod transfers;
 pub mod walkers;
 pub mod wire;
 

@@ -36,6 +36,8 @@ pub enum Stream {
     Agreed,
     /// That of nodes that go and come back.
     Returns,
+    /// That of leadership transfers.
+    Transfers,
 }
 
 /// A part's own seed.
@@ -92,6 +94,21 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Whether everything takes part. Where one of the first guarantees is left out, a seed is to find what it found without those
+    /// who came later.
+    pub fn is_full(&self) -> bool {
+        let needs_all = |mutation| {
+            matches!(
+                mutation,
+                Mutation::StarveWriters
+                    | Mutation::ReadBesideTransactions
+                    | Mutation::LoseTimeInRestarts
+                    | Mutation::CountOnDroppedReplicas
+            )
+        };
+        self.mutation.is_none_or(needs_all)
+    }
+
     /// The plan of a seed.
     pub fn new(seed: u64, time: Duration) -> Self {
         let mut rng = StdRng::seed_from_u64(seed_of(seed, Stream::Plan, 0));

@@ -13,12 +13,12 @@ use crate::plan::{Plan, Stream, seed_of};
 use crate::report::{Check, Report};
 use crate::sentinel::Sentinel;
 use crate::trace::Trace;
+use crate::transfers;
 use crate::walkers::Walker;
 use crate::wire::{Detail, Plug, Wire};
 use checker::register::State;
 use checker::{Core, End, History, Limits, Verdict, check};
 use hyper::Method;
-use raftstore::mutation::Mutation;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -188,11 +188,16 @@ async fn live(fleet: &Arc<Fleet>, workload: &Arc<Workload>, time: Duration) {
         let faults = Faults::new(fleet, &mishaps).run(time);
         let comings = Comings::new(fleet, &operator).run(time);
         let returns = async {
-            if is_full(fleet) && time >= LONG {
+            if fleet.plan.is_full() && time >= LONG {
                 NodeReturns::new(fleet, &operator).run(time).await;
             }
         };
-        tokio::join!(biased; faults, operator.clone().run(time), comings, returns);
+        let transfers = async {
+            if fleet.plan.is_full() {
+                transfers::run(fleet, &operator, time).await;
+            }
+        };
+        tokio::join!(biased; faults, operator.clone().run(time), comings, returns, transfers);
     };
     tokio::select! {
         biased;
@@ -233,21 +238,6 @@ async fn live(fleet: &Arc<Fleet>, workload: &Arc<Workload>, time: Duration) {
     }
 }
 
-/// Whether everything takes part. Where one of the first guarantees is left out, a seed is to find what it found without those who
-/// came later.
-fn is_full(fleet: &Fleet) -> bool {
-    let needs_all = |mutation| {
-        matches!(
-            mutation,
-            Mutation::StarveWriters
-                | Mutation::ReadBesideTransactions
-                | Mutation::LoseTimeInRestarts
-                | Mutation::CountOnDroppedReplicas
-        )
-    };
-    fleet.plan.mutation.is_none_or(needs_all)
-}
-
 /// Those who rely on each other, where everything takes part.
 async fn agree(
     fleet: &Arc<Fleet>,
@@ -255,7 +245,7 @@ async fn agree(
     mishaps: &SharedMishaps,
     callers: &mut JoinSet<()>,
 ) -> Result<Option<Agreed>, client::Error> {
-    if !is_full(fleet) {
+    if !fleet.plan.is_full() {
         return Ok(None);
     }
     let connected = async |host: fn(u64) -> String, first: u64, count: u64| {

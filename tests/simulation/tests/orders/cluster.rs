@@ -156,6 +156,19 @@ impl Cluster {
         &self.disks[&node]
     }
 
+    pub fn node(&self, node: u64) -> &Node {
+        &self.nodes[&node]
+    }
+
+    /// Sets the links between a node and its peers, in both directions.
+    pub fn set_links(&self, node: u64, link: Link) {
+        for peer in self.nodes.keys().filter(|peer| **peer != node) {
+            let (here, there) = (format!("10.0.0.{node}"), format!("10.0.0.{peer}"));
+            self.network.set_link(&here, &there, link);
+            self.network.set_link(&there, &here, link);
+        }
+    }
+
     /// Cuts a node off from its peers and from all clients, to which it then looks frozen.
     pub fn freeze(&self, node: u64) {
         let peers = self.nodes.keys().filter(|peer| **peer != node).map(|peer| format!("10.0.0.{peer}"));

@@ -6,6 +6,7 @@
 mod cluster;
 mod fairness;
 mod hangs;
+mod leadership;
 mod membership;
 mod session;
 mod time;
