@@ -3,18 +3,20 @@
 use crate::claim::{self, Claim, Ending};
 use crate::clock::WorkerClock;
 use crate::environment::Environment;
+use crate::full_disk::name_full_directory;
 use crate::hand::{Hand, Trouble};
-use crate::journal::Journal;
+use crate::journal::{Journal, LogWrite};
 use crate::laying::Workshop;
-use crate::order::State;
+use crate::order::{State, TIMED_OUT};
 use crate::queue::{Free, Queue};
 use crate::tenure::{Tenure, Tenures};
 use crate::time_limit::time_limit;
-use crate::turn::{Cause, News, Turn};
+use crate::turn::{Cause, Turn};
 use client::{Client, Error};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 use tokio::sync::{OnceCell, watch};
 use tokio::task::{AbortHandle, JoinError, JoinHandle};
@@ -43,6 +45,8 @@ pub(crate) struct Bench {
     pub(crate) hands: BTreeMap<&'static str, Arc<dyn Hand>>,
     pub(crate) queue: Queue,
     pub(crate) tenures: Tenures,
+    /// How many slots are in use.
+    pub(crate) running: AtomicUsize,
     /// The longest value that the cluster takes, once that is known.
     pub(crate) value_bytes_max: OnceCell<usize>,
     /// Cluster time, from the first attempt on.
@@ -136,10 +140,10 @@ pub(crate) async fn attempt(bench: &Bench, free: &Free) -> Result<(), Error> {
             match cause {
                 Cause::Lost => None,
                 Cause::Late if let Ok(Ok(Err(Trouble::Never(why)))) = ended => {
-                    Some(Ending::Over(State::Failed { why }))
+                    Some(Ending::Over(State::Failed { why: format!("{TIMED_OUT}{why}") }))
                 }
                 Cause::Late => {
-                    let why = format!("took longer than {} ms", time_max.as_millis());
+                    let why = format!("{TIMED_OUT}took longer than {} ms", time_max.as_millis());
                     Some(Ending::Again(why, pause(turn.attempt())))
                 }
                 Cause::Stopped => Some(Ending::Again("the worker was stopped".to_owned(), Duration::ZERO)),
@@ -147,28 +151,55 @@ pub(crate) async fn attempt(bench: &Bench, free: &Free) -> Result<(), Error> {
         }
     };
     drop(wanted);
-    let piece = turn.news().piece;
-    let told = match ending {
-        Some(ending) => {
-            let progress = turn.last_progress();
-            surely(&tenure, || turn.claim().end(&bench.space, &ending, &progress, piece.as_ref())).await
-        }
-        None => {
-            let told = turn.claim().tell(&bench.space, None, piece.as_ref()).await;
-            surely(&tenure, || turn.claim().leave(&bench.space)).await.and(told)
-        }
-    };
+    let told = finish(bench, &turn, &tenure, ending).await;
     if let Some(room) = room {
         room.clear().await;
     }
     told
 }
 
+/// Stores the rest of the output, then the attempt's end: a reader that sees the end finds all output. Without an `ending` the task is
+/// no longer this worker's.
+async fn finish(bench: &Bench, turn: &Turn, tenure: &Tenure, ending: Option<Ending>) -> Result<(), Error> {
+    let (claim, space) = (turn.claim(), &bench.space);
+    turn.close_output();
+    let stored = surely(tenure, || store_backlog(bench, turn)).await;
+    let Some(ending) = ending else {
+        let stored = async {
+            let last = stored?;
+            surely(tenure, || claim.tell(space, None, last.as_ref())).await
+        };
+        let stored = stored.await;
+        return surely(tenure, || claim.leave(space)).await.and(stored);
+    };
+    let (ending, last) = match stored {
+        Ok(last) => (ending, last),
+        Err(Error::Rejected { message, .. }) => {
+            (Ending::Over(State::Failed { why: format!("the cluster rejected the output: {message}") }), None)
+        }
+        Err(error) => return Err(error),
+    };
+    let progress = turn.last_progress();
+    surely(tenure, || claim.end(space, &ending, &progress, last.as_ref())).await
+}
+
+/// Sends all prepared writes of output but the last, which it returns for the caller's own transaction.
+async fn store_backlog(bench: &Bench, turn: &Turn) -> Result<Option<LogWrite>, Error> {
+    loop {
+        let (write, has_successor) = turn.next_write();
+        if !has_successor {
+            return Ok(write);
+        }
+        turn.claim().tell(&bench.space, None, write.as_ref()).await?;
+        turn.confirm_write();
+    }
+}
+
 /// Has the cluster know something, however long it does not answer. Once the lease is lost, it knows by that.
-async fn surely<F: Future<Output = Result<(), Error>>>(
+async fn surely<T, F: Future<Output = Result<T, Error>>>(
     tenure: &Tenure,
     tell: impl Fn() -> F,
-) -> Result<(), Error> {
+) -> Result<T, Error> {
     loop {
         let error = match tell().await {
             Err(error) if error.retryable() => error,
@@ -186,7 +217,8 @@ fn begin(bench: &Bench, turn: &Turn, tenure: Arc<Tenure>) -> JoinHandle<Result<V
     let hand = bench.hands.get(&*turn.order().kind).cloned();
     let (turn, space) = (turn.clone(), bench.space.clone());
     let shelf = bench.workshop.as_ref().map(Workshop::shelf);
-    tokio::spawn(async move {
+    let folder = turn.folder().to_owned();
+    let work = async move {
         let Some(hand) = hand else { return Err(Trouble::Again("the worker has no hand for it".to_owned())) };
         if let Some(shelf) = shelf {
             for file in &turn.order().files {
@@ -198,6 +230,12 @@ fn begin(bench: &Bench, turn: &Turn, tenure: Arc<Tenure>) -> JoinHandle<Result<V
             return Err(Trouble::Again("the worker's lease ended before the attempt started".to_owned()));
         }
         hand.work(turn).await
+    };
+    tokio::spawn(async move {
+        work.await.map_err(|trouble| match trouble {
+            Trouble::Again(why) => Trouble::Again(name_full_directory(why, &folder)),
+            never => never,
+        })
     })
 }
 
@@ -240,25 +278,34 @@ async fn taken_away(bench: &Bench, claim: &Claim) {
 async fn tell_on(bench: &Bench, turn: &Turn) -> std::convert::Infallible {
     loop {
         sleep(TELLING_PACE).await;
-        let news = turn.news();
-        if news.progress.is_none() && news.piece.is_none() {
-            continue;
-        }
-        if let Err(error) = turn.claim().clock.refresh(&bench.client).await {
-            tracing::debug!(%error, "cannot read cluster time; log lines use the last reading");
-        }
-        match turn.claim().tell(&bench.space, news.progress.as_ref(), news.piece.as_ref()).await {
-            Ok(()) => turn.heard(news),
-            // It would not be taken a second later either, and the log has to go on.
-            Err(Error::Rejected { message, .. }) if news.progress.is_some() => {
-                turn.say(&format!("what the attempt tells of itself is not kept: {message}"));
-                turn.heard(News { piece: None, ..news });
-            }
-            Err(error) => {
-                tracing::debug!(task = turn.order().name, %error, "what an attempt tells is not kept yet")
-            }
+        if let Err(error) = publish(bench, turn).await {
+            tracing::debug!(task = turn.order().name, %error, "what an attempt tells is not kept yet");
         }
     }
+}
+
+/// Stores new output and progress, if there is any.
+async fn publish(bench: &Bench, turn: &Turn) -> Result<(), Error> {
+    let progress = turn.checkpoint();
+    let last = store_backlog(bench, turn).await?;
+    if progress.is_none() && last.is_none() {
+        return Ok(());
+    }
+    if let Err(error) = turn.claim().clock.refresh(&bench.client).await {
+        tracing::debug!(%error, "cannot read cluster time; log lines use the last reading");
+    }
+    match turn.claim().tell(&bench.space, progress.as_ref(), last.as_ref()).await {
+        Ok(()) => turn.confirm_write(),
+        // It would not be taken a second later either, and the log has to go on.
+        Err(Error::Rejected { message, .. }) if progress.is_some() => {
+            turn.say(&format!("what the attempt tells of itself is not kept: {message}"));
+        }
+        Err(error) => return Err(error),
+    }
+    if let Some(progress) = progress {
+        turn.confirm_progress(progress);
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 //! transaction that rests on what the worker believes, and may therefore be sent again where no answer came.
 
 use crate::clock::WorkerClock;
-use crate::journal::Piece;
+use crate::journal::LogWrite;
 use crate::names::{Part, Place};
-use crate::order::State;
+use crate::order::{State, WORKER_LOST};
 use crate::queue::Free;
 use crate::record::{Begun, End, Holder, Open, Record, read, text};
 use client::{Client, Error, Expect, LeaseId, Operation, Reply, Transaction, Value};
@@ -39,8 +39,8 @@ pub(crate) enum Ending {
     Again(String, Duration),
 }
 
-/// Commits what `transaction` makes, however often it takes to know what became of it; whether it held the last time. It must not
-/// hold any more once it has taken effect.
+/// Commits what `transaction` makes, however often it takes to know what became of it; whether it held the last time. It must be
+/// idempotent, or not hold any more once it has taken effect.
 async fn settled(transaction: impl Fn() -> Transaction) -> Result<bool, Error> {
     loop {
         match transaction().commit().await {
@@ -96,11 +96,15 @@ pub(crate) async fn take(
 }
 
 /// Says that a task has failed whose last attempt was lost with its worker.
-async fn bury(client: &Client, Free { place, open, expect }: &Free, at_ms: u64) -> Result<(), Error> {
+pub(crate) async fn bury(
+    client: &Client,
+    Free { place, open, expect }: &Free,
+    at_ms: u64,
+) -> Result<(), Error> {
     let key = place.part(Part::Record);
     let found = client.get(&key).await?;
     let Some(record) = found.as_ref().and_then(|found| read::<Record>(&found.bytes)) else { return Ok(()) };
-    let why = "the worker was lost".to_owned();
+    let why = WORKER_LOST.to_owned();
     let state = State::Failed { why: why.clone() };
     let record = Record { end: Some(End { at_ms, state }), why: Some(why), attempt: open.attempt, ..record };
     let transaction = || {
@@ -160,11 +164,11 @@ impl Claim {
         &self,
         client: &Client,
         progress: Option<&Json>,
-        piece: Option<&Piece>,
+        piece: Option<&LogWrite>,
     ) -> Result<(), Error> {
         let write = |mut transaction: Transaction| {
             if let Some(piece) = piece {
-                transaction = piece.put(transaction, &self.place, self.attempt);
+                transaction = piece.add_to(transaction, &self.place, self.attempt);
             }
             transaction
         };
@@ -173,9 +177,9 @@ impl Claim {
             held = held.put(self.place.part(Part::Progress), text(progress));
         }
         // What was said may be written twice: the same under the same number.
-        if !held.commit().await?.held && piece.is_some() {
+        if !settled(|| held.clone()).await? && piece.is_some() {
             let known = client.transaction().when(self.place.part(Part::Record), Expect::Present);
-            write(known).commit().await?;
+            settled(|| write(known.clone())).await?;
         }
         Ok(())
     }
@@ -187,7 +191,7 @@ impl Claim {
         client: &Client,
         ending: &Ending,
         progress: &Json,
-        piece: Option<&Piece>,
+        piece: Option<&LogWrite>,
     ) -> Result<(), Error> {
         match self.end_as(client, ending, progress, piece).await {
             Err(Error::Rejected { message, .. }) => {
@@ -204,7 +208,7 @@ impl Claim {
         client: &Client,
         ending: &Ending,
         progress: &Json,
-        piece: Option<&Piece>,
+        piece: Option<&LogWrite>,
     ) -> Result<(), Error> {
         let Self { place, attempt, .. } = self;
         let mut record = Record { attempt: *attempt, progress: progress.clone(), ..self.record.clone() };
@@ -228,7 +232,7 @@ impl Claim {
         }
         let transaction = || {
             let held = client.transaction().when(&self.key, self.expect);
-            let held = piece.map_or(held.clone(), |piece| piece.put(held, place, *attempt));
+            let held = piece.map_or(held.clone(), |piece| piece.add_to(held, place, *attempt));
             match pause {
                 None => finish(held, place, &record),
                 Some(Duration::ZERO) => {

@@ -1,6 +1,7 @@
 //! What a worker can do.
 
 use crate::turn::Turn;
+use client::{Code, Error};
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 
@@ -28,14 +29,44 @@ pub enum Trouble {
     Never(String),
 }
 
-impl From<client::Error> for Trouble {
-    fn from(error: client::Error) -> Self {
-        Self::Again(error.to_string())
+/// Whether the cluster will refuse the same request again, until an operator changes a token or a limit.
+pub fn is_permanent(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Config { .. }
+            | Error::Rejected {
+                code: Code::BadRequest
+                    | Code::KeyTooLarge
+                    | Code::ValueTooLarge
+                    | Code::BatchTooLarge
+                    | Code::Forbidden
+                    | Code::Unauthorized,
+                ..
+            }
+    )
+}
+
+impl From<Error> for Trouble {
+    fn from(error: Error) -> Self {
+        if is_permanent(&error) { Self::Never(error.to_string()) } else { Self::Again(error.to_string()) }
     }
 }
 
 impl From<std::io::Error> for Trouble {
     fn from(error: std::io::Error) -> Self {
         Self::Again(error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A request that the cluster will always refuse fails the task at once, and one that it may accept later does not.
+    #[test]
+    fn permanent_rejections_are_not_retried() {
+        let trouble = |code| Trouble::from(Error::Rejected { code, message: "the reason".to_owned() });
+        assert!(matches!(trouble(Code::Forbidden), Trouble::Never(why) if why.contains("the reason")));
+        assert!(matches!(trouble(Code::InsufficientStorage), Trouble::Again(_)));
     }
 }

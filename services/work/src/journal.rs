@@ -1,233 +1,221 @@
-//! What an attempt says, line by line: kept with the task, the newest lines where they are too many.
+//! An attempt's output on its way from the worker to the cluster: cut into [pieces](crate::piece), of which the newest are kept.
 //!
-//! Lines have numbers from 1 on. They are gathered for a moment and then written as a piece, whose key has the number of its first
-//! line: so a reader goes on behind any line, and a gap in the numbers says that lines are missing.
+//! A piece never changes once it is sealed, so a write may be repeated. Pieces are written in order, and old ones are deleted only after
+//! their successors are stored: whenever the worker dies, a reader can tell how much is missing. The journal never blocks the program.
 
 use crate::names::{self, Place};
-use client::{Client, Code, Error, Range};
-use serde::Serialize;
+use crate::piece::{ENTRY_OVERHEAD_BYTES_MAX, Encoder, Entry, Stream, Totals};
+use bytes::Bytes;
+use client::Transaction;
 use std::collections::VecDeque;
-use std::fmt::Write;
+use std::mem::take;
 
-/// A longer line is cut, in bytes.
-const LINE_BYTES_MAX: usize = 16 << 10;
+/// How much of an attempt's output is kept, both streams together: the newest pieces that hold at least this many bytes.
+pub(crate) const OUTPUT_BYTES_MAX: u64 = 2 << 20;
 
-/// What is gathered before it is written, in bytes, where the cluster takes so long a value: of a program that says more in that time,
-/// the newest lines are kept.
+/// The most that these pieces take with their headers and keys. Only very short lines that are printed one at a time reach it.
+const STORED_BYTES_MAX: u64 = 16 << 20;
+
+/// What a piece's key counts towards [`STORED_BYTES_MAX`].
+const KEY_BYTES: u64 = 64;
+
+/// The longest piece, where the cluster's value limit allows it.
 const PIECE_BYTES_MAX: usize = 256 << 10;
 
-/// What a piece has beside the text of each line: its time, a space and its end.
-const HEAD_BYTES: usize = 16;
+/// A longer line takes several entries.
+const ENTRY_BYTES_MAX: usize = 16 << 10;
 
-/// The same in lines.
-const PIECE_LINES_MAX: usize = 4_096;
+/// The most keys that one write changes.
+const WRITE_KEYS_MAX: usize = 64;
 
-/// What is kept of an attempt, in bytes.
-const LOG_BYTES_MAX: usize = 2 << 20;
-
-/// A line of an attempt's log.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Line {
-    /// Its number, from 1.
-    pub number: u64,
-    /// When it was said, in ms since 1970.
-    pub at_ms: u64,
-    /// What was said.
-    pub text: String,
-}
-
-/// The lines that an attempt has said, until they are written.
+/// See the module.
 #[derive(Debug)]
 pub(crate) struct Journal {
     piece_bytes_max: usize,
-    said: u64,
-    waiting: VecDeque<(u64, String)>,
-    /// As a piece has them: never above `piece_bytes_max`.
-    waiting_bytes: usize,
-    /// The first line of each piece that is written, and its length.
-    written: VecDeque<(u64, usize)>,
+    /// The unfinished last line of each stream. Held back briefly, so that the other stream does not cut into it.
+    tails: [Tail; 2],
+    /// How many entries there are, and the output in them.
+    entries: u64,
+    totals: Totals,
+    /// The piece that is being filled, and the number of entries that precede it.
+    open: Encoder,
+    sealed_entries: u64,
+    /// The sealed pieces that are kept, oldest first, and the sum of their `stored_bytes`.
+    pieces: VecDeque<SealedPiece>,
+    stored_bytes: u64,
+    /// Pieces that went into the outbox and are no longer kept.
+    obsolete: Vec<u64>,
+    /// Writes that the cluster has not confirmed, in order.
+    outbox: VecDeque<LogWrite>,
 }
 
-/// What is to be written of a log, and which older pieces are to go.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Piece {
-    first: u64,
-    /// The last line.
-    last: u64,
-    text: String,
-    gone: Vec<u64>,
+#[derive(Debug, Default)]
+struct Tail {
+    bytes: Vec<u8>,
+    at_ms: u64,
+    /// Whether it has been held back over a checkpoint.
+    is_overdue: bool,
+}
+
+#[derive(Debug)]
+struct SealedPiece {
+    first_entry: u64,
+    /// The output that precedes the next piece.
+    end_bytes: u64,
+    stored_bytes: u64,
+    /// `None` once it has gone into the outbox.
+    value: Option<Bytes>,
+}
+
+/// Changes to a log that fit one transaction. Pieces are named by their first entry.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogWrite {
+    pub(crate) puts: Vec<(u64, Bytes)>,
+    pub(crate) deletes: Vec<u64>,
 }
 
 impl Journal {
-    /// A log whose pieces the cluster takes where no value may be longer than that.
+    /// An empty journal for a cluster with this value limit. A piece takes half of it: the last shares a batch with the task's record.
     pub(crate) fn new(value_bytes_max: usize) -> Self {
-        let piece_bytes_max = value_bytes_max.clamp(HEAD_BYTES, PIECE_BYTES_MAX);
         Self {
-            piece_bytes_max,
-            said: 0,
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
-            written: VecDeque::new(),
+            piece_bytes_max: (value_bytes_max / 2).clamp(2 * ENTRY_OVERHEAD_BYTES_MAX, PIECE_BYTES_MAX),
+            tails: Default::default(),
+            entries: 0,
+            totals: Totals::default(),
+            open: Encoder::default(),
+            sealed_entries: 0,
+            pieces: VecDeque::new(),
+            stored_bytes: 0,
+            obsolete: Vec::new(),
+            outbox: VecDeque::new(),
         }
     }
 
-    pub(crate) fn say(&mut self, at_ms: u64, text: &str) {
-        for line in text.split('\n') {
-            let line = line.strip_suffix('\r').unwrap_or(line);
-            let mut end = line.len().min(LINE_BYTES_MAX).min(self.piece_bytes_max - HEAD_BYTES);
-            while !line.is_char_boundary(end) {
-                end -= 1;
+    pub(crate) fn write(&mut self, at_ms: u64, stream: Stream, bytes: &[u8]) {
+        let lines_end = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
+        let (lines, rest) = bytes.split_at(lines_end);
+        for (part, is_complete) in [(lines, true), (rest, false)] {
+            if part.is_empty() {
+                continue;
             }
-            self.said += 1;
-            self.waiting_bytes += HEAD_BYTES + end;
-            self.waiting.push_back((at_ms, line[..end].to_owned()));
-            while self.waiting_bytes > self.piece_bytes_max || self.waiting.len() > PIECE_LINES_MAX {
-                self.drop_first();
+            let tail = &mut self.tails[stream as usize];
+            tail.bytes.extend_from_slice(part);
+            tail.at_ms = at_ms;
+            if is_complete || tail.bytes.len() >= ENTRY_BYTES_MAX {
+                self.release(stream);
             }
         }
     }
 
-    fn drop_first(&mut self) {
-        self.waiting_bytes -= self.waiting.pop_front().map_or(0, |(_, line)| HEAD_BYTES + line.len());
-    }
-
-    /// The number of the first line that waits.
-    fn first(&self) -> u64 {
-        self.said + 1 - self.waiting.len() as u64
-    }
-
-    /// The next piece; `None` where nothing was said since the last one that is [`kept`](Self::kept). Until then the next piece has
-    /// its lines as well, and takes its place.
-    pub(crate) fn piece(&self) -> Option<Piece> {
-        if self.waiting.is_empty() {
-            return None;
+    /// Moves new output into the outbox, unless the cluster has yet to confirm the last checkpoint's.
+    pub(crate) fn checkpoint(&mut self) {
+        if !self.outbox.is_empty() {
+            return;
         }
-        let mut text = String::with_capacity(self.waiting_bytes);
-        for (at_ms, line) in &self.waiting {
-            writeln!(text, "{at_ms} {line}").expect("text can be written to a string");
-        }
-        let mut bytes = text.len() + self.written.iter().map(|(_, bytes)| bytes).sum::<usize>();
-        let mut gone = Vec::new();
-        for (first, length) in &self.written {
-            if bytes <= LOG_BYTES_MAX {
-                break;
+        for stream in [Stream::Stdout, Stream::Stderr] {
+            let tail = &mut self.tails[stream as usize];
+            if tail.is_overdue {
+                self.release(stream);
+            } else {
+                tail.is_overdue = !tail.bytes.is_empty();
             }
-            bytes -= length;
-            gone.push(*first);
         }
-        Some(Piece { first: self.first(), last: self.said, text, gone })
+        self.seal();
+        self.fill_outbox(None);
     }
 
-    /// A piece is written.
-    pub(crate) fn kept(&mut self, piece: &Piece) {
-        while !self.waiting.is_empty() && self.first() <= piece.last {
-            self.drop_first();
+    /// Moves all remaining output into the outbox, and the end marker if there was any output.
+    pub(crate) fn close(&mut self) {
+        self.release(Stream::Stdout);
+        self.release(Stream::Stderr);
+        self.seal();
+        self.fill_outbox((self.entries > 0).then(|| (self.entries + 1, Bytes::new())));
+    }
+
+    pub(crate) fn outbox(&self) -> &VecDeque<LogWrite> {
+        &self.outbox
+    }
+
+    /// The cluster has confirmed the first write of the outbox.
+    pub(crate) fn confirm(&mut self) {
+        self.outbox.pop_front();
+    }
+
+    /// Turns a stream's held bytes into entries.
+    fn release(&mut self, stream: Stream) {
+        let Tail { bytes, at_ms, .. } = take(&mut self.tails[stream as usize]);
+        let entry_bytes_max = ENTRY_BYTES_MAX.min(self.piece_bytes_max - ENTRY_OVERHEAD_BYTES_MAX);
+        let lines = bytes.split_inclusive(|byte| *byte == b'\n');
+        for part in lines.flat_map(|line| line.chunks(entry_bytes_max)) {
+            if self.open.value.len() + ENTRY_OVERHEAD_BYTES_MAX + part.len() > self.piece_bytes_max {
+                self.seal();
+            }
+            let line = part.strip_suffix(b"\n");
+            let entry = Entry { at_ms, stream, bytes: line.unwrap_or(part), ends_line: line.is_some() };
+            self.open.push(&entry, self.totals);
+            self.totals.add(&entry);
+            self.entries += 1;
         }
-        self.written.drain(..piece.gone.len());
-        self.written.push_back((piece.first, piece.text.len()));
+    }
+
+    /// Ends the open piece, and drops the pieces that it makes too old.
+    fn seal(&mut self) {
+        let value = take(&mut self.open).value;
+        if value.is_empty() {
+            return;
+        }
+        let stored_bytes = value.len() as u64 + KEY_BYTES;
+        self.stored_bytes += stored_bytes;
+        self.pieces.push_back(SealedPiece {
+            first_entry: self.sealed_entries + 1,
+            end_bytes: self.totals.bytes,
+            stored_bytes,
+            value: Some(value.into()),
+        });
+        self.sealed_entries = self.entries;
+        while let Some(oldest) = self.pieces.front()
+            && (self.totals.bytes - oldest.end_bytes >= OUTPUT_BYTES_MAX
+                || self.stored_bytes > STORED_BYTES_MAX)
+        {
+            self.stored_bytes -= oldest.stored_bytes;
+            if oldest.value.is_none() {
+                self.obsolete.push(oldest.first_entry);
+            }
+            self.pieces.pop_front();
+        }
+    }
+
+    fn fill_outbox(&mut self, end_marker: Option<(u64, Bytes)>) {
+        let newest_first = self.pieces.iter_mut().rev();
+        let mut puts: Vec<_> =
+            newest_first.map_while(|piece| Some((piece.first_entry, piece.value.take()?))).collect();
+        puts.reverse();
+        let (mut write, mut bytes) = (LogWrite::default(), 0);
+        for (first_entry, value) in puts.into_iter().chain(end_marker) {
+            if write.puts.len() == WRITE_KEYS_MAX || bytes + value.len() > self.piece_bytes_max {
+                self.outbox.push_back(take(&mut write));
+                bytes = 0;
+            }
+            bytes += value.len();
+            write.puts.push((first_entry, value));
+        }
+        for first_entry in take(&mut self.obsolete) {
+            if write.puts.len() + write.deletes.len() == WRITE_KEYS_MAX {
+                self.outbox.push_back(take(&mut write));
+            }
+            write.deletes.push(first_entry);
+        }
+        if write != LogWrite::default() {
+            self.outbox.push_back(write);
+        }
     }
 }
 
-impl Piece {
-    /// Writes it as a part of `transaction`.
-    pub(crate) fn put(
-        &self,
-        transaction: client::Transaction,
-        place: &Place,
-        attempt: u32,
-    ) -> client::Transaction {
-        let key = |first| format!("{}{}", place.log(attempt), names::piece(first));
-        let written = transaction.put(key(self.first), &self.text);
-        self.gone.iter().fold(written, |transaction, first| transaction.delete(key(*first)))
-    }
-}
-
-/// The lines of a piece that begins with the line `first`.
-fn lines(first: u64, text: &str) -> impl Iterator<Item = Line> {
-    (first..).zip(text.lines()).map(|(number, line)| {
-        let (at_ms, text) = line.split_once(' ').unwrap_or(("", line));
-        Line { number, at_ms: at_ms.parse().unwrap_or_default(), text: text.to_owned() }
-    })
-}
-
-/// The lines of an attempt that come after that number.
-pub(crate) async fn read(
-    client: &Client,
-    place: &Place,
-    attempt: u32,
-    after: u64,
-) -> Result<Vec<Line>, Error> {
-    match read_known(client, &place.log(attempt), after).await {
-        Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(Vec::new()),
-        read => read,
-    }
-}
-
-async fn read_known(client: &Client, log: &str, after: u64) -> Result<Vec<Line>, Error> {
-    let mut range = Range::prefix(log);
-    if after > 0 {
-        // The piece that has the next line begins with it, or before.
-        let behind = format!("{log}{}", names::piece(after + 2));
-        let last = client.last(log, Some(behind.as_bytes()), 1).await?;
-        range.start = last.records.into_iter().next().map(|piece| piece.key).unwrap_or_default();
-    }
-    let mut read = Vec::new();
-    for piece in client.scan(range).collect(usize::MAX).await? {
-        let first = piece.key.get(log.len()..).and_then(|first| str::from_utf8(first).ok()?.parse().ok());
-        let text = String::from_utf8_lossy(&piece.value);
-        // Of lines that were written twice, the first are as good.
-        let told = read.last().map_or(after, |line: &Line| line.number);
-        read.extend(lines(first.unwrap_or_default(), &text).filter(|line| line.number > told));
-    }
-    Ok(read)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Lines keep their numbers through pieces, whatever was too much, and old pieces go.
-    #[test]
-    fn lines_are_numbered() {
-        let mut journal = Journal::new(usize::MAX);
-        assert_eq!(journal.piece(), None);
-        journal.say(7, "one\r\ntwo");
-        let lost = journal.piece().unwrap();
-        journal.say(8, "");
-        let piece = journal.piece().unwrap();
-        assert_eq!((lost.first, lost.last, piece.first, piece.last), (1, 2, 1, 3));
-        let read: Vec<Line> = lines(piece.first, &piece.text).collect();
-        let line = |number, at_ms, text: &str| Line { number, at_ms, text: text.to_owned() };
-        assert_eq!(read, [line(1, 7, "one"), line(2, 7, "two"), line(3, 8, "")]);
-        journal.say(9, "more");
-        journal.kept(&piece);
-        assert_eq!(journal.piece().map(|piece| (piece.first, piece.last)), Some((4, 4)));
-        let long = "ü".repeat(LINE_BYTES_MAX);
-        let mut gone = Vec::new();
-        for _ in 0..20 {
-            for _ in 0..20 {
-                journal.say(9, &long);
-            }
-            let piece = journal.piece().unwrap();
-            assert!(piece.text.len() <= PIECE_BYTES_MAX, "{}", piece.text.len());
-            assert_eq!(lines(piece.first, &piece.text).last().unwrap().number, journal.said);
-            journal.kept(&piece);
-            gone.extend(piece.gone);
-        }
-        assert!(gone.starts_with(&[1]) && gone.len() > 5, "{gone:?}");
-    }
-
-    /// No piece is longer than the cluster takes, be it of one long line or of many short ones.
-    #[test]
-    fn pieces_are_as_long_as_values_may_be() {
-        for value_bytes_max in [HEAD_BYTES, 1_000, 64 << 10] {
-            for line in ["ü".repeat(LINE_BYTES_MAX), String::new()] {
-                let mut journal = Journal::new(value_bytes_max);
-                (0..10_000).for_each(|_| journal.say(1_900_000_000_000, &line));
-                let piece = journal.piece().unwrap();
-                assert!(piece.text.len() <= value_bytes_max, "{} of {value_bytes_max}", piece.text.len());
-                assert_eq!(piece.last, 10_000);
-            }
-        }
+impl LogWrite {
+    /// Adds these changes to `transaction`.
+    pub(crate) fn add_to(&self, transaction: Transaction, place: &Place, attempt: u32) -> Transaction {
+        let key = |first_entry: &u64| format!("{}{}", place.log(attempt), names::piece(*first_entry));
+        let written = self.puts.iter().fold(transaction, |all, (first, value)| all.put(key(first), value));
+        self.deletes.iter().fold(written, |all, first| all.delete(key(first)))
     }
 }

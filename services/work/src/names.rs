@@ -10,7 +10,7 @@
 //! | `queue/{job}/open/NAME` | until the task is over | what workers need to know to choose it |
 //! | `queue/{job}/taken/NAME` | as long as the claim, and while the task pauses | nothing |
 //! | `holders/{name}` | as long as somebody needs files without a job | nothing |
-//! | `logs/{job}/NAME/ATTEMPT/LINE` | until the job is forgotten | lines from that number on |
+//! | `logs/{job}/NAME/ATTEMPT/LINE` | until the job is forgotten | a [piece](crate::piece) of output, from that entry on |
 //!
 //! What begins with `tasks/` is the service host's. Workers hear of `queue/` alone, and who waits for a job of `states/{job}/`. Changes of one transaction are told in the order of the
 //! keys' names or in that in which they were asked for: in both, a task is over before its claim is gone.

@@ -17,6 +17,12 @@ const ATTEMPTS_MAX: u32 = 1_000;
 /// How often a task is tried unless its order says otherwise.
 const ATTEMPTS: u32 = 3;
 
+/// Why an attempt failed whose worker's lease ended.
+pub(crate) const WORKER_LOST: &str = "the worker was lost";
+
+/// How the reason starts for an attempt that exceeded its time limit.
+pub(crate) const TIMED_OUT: &str = "timed out: ";
+
 /// A task, known by the job that it belongs to and its own name there. Handing in the same twice is one task.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -89,6 +95,9 @@ pub struct Known {
     /// See [`attempt_started_ms`](Self::attempt_started_ms).
     #[serde(skip)]
     pub(crate) attempt_started_ms: Option<u64>,
+    /// Whether the task waits because its last attempt lost its worker, which no record says.
+    #[serde(skip)]
+    pub(crate) is_abandoned: bool,
 }
 
 impl Known {
@@ -96,6 +105,23 @@ impl Known {
     /// the other times here are wall time, which can step.
     pub fn attempt_started_ms(&self) -> Option<u64> {
         self.attempt_started_ms
+    }
+
+    /// Why the latest attempt failed; `None` while it runs, and if it succeeded or was cancelled.
+    pub fn last_failure(&self) -> Option<&str> {
+        match &self.state {
+            State::Failed { why } => Some(why),
+            State::Waiting if self.is_abandoned => Some(WORKER_LOST),
+            State::Waiting => self.why.as_deref(),
+            State::Running { .. } | State::Done { .. } | State::Cancelled => None,
+        }
+    }
+
+    /// Whether the latest attempt exceeded [`Order::time_max_ms`].
+    pub fn is_timed_out(&self) -> bool {
+        // Workers of older releases write the second form.
+        self.last_failure()
+            .is_some_and(|why| why.starts_with(TIMED_OUT) || why.starts_with("took longer than "))
     }
 }
 

@@ -1,15 +1,16 @@
 //! The handle by which tasks are handed in, looked at and called off.
 
 use crate::SPACE;
-use crate::claim::call_off;
+use crate::claim::{bury, call_off};
 use crate::fence::Fence;
 use crate::files;
 use crate::following::{Following, Tasks, list};
-use crate::journal::{self, Line};
 use crate::names::{self, JOBS, Part, Place, WORKERS};
-use crate::order::{Known, Order, Sent, State, check_name};
-use crate::record::{Begun, End, Record, read, text};
-use crate::worker::Badge;
+use crate::order::{Known, Order, Sent, State, WORKER_LOST, check_name};
+use crate::output::{self, AttemptState, Line, Output, OutputPosition};
+use crate::queue::Free;
+use crate::record::{Begun, End, Open, Record, read, text};
+use crate::roster::{Roster, WorkerStatus};
 use bytes::Bytes;
 use client::{Client, Code, Error, Expect, Operation, Range, Reply, Transacted, Transaction, Value};
 use futures_util::{TryStreamExt, stream};
@@ -279,6 +280,23 @@ impl Orders {
         .await
     }
 
+    /// Fails a task whose last permitted attempt lost its worker, and does nothing to any other. The next worker that sees such a task
+    /// does the same, but there may be none.
+    ///
+    /// # Errors
+    /// As any write; call again.
+    pub async fn fail_if_lost(&self, task: &Known) -> Result<(), Error> {
+        if !task.is_abandoned {
+            return Ok(());
+        }
+        let place = Place::new(&task.order.job, &task.order.name);
+        let found = self.space.get(place.open()).await?;
+        let open = found.as_ref().and_then(|found| read::<Open>(&found.bytes));
+        let Some(open) = open.filter(|open| open.left == 0) else { return Ok(()) };
+        let free = Free { place, open, expect: Value::unchanged(found.as_ref()) };
+        bury(&self.space, &free, self.root.time().await?.wall_ms()).await
+    }
+
     /// The tasks of a job, or the one of that name.
     async fn places(&self, job: &str, name: Option<&str>) -> Result<Vec<Place>, Error> {
         check_name("job", job)?;
@@ -415,8 +433,33 @@ impl Orders {
     /// # Errors
     /// As any read.
     pub async fn log(&self, job: &str, name: &str, attempt: u32, after: u64) -> Result<Vec<Line>, Error> {
-        check_name("job", job)?;
-        journal::read(&self.space, &Place::new(job, name), attempt, after).await
+        let Some(task) = self.one(job, name).await? else { return Ok(Vec::new()) };
+        let pieces =
+            output::fetch(&self.space, &Place::new(job, name), attempt, OutputPosition::default()).await?;
+        Ok(output::lines(&pieces, after, attempt_state(&task, attempt)))
+    }
+
+    /// The exact output of an attempt at `task`, and what is missing from it.
+    ///
+    /// # Errors
+    /// As any read.
+    pub async fn output(&self, task: &Known, attempt: u32) -> Result<Output, Error> {
+        self.output_from(task, attempt, OutputPosition::default()).await
+    }
+
+    /// The same from an earlier [`Output::next`] on. No more follows once `task` shows that the attempt has ended.
+    ///
+    /// # Errors
+    /// As any read.
+    pub async fn output_from(
+        &self,
+        task: &Known,
+        attempt: u32,
+        from: OutputPosition,
+    ) -> Result<Output, Error> {
+        let place = Place::new(&task.order.job, &task.order.name);
+        let pieces = output::fetch(&self.space, &place, attempt, from).await?;
+        Ok(Output::decode(&pieces, from, attempt_state(task, attempt)))
     }
 
     /// Has the cluster keep a file for orders that are handed in within ten minutes. The same bytes are kept once.
@@ -482,17 +525,27 @@ impl Orders {
         Ok(jobs)
     }
 
+    /// Whether [`jobs`](Self::jobs) lists this job, which it may do without any tasks.
+    pub(crate) async fn has_job(&self, job: &str) -> Result<bool, Error> {
+        let [found] = self.values(&[names::job(job)]).await?;
+        Ok(found.is_some())
+    }
+
     /// The workers that are there.
     ///
     /// # Errors
     /// As any read.
     pub async fn workers(&self) -> Result<Vec<Present>, Error> {
-        let worker = |found: client::Record| {
-            let Badge { slots, kinds } = read(&found.value)?;
-            let name = String::from_utf8_lossy(found.key.get(WORKERS.len()..)?).into_owned();
-            Some(Present { name, slots, kinds })
-        };
-        Ok(self.list(WORKERS).await?.into_iter().filter_map(worker).collect())
+        let present = |WorkerStatus { name, slots, kinds, .. }| Present { name, slots, kinds };
+        Ok(self.roster().await?.workers().iter().cloned().map(present).collect())
+    }
+
+    /// The workers with their load, which explain why tasks wait.
+    ///
+    /// # Errors
+    /// As any read.
+    pub async fn roster(&self) -> Result<Roster, Error> {
+        Ok(Roster::listed(&self.list(WORKERS).await?))
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<client::Record>, Error> {
@@ -500,5 +553,16 @@ impl Orders {
             Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(Vec::new()),
             found => found,
         }
+    }
+}
+
+fn attempt_state(task: &Known, attempt: u32) -> AttemptState {
+    let is_running = matches!(task.state, State::Running { .. }) || task.is_ending;
+    if attempt > task.attempt || (attempt == task.attempt && is_running) {
+        AttemptState::Active
+    } else if attempt == task.attempt && task.last_failure() == Some(WORKER_LOST) {
+        AttemptState::Lost
+    } else {
+        AttemptState::Ended
     }
 }

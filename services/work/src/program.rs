@@ -1,7 +1,10 @@
 //! The hand that runs people's programs: what they say is the attempt's log, and they end with all that they have started.
 
 use crate::hand::{Hand, Trouble};
+use crate::piece::Stream;
+use crate::time_limit::time_limit;
 use crate::turn::Turn;
+use crate::workdir::{self, WORKDIR_VARIABLE};
 use futures_util::future::{BoxFuture, join};
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use serde::Deserialize;
@@ -9,7 +12,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::os::unix::process::ExitStatusExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -29,11 +32,11 @@ const LOOK_PAUSE: Duration = Duration::from_millis(20);
 /// How often a start is tried whose file is busy: another program that begins at this moment still has it open.
 const STARTS_MAX: u32 = 50;
 
-/// What is read at once, which is also the longest line, in bytes.
+/// What is read at once, in bytes.
 const READ_BYTES: usize = 16 << 10;
 
 /// Runs programs: orders of the kind `program`, whose `what` is `{"command": [..], "env": {..}, "folder": ".."}`. The last two may be
-/// missing, and a folder is meant from the attempt's own. The result is `{"code": 0}`; any other exit code is a failure, and the
+/// missing, and a relative folder is meant from the attempt's own. The result is `{"code": 0}`; any other exit code is a failure, and the
 /// attempt's last progress has it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Program;
@@ -48,6 +51,17 @@ struct What {
     folder: String,
 }
 
+impl What {
+    /// Makes the directory of [`WORKDIR_VARIABLE`] the folder, unless the order names one; fails with a note if this worker cannot.
+    async fn prefer_workdir(&mut self, turn: &Turn) -> Result<(), String> {
+        if let Some(directory) = self.env.get(WORKDIR_VARIABLE).filter(|_| self.folder.is_empty()) {
+            workdir::prepare(directory, &mut self.command, turn).await?;
+            self.folder.clone_from(directory);
+        }
+        Ok(())
+    }
+}
+
 impl Hand for Program {
     fn kind(&self) -> &'static str {
         "program"
@@ -55,11 +69,12 @@ impl Hand for Program {
 
     fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>> {
         Box::pin(async move {
-            let what: What = serde_json::from_value(turn.order().what.clone())
+            let mut what: What = serde_json::from_value(turn.order().what.clone())
                 .map_err(|error| Trouble::Never(format!("this is no program to run: {error}")))?;
+            let note = what.prefer_workdir(&turn).await.err();
             let mut group = start(&what, &turn).await?;
             let (out, err) = (group.child.stdout.take(), group.child.stderr.take());
-            let mut said = pin!(join(listen(out, &turn), listen(err, &turn)));
+            let mut said = pin!(join(listen(out, Stream::Stdout, &turn), listen(err, Stream::Stderr, &turn)));
             let mut ended = pin!(group.ended(&turn));
             let mut is_silent = false;
             let status = loop {
@@ -70,9 +85,17 @@ impl Hand for Program {
             };
             if !is_silent {
                 // Who has left the group may still hold what the program wrote to.
-                drop(timeout(END_TIME, said).await);
+                tokio::select! {
+                    biased;
+                    _ = said => {}
+                    () = time_limit(END_TIME) => {}
+                }
             }
-            outcome(status, &turn)
+            match (outcome(status, &turn), note) {
+                (Ok(_), Some(note)) => Ok(json!({ "code": 0, "note": note })),
+                (Err(Trouble::Again(why)), Some(note)) => Err(Trouble::Again(format!("{why}; {note}"))),
+                (outcome, _) => outcome,
+            }
         })
     }
 }
@@ -100,9 +123,8 @@ async fn start(what: &What, turn: &Turn) -> Result<Group, Trouble> {
         return Err(Trouble::Never("the command is empty".to_owned()));
     };
     let folder = turn.folder().join(&what.folder);
-    // A path is meant from the folder in which the program begins.
-    let path = if program.contains('/') { folder.join(program) } else { Path::new(program).to_owned() };
-    let mut command = Command::new(path);
+    check_directory(&folder, what, turn).await?;
+    let mut command = Command::new(locate(program, &folder, turn));
     turn.environment().surround(command.as_std_mut());
     command
         .args(arguments)
@@ -110,8 +132,10 @@ async fn start(what: &What, turn: &Turn) -> Result<Group, Trouble> {
         .env("FLOTILLA_TASK", &turn.order().name)
         .env("FLOTILLA_ATTEMPT", turn.attempt().to_string())
         .env("FLOTILLA_WORKER", turn.worker())
+        .env("FLOTILLA_TASK_FOLDER", turn.folder())
+        .env("PWD", folder.components().as_path())
         .envs(&what.env)
-        .current_dir(folder)
+        .current_dir(&folder)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -128,8 +152,42 @@ async fn start(what: &What, turn: &Turn) -> Result<Group, Trouble> {
                 starts += 1;
                 sleep(LOOK_PAUSE).await;
             }
+            // No worker could start this: it has a NUL byte, or too many arguments.
+            Err(error)
+                if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::ArgumentListTooLong) =>
+            {
+                return Err(Trouble::Never(format!("cannot start {program}: {error}")));
+            }
             Err(error) => return Err(Trouble::Again(format!("cannot start {program}: {error}"))),
         }
+    }
+}
+
+/// Fails with a reason that names the directory: a failed start would blame the program. Another worker may have the directory.
+async fn check_directory(directory: &Path, what: &What, turn: &Turn) -> Result<(), Trouble> {
+    // The dot fails unless this is a directory that the worker may enter.
+    let Err(error) = tokio::fs::metadata(directory.join(".")).await else { return Ok(()) };
+    let (worker, name) =
+        (turn.worker(), if what.folder.is_empty() { directory } else { Path::new(&what.folder) });
+    Err(Trouble::Again(match error.kind() {
+        ErrorKind::NotFound => {
+            format!("working directory {} does not exist on worker {worker}", name.display())
+        }
+        _ => format!("cannot enter working directory {} on worker {worker}: {error}", name.display()),
+    }))
+}
+
+/// The file to execute. A path is relative to the working directory, unless that is outside the attempt's folder and the path names a
+/// file that was sent with the task.
+fn locate(program: &str, directory: &Path, turn: &Turn) -> PathBuf {
+    if !program.contains('/') {
+        return program.into();
+    }
+    let is_sent = turn.order().files.iter().any(|file| file.name == program.trim_start_matches("./"));
+    if is_sent && !directory.starts_with(turn.folder()) {
+        turn.folder().join(program)
+    } else {
+        directory.join(program)
     }
 }
 
@@ -182,27 +240,14 @@ impl Drop for Group {
     }
 }
 
-/// Has what the program writes be said line by line, whatever its bytes are.
-async fn listen(from: Option<impl AsyncRead + Unpin>, turn: &Turn) {
+/// Copies one of the program's streams to the attempt's output.
+async fn listen(from: Option<impl AsyncRead + Unpin>, stream: Stream, turn: &Turn) {
     let Some(mut from) = from else { return std::future::pending().await };
-    let mut line = Vec::new();
     let mut read = vec![0; READ_BYTES];
     // A pipe that cannot be read is at its end.
     while let Ok(length @ 1..) = from.read(&mut read).await {
-        let mut rest = &read[..length];
-        while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
-            line.extend_from_slice(&rest[..end]);
-            turn.say(&String::from_utf8_lossy(&line));
-            line.clear();
-            rest = &rest[end + 1..];
-        }
-        line.extend_from_slice(rest);
-        if line.len() >= READ_BYTES {
-            turn.say(&String::from_utf8_lossy(&line));
-            line.clear();
-        }
-    }
-    if !line.is_empty() {
-        turn.say(&String::from_utf8_lossy(&line));
+        turn.write(stream, &read[..length]);
+        // A program that prints without a pause must not delay its time limit or the renewal of the lease.
+        tokio::task::yield_now().await;
     }
 }

@@ -100,6 +100,7 @@ impl Record {
             (None, _) => (State::Waiting, None, None),
         };
         let is_ending = is_running && state == State::Cancelled;
+        let is_abandoned = state == State::Waiting && attempt > self.attempt;
         let progress = progress.unwrap_or(self.progress);
         let Self { order, since_ms, why, .. } = self;
         Known {
@@ -113,6 +114,7 @@ impl Record {
             until_ms,
             revision: 0,
             attempt_started_ms,
+            is_abandoned,
         }
     }
 }

@@ -1,8 +1,9 @@
 //! The service on every node: routes, the console's page, a command, and in `flotilla dev` a worker.
 
+use crate::environment::Environment;
 use crate::hand::Hand;
 use crate::worker::{Worker, WorkerConfig};
-use crate::{SPACE, page, routes};
+use crate::{SPACE, command, page, routes};
 use service_host::{Command, Failure, Host, Page, Parts, Service, Task};
 use std::sync::Arc;
 
@@ -32,7 +33,7 @@ impl Service for Work {
     }
 
     fn command(&self) -> Option<Command> {
-        let command = Command::new(page::ABOUT, page::tell);
+        let command = Command::new(command::ABOUT, command::execute);
         Some(command.option(
             "send",
             "FILE",
@@ -56,5 +57,10 @@ async fn work(host: Host, hands: Vec<Arc<dyn Hand>>) -> Result<(), Failure> {
     let folder = tempfile::Builder::new().prefix("flotilla-work-").tempdir()?;
     let config =
         WorkerConfig { name: host.node().to_string(), slots: SLOTS, folder: folder.path().to_owned() };
-    Worker::new(host.client(), config, hands).run(host.stopping()).await
+    let mut environment = Environment::default();
+    if let Some(playground) = host.playground() {
+        let nodes: Vec<String> = playground.nodes().into_iter().map(|node| node.http).collect();
+        environment.set("FLOTILLA_NODES", nodes.join(","));
+    }
+    Worker::new(host.client(), config, hands).environment(environment).run(host.stopping()).await
 }

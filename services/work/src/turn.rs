@@ -3,8 +3,9 @@
 use crate::SPACE;
 use crate::claim::Claim;
 use crate::environment::Environment;
-use crate::journal::{Journal, Piece};
+use crate::journal::{Journal, LogWrite};
 use crate::order::Order;
+use crate::piece::Stream;
 use client::{Client, Expect, Transaction};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -45,13 +46,6 @@ struct Told {
     progress: Value,
     /// The progress that others know.
     known: Value,
-}
-
-/// What others do not know yet.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct News {
-    pub(crate) progress: Option<Value>,
-    pub(crate) piece: Option<Piece>,
 }
 
 impl Turn {
@@ -101,9 +95,14 @@ impl Turn {
         &self.0.folder
     }
 
-    /// Adds lines to the attempt's log. Where they are too many, the newest are kept.
+    /// Adds a line to the attempt's output, as [`write`](Self::write) to stdout does.
     pub fn say(&self, line: &str) {
-        self.told().journal.say(self.0.claim.clock.now().wall_ms(), line);
+        self.write(Stream::Stdout, format!("{line}\n").as_bytes());
+    }
+
+    /// Adds bytes to the attempt's output. The cluster keeps the last 2 MiB exactly, and readers learn how much precedes them.
+    pub fn write(&self, stream: Stream, bytes: &[u8]) {
+        self.told().journal.write(self.0.claim.clock.now().wall_ms(), stream, bytes);
     }
 
     /// Says how far the attempt is, in whatever form. Others are told at most once a second.
@@ -139,22 +138,31 @@ impl Turn {
         &self.0.claim
     }
 
-    /// What was told since others have [`heard`](Self::heard).
-    pub(crate) fn news(&self) -> News {
-        let told = self.told();
-        let progress = (told.progress != told.known).then(|| told.progress.clone());
-        News { progress, piece: told.journal.piece() }
+    /// Prepares the output since the last checkpoint for storing. Returns the progress if it has changed since it was
+    /// [confirmed](Self::confirm_progress).
+    pub(crate) fn checkpoint(&self) -> Option<Value> {
+        let mut told = self.told();
+        told.journal.checkpoint();
+        (told.progress != told.known).then(|| told.progress.clone())
     }
 
-    /// Others know this.
-    pub(crate) fn heard(&self, news: News) {
-        let mut told = self.told();
-        if let Some(progress) = news.progress {
-            told.known = progress;
-        }
-        if let Some(piece) = news.piece {
-            told.journal.kept(&piece);
-        }
+    /// Prepares all remaining output for storing.
+    pub(crate) fn close_output(&self) {
+        self.told().journal.close();
+    }
+
+    /// The next write of output that the cluster has not confirmed, and whether others follow it.
+    pub(crate) fn next_write(&self) -> (Option<LogWrite>, bool) {
+        let told = self.told();
+        (told.journal.outbox().front().cloned(), told.journal.outbox().len() > 1)
+    }
+
+    pub(crate) fn confirm_write(&self) {
+        self.told().journal.confirm();
+    }
+
+    pub(crate) fn confirm_progress(&self, progress: Value) {
+        self.told().known = progress;
     }
 
     pub(crate) fn last_progress(&self) -> Value {

@@ -8,16 +8,17 @@ use crate::hand::Hand;
 use crate::laying::Workshop;
 use crate::names::{Place, WORKERS};
 use crate::queue::{Free, Queue};
-use crate::record::text;
+use crate::record::{read, text};
+use crate::roster::Badge;
 use crate::tenure::{LEASE_TIME, Tenures};
-use client::{Client, Code, Error, Expect};
-use serde::{Deserialize, Serialize};
+use client::{Client, Code, Error, Expect, Value};
 use service_host::Failure;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{OnceCell, watch};
 use tokio::task::JoinSet;
@@ -70,13 +71,6 @@ pub struct Worker {
     environment: Environment,
 }
 
-/// What a worker tells of itself.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Badge {
-    pub(crate) slots: usize,
-    pub(crate) kinds: BTreeSet<String>,
-}
-
 impl Worker {
     /// A worker with hands. Of two for the same kind, the later one is used.
     pub fn new(client: &Client, config: WorkerConfig, hands: Vec<Arc<dyn Hand>>) -> Self {
@@ -112,6 +106,7 @@ impl Worker {
             hands: hands.into_iter().map(|hand| (hand.kind(), hand)).collect(),
             queue: Queue::new(),
             tenures: Tenures::default(),
+            running: AtomicUsize::new(0),
             value_bytes_max: OnceCell::new(),
             clock: OnceCell::new(),
             workshop,
@@ -158,10 +153,8 @@ async fn sweep(space: &Client) -> Infallible {
 /// Has others see the worker as long as it works.
 async fn be_known(bench: &Bench, slots: usize) -> Error {
     let key = format!("{WORKERS}{}", bench.name);
-    let kinds = bench.hands.keys().map(|kind| (*kind).to_owned()).collect();
-    let badge = text(&Badge { slots, kinds });
     loop {
-        match say_so(&bench.space, &key, &badge).await {
+        match say_so(bench, &key, slots).await {
             // Nobody has handed anything in yet.
             Ok(()) | Err(Error::Rejected { code: Code::UnknownSpace | Code::LeaseEnded, .. }) => {}
             Err(error) if error.retryable() || error.outcome() == client::Outcome::Unknown => {}
@@ -171,14 +164,27 @@ async fn be_known(bench: &Bench, slots: usize) -> Error {
     }
 }
 
-async fn say_so(space: &Client, key: &str, badge: &str) -> Result<(), Error> {
+async fn say_so(bench: &Bench, key: &str, slots: usize) -> Result<(), Error> {
+    let space = &bench.space;
+    let kinds: BTreeSet<String> = bench.hands.keys().map(|kind| (*kind).to_owned()).collect();
     // Before there is the space, a lease would be for nothing.
     space.get(key).await?;
     let mut lease = space.lease_near(key, LEASE_TIME).await?;
     while lease.keep_alive().await.is_ok() {
+        let running = Some(bench.running.load(Ordering::Relaxed));
+        let badge = Badge { slots, kinds: kinds.clone(), running, lease: Some(lease.id().0) };
+        let found = space.get(key).await?;
         // Another worker may have the same name by mistake. Its key must not move to this lease and end with it.
-        if space.get(key).await?.is_none() {
-            space.transaction().when(key, Expect::Absent).put_leased(key, badge, lease.id()).commit().await?;
+        let is_own_and_stale = |found: Badge| found.lease == badge.lease && found != badge;
+        if found.as_ref().is_none_or(|found| read(&found.bytes).is_some_and(is_own_and_stale)) {
+            let unchanged = space.transaction().when(key, Value::unchanged(found.as_ref()));
+            match unchanged.put_leased(key, text(&badge), lease.id()).commit().await {
+                // The load is only for display: a full cluster that refuses it must not end the worker.
+                Err(error @ Error::Rejected { code: Code::InsufficientStorage, .. }) if found.is_some() => {
+                    tracing::debug!(%error, "cannot publish the worker's load");
+                }
+                written => drop(written?),
+            }
         }
         sleep(LEASE_TIME / 3).await;
     }
@@ -214,6 +220,7 @@ impl Attempts {
             {
                 self.begin(next);
             }
+            self.bench.running.store(self.running.len(), Ordering::Relaxed);
             let is_full = self.running.len() >= slots;
             tokio::select! {
                 ended = self.running.join_next(), if !self.running.is_empty() => {
@@ -248,8 +255,13 @@ impl Attempts {
         self.tried.insert(free.place.clone(), Tried { expect: free.expect, until: None });
         let bench = self.bench.clone();
         self.running.spawn(async move {
-            if let Err(error) = attempt(&bench, &free).await {
-                tracing::debug!(job = free.place.job, task = free.place.name, %error, "a task is for another worker");
+            let Place { job, name: task } = &free.place;
+            match attempt(&bench, &free).await {
+                Ok(()) => {}
+                Err(Error::Rejected { code, message }) if code != Code::LeaseEnded => {
+                    tracing::warn!(job, task, error = message, "the cluster rejected a write for a task");
+                }
+                Err(error) => tracing::debug!(job, task, %error, "a task is for another worker"),
             }
             free.place
         });

@@ -1,0 +1,224 @@
+//! Reads an attempt's stored [pieces](crate::piece) back: as exact bytes with an account of what is missing, or as lines of text.
+
+#[cfg(test)]
+mod tests;
+
+use crate::journal::OUTPUT_BYTES_MAX;
+use crate::names::{self, Place};
+use crate::piece::{self, Stream, Totals};
+use bytes::Bytes;
+use client::{Client, Code, Error, Range};
+use serde::Serialize;
+use std::fmt;
+use std::mem::take;
+
+/// A line of an attempt's log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Line {
+    /// Its number, from 1. A gap in the numbers means that the output was truncated.
+    pub number: u64,
+    /// When it was printed, in ms since 1970.
+    pub at_ms: u64,
+    /// The line without its line end; bytes that are not UTF-8 are replaced.
+    pub text: String,
+}
+
+/// What an attempt has printed, byte for byte.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Output {
+    /// The bytes, in the order in which the worker read them.
+    pub chunks: Vec<(Stream, Vec<u8>)>,
+    /// The parts that the cluster no longer keeps.
+    pub truncations: Vec<Truncation>,
+    /// Whether the attempt is over and its worker did not store the end of the output.
+    pub is_end_missing: bool,
+    /// Where the next read continues.
+    pub next: OutputPosition,
+}
+
+/// A place in an attempt's output. The default is the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OutputPosition {
+    /// The first piece that may hold unread entries. A version 1 writer may extend its last piece.
+    piece: u64,
+    /// The entries and bytes that were read or reported as truncated.
+    entries: u64,
+    bytes: u64,
+    end: EndMarker,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum EndMarker {
+    /// No output so far, or version 1.
+    #[default]
+    NotExpected,
+    Expected,
+    Seen,
+}
+
+/// A part of the output that the cluster does not keep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Truncation {
+    /// Bytes of both streams together.
+    Bytes {
+        /// How many precede the missing ones.
+        offset: u64,
+        /// How many are missing.
+        count: u64,
+    },
+    /// Lines: workers of older releases do not count bytes.
+    Lines {
+        /// How many precede the missing ones.
+        offset: u64,
+        /// How many are missing.
+        count: u64,
+    },
+}
+
+impl fmt::Display for Truncation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (unit, offset, count) = match *self {
+            Self::Bytes { offset, count } => ("bytes", offset, count),
+            Self::Lines { offset, count } => ("lines", offset, count),
+        };
+        match offset {
+            0 => write!(f, "output truncated: the first {count} {unit} are missing")?,
+            _ => write!(f, "output truncated: {count} {unit} are missing after the first {offset}")?,
+        }
+        write!(f, "; the cluster keeps the last {} MiB of an attempt", OUTPUT_BYTES_MAX >> 20)
+    }
+}
+
+impl Output {
+    /// The bytes of one stream, or of both.
+    pub fn bytes(&self, stream: Option<Stream>) -> Vec<u8> {
+        let wanted = self.chunks.iter().filter(|(own, _)| stream.is_none_or(|stream| stream == *own));
+        wanted.map(|(_, bytes)| bytes.as_slice()).collect::<Vec<_>>().concat()
+    }
+
+    /// One sentence for each part that is missing. Show them wherever the output is shown.
+    pub fn notices(&self) -> Vec<String> {
+        let end = "the end of the output may be missing: the worker was lost, or could not store it";
+        let end = self.is_end_missing.then(|| end.to_owned());
+        self.truncations.iter().map(ToString::to_string).chain(end).collect()
+    }
+
+    /// The output in `pieces` from `from` on. `attempt` must have been read before the pieces.
+    pub(crate) fn decode(pieces: &[(u64, Bytes)], from: OutputPosition, attempt: AttemptState) -> Self {
+        let mut output = Self { next: from, ..Self::default() };
+        for (first_entry, value) in pieces {
+            output.append(*first_entry, value);
+        }
+        output.is_end_missing = match output.next.end {
+            EndMarker::NotExpected => attempt == AttemptState::Lost,
+            EndMarker::Expected => attempt != AttemptState::Active,
+            EndMarker::Seen => false,
+        };
+        output
+    }
+
+    fn append(&mut self, first_entry: u64, value: &[u8]) {
+        let next = &mut self.next;
+        if value.is_empty() {
+            next.end = EndMarker::Seen;
+            return;
+        }
+        let (preceding, entries_before) = (piece::preceding(value), first_entry.saturating_sub(1));
+        if entries_before > next.entries {
+            self.truncations.push(match preceding {
+                Some(Totals { bytes, .. }) => {
+                    Truncation::Bytes { offset: next.bytes, count: bytes.saturating_sub(next.bytes) }
+                }
+                None => Truncation::Lines { offset: next.entries, count: entries_before - next.entries },
+            });
+            next.entries = entries_before;
+        }
+        let mut totals = preceding.unwrap_or_default();
+        let already_read = usize::try_from(next.entries - entries_before).unwrap_or(usize::MAX);
+        for entry in piece::entries(value).skip(already_read) {
+            if self.chunks.last().is_none_or(|(stream, _)| *stream != entry.stream) {
+                self.chunks.push((entry.stream, Vec::new()));
+            }
+            let (_, chunk) = self.chunks.last_mut().expect("the entry's stream has a chunk");
+            chunk.extend_from_slice(entry.bytes);
+            chunk.extend(entry.ends_line.then_some(b'\n'));
+            totals.add(&entry);
+            next.entries = next.entries.saturating_add(1);
+        }
+        next.piece = first_entry;
+        if preceding.is_some() {
+            (next.piece, next.bytes, next.end) =
+                (next.entries.saturating_add(1), totals.bytes, EndMarker::Expected);
+        }
+    }
+}
+
+/// Whether an attempt may still write output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AttemptState {
+    Active,
+    Ended,
+    /// Known to have ended with the loss of its worker.
+    Lost,
+}
+
+/// The stored pieces that may hold output from `from` on, each with the number of its first entry.
+pub(crate) async fn fetch(
+    client: &Client,
+    place: &Place,
+    attempt: u32,
+    from: OutputPosition,
+) -> Result<Vec<(u64, Bytes)>, Error> {
+    let log = place.log(attempt);
+    let range = Range { start: format!("{log}{}", names::piece(from.piece)).into(), ..Range::prefix(&log) };
+    let numbered = |piece: client::Record| {
+        Some((str::from_utf8(piece.key.get(log.len()..)?).ok()?.parse().ok()?, piece.value))
+    };
+    match client.scan(range).collect(usize::MAX).await {
+        Ok(found) => Ok(found.into_iter().filter_map(numbered).collect()),
+        Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
+/// The lines in `pieces` whose number is above `after`, in the order in which they ended. A line without a line feed counts once the
+/// attempt is over.
+pub(crate) fn lines(pieces: &[(u64, Bytes)], after: u64, attempt: AttemptState) -> Vec<Line> {
+    let mut lines = Vec::new();
+    let mut emit = |number: u64, at_ms, bytes: &[u8]| {
+        if number > after {
+            let text = String::from_utf8_lossy(bytes.strip_suffix(b"\r").unwrap_or(bytes)).into_owned();
+            lines.push(Line { number, at_ms, text });
+        }
+    };
+    let (mut entries, mut number, mut at_ms) = (0, 0, 0);
+    let mut unfinished: [Vec<u8>; 2] = Default::default();
+    for (first_entry, value) in pieces.iter().filter(|(_, value)| !value.is_empty()) {
+        let entries_before = first_entry.saturating_sub(1);
+        if entries_before > entries {
+            number = piece::preceding(value).map_or(entries_before, |preceding| preceding.lines);
+            (entries, unfinished) = (entries_before, Default::default());
+        }
+        // Pieces of version 1 may overlap.
+        for entry in
+            piece::entries(value).skip(usize::try_from(entries - entries_before).unwrap_or(usize::MAX))
+        {
+            (entries, at_ms) = (entries.saturating_add(1), entry.at_ms);
+            let line = &mut unfinished[entry.stream as usize];
+            line.extend_from_slice(entry.bytes);
+            if entry.ends_line {
+                number = number.saturating_add(1);
+                emit(number, at_ms, &take(line));
+            }
+        }
+    }
+    if attempt != AttemptState::Active {
+        for line in unfinished.iter().filter(|line| !line.is_empty()) {
+            number = number.saturating_add(1);
+            emit(number, at_ms, line);
+        }
+    }
+    lines
+}
