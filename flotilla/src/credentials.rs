@@ -24,6 +24,9 @@ const FILE_BYTES_MAX: u64 = 4 << 10;
 
 static OWN: OnceLock<Credentials> = OnceLock::new();
 
+/// The file of the certificate authority that [`OWN`] trusts.
+static CA_FILE: OnceLock<PathBuf> = OnceLock::new();
+
 /// Whether the environment holds a token.
 static IS_IN_ENVIRONMENT: OnceLock<bool> = OnceLock::new();
 
@@ -52,6 +55,11 @@ pub(crate) fn own() -> Credentials {
     OWN.get().cloned().unwrap_or_default()
 }
 
+/// The file that `--ca-file` or `FLOTILLA_CA_FILE` names.
+pub(crate) fn ca_file() -> Option<&'static Path> {
+    CA_FILE.get().map(PathBuf::as_path)
+}
+
 /// Whether programs that this process starts find a token in `FLOTILLA_TOKEN`.
 pub(crate) fn are_inherited() -> bool {
     IS_IN_ENVIRONMENT.get().copied().unwrap_or_default()
@@ -72,6 +80,7 @@ pub(crate) fn take(said: Said) -> Result<(), Error> {
     }
     if let Some(file) = &said.ca_file {
         credentials = credentials.with_authority(file).map_err(wrong)?;
+        CA_FILE.set(file.clone()).expect("credentials are said once");
     }
     OWN.set(credentials).expect("credentials are said once");
     Ok(())

@@ -91,6 +91,15 @@ pub(crate) fn write_stderr(text: &str) -> io::Result<()> {
     io::stderr().write_all(escape::lines(text).as_bytes())
 }
 
+/// Writes another program's stderr to ours: escaped on a terminal, otherwise exact.
+pub(crate) fn write_stderr_bytes(bytes: &[u8]) -> io::Result<()> {
+    if io::stderr().is_terminal() {
+        write_stderr(&escape::lines(bytes))
+    } else {
+        io::stderr().write_all(bytes)
+    }
+}
+
 /// Replaces the current line of the terminal at stderr.
 pub(crate) fn write_status_line(line: &str) -> io::Result<()> {
     io::stderr().write_all(format!("\r\x1b[K{}", escape::line(line)).as_bytes())

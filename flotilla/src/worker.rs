@@ -1,14 +1,14 @@
 //! `flotilla worker`: this machine does work for the cluster. Which kinds of it there are is said here, once for all workers.
 
 use crate::arguments::{NO_ANSWER_ADVICE, nodes_help, parse_time};
-use crate::kv;
 use crate::program::Unfinished;
 use crate::signals::Signals;
+use crate::{credentials, kv};
 use clap::Args;
 use client::{Client, Code, Error};
 use service_host::{Failure, found_space};
 use service_work::{Environment, Hand, Program, SPACE, Worker, WorkerConfig};
-use std::path::PathBuf;
+use std::path::{self, Path, PathBuf};
 use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -36,8 +36,8 @@ fn hands_at(lend: &str) -> Vec<Arc<dyn Hand>> {
 }
 
 const HELP: &str = "A worker runs the programs that people hand in, as the user who started it: start it where that is wanted. Whoever may hand
-in programs reads and changes what that user can. The worker's own token is not in their environment: where they are to ask the
-cluster, --env FLOTILLA_TOKEN_FILE=/a/file says by which.
+in programs reads and changes what that user can. Programs get the worker's --nodes and --ca-file as FLOTILLA_NODES and
+FLOTILLA_CA_FILE, but not its token: --env FLOTILLA_TOKEN_FILE=/a/file gives them one.
 
 It waits for the cluster as long as no node answers, also at its start.
 
@@ -75,6 +75,10 @@ impl WorkerArgs {
     async fn work(self, stopping: impl Future<Output = ()>) -> Result<(), Unfinished> {
         let mut stopping = pin!(stopping);
         let cluster = kv::config(self.nodes.as_deref(), CALL_TIME)?;
+        let environment =
+            program_environment(self.nodes.as_deref(), credentials::ca_file(), &self.environment).map_err(
+                |error| Unfinished { code: 1, why: format!("cannot make a file's path absolute: {error}") },
+            )?;
         let name = self.name.unwrap_or_else(service_recipes::whoami);
         let slots = self.slots.map_or_else(processors, usize::from);
         let config = WorkerConfig { name, slots, folder: self.folder };
@@ -86,16 +90,38 @@ impl WorkerArgs {
             () = &mut stopping => return Ok(()),
         };
         tracing::info!(name = config.name, slots, folder = %config.folder.display(), "worker begins");
-        let mut environment = Environment::default();
-        for (name, value) in self.environment {
-            match value {
-                Some(value) => environment.set(name, value),
-                None => environment.share(name),
-            }
-        }
         let worker = Worker::new(&client, config, hands_at(&self.lend));
         worker.drain(self.drain).environment(environment).run(stopping).await.map_err(failed)
     }
+}
+
+/// What lets programs reach the cluster as the worker does, overridden by the `--env` variables. Paths become absolute, because programs
+/// start in another directory.
+fn program_environment(
+    nodes: Option<&str>,
+    ca_file: Option<&Path>,
+    variables: &[(String, Option<String>)],
+) -> std::io::Result<Environment> {
+    let mut environment = Environment::default();
+    for (name, _) in variables.iter().filter(|(_, value)| value.is_none()) {
+        environment.share(name);
+    }
+    if let Some(nodes) = nodes {
+        environment.set("FLOTILLA_NODES", nodes);
+    }
+    if let Some(file) = ca_file {
+        environment.set("FLOTILLA_CA_FILE", path::absolute(file)?);
+    }
+    for (name, value) in variables {
+        match (name.as_str(), value) {
+            ("FLOTILLA_CA_FILE" | "FLOTILLA_TOKEN_FILE", Some(file)) if !file.is_empty() => {
+                environment.set(name, path::absolute(file)?);
+            }
+            (_, Some(value)) => environment.set(name, value),
+            (_, None) => {}
+        }
+    }
+    Ok(environment)
 }
 
 /// The way into the cluster, once that answers: a machine may start its worker before its node.
@@ -162,6 +188,23 @@ pub(crate) async fn run(args: WorkerArgs) -> Result<ExitCode, Unfinished> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Programs get the worker's nodes and authority with absolute paths, no token unless `--env` gives one, and `--env` has the last word.
+    #[test]
+    fn programs_get_the_connection_settings() {
+        let path = |name| std::env::current_dir().unwrap().join(name);
+        let actual = |variables: &[&str]| {
+            let variables: Vec<_> = variables.iter().map(|text| parse_variable(text).unwrap()).collect();
+            program_environment(Some("db1:7101"), Some(Path::new("ca.pem")), &variables).unwrap()
+        };
+        let mut expected = Environment::default();
+        expected.set("FLOTILLA_NODES", "db1:7101");
+        expected.set("FLOTILLA_CA_FILE", path("ca.pem"));
+        assert_eq!(actual(&["FLOTILLA_CA_FILE"]), expected);
+        expected.set("FLOTILLA_TOKEN_FILE", path("token"));
+        expected.set("FLOTILLA_CA_FILE", "");
+        assert_eq!(actual(&["FLOTILLA_TOKEN_FILE=token", "FLOTILLA_CA_FILE="]), expected);
+    }
 
     /// Programs are given variables by name and value, and a token by its file alone.
     #[test]

@@ -22,9 +22,10 @@ pub(crate) struct ServiceArgs {
     words: Vec<String>,
 }
 
-/// The services that have a command, by name.
+/// The services that have a command, by name. `work` has its own command line in [`crate::work`].
 fn commands() -> impl Iterator<Item = (&'static str, service_host::Command)> {
-    all().into_iter().filter_map(|service| Some((service.name(), service.command()?)))
+    let generic = all().into_iter().filter(|service| service.name() != service_work::SPACE);
+    generic.filter_map(|service| Some((service.name(), service.command()?)))
 }
 
 impl ServiceArgs {
@@ -45,13 +46,10 @@ impl ServiceArgs {
         Ok(print(&said)?)
     }
 
-    /// Whether the command prints a program's output or a stored document, which a file or pipe must receive exactly.
+    /// Whether the command prints a stored document, which a file or pipe must receive exactly.
     fn prints_data(&self) -> bool {
         let mut words = self.words.iter().map(String::as_str).filter(|word| !word.starts_with("--"));
-        matches!(
-            (&*self.service, words.next(), words.next()),
-            ("work", Some("run" | "log"), Some(_)) | ("balancer", None, _)
-        )
+        self.service == "balancer" && words.next().is_none()
     }
 }
 

@@ -1,0 +1,219 @@
+//! `flotilla work`: runs programs on workers and prints their exact output. The work service answers all other words as text.
+
+mod follow;
+mod printer;
+
+use crate::arguments::{nodes_help, parse_time};
+use crate::escape;
+use crate::kv::{self, Failure};
+use crate::program::Unfinished;
+use crate::signals::{Signal, Signals};
+use crate::terminal::{print_data, say};
+use clap::Args;
+use client::{Client, Error};
+use follow::Follower;
+use printer::{Printer, notify};
+use service_host::Service;
+use service_work::{Known, Order, Orders, Roster, State, Work, find_task, program_order};
+use std::pin::pin;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long an interrupted `run` waits for its cancelled program to end: longer than a dead worker keeps a task.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+const HELP: &str = "  work                       list the jobs; with --all also those of schedules, MapReduce and streams
+  work [show] JOB [TASK]     list a job's tasks, or describe one
+  work workers               list the workers; `work WORKER` shows one
+  work run JOB -- COMMAND    run a program on a worker, and print its output as it arrives
+  work log JOB [TASK]        print a task's output; by default the job's latest task
+  work cancel JOB [TASK]     stop tasks
+  work again JOB [TASK]      retry failed and cancelled tasks, or run one again
+  work forget JOB            remove a job with its output
+
+The program's stdout goes to stdout and its stderr to stderr, byte for byte except on a terminal. The cluster keeps the last
+2 MiB of an attempt; a line on stderr says how much is missing. Ctrl-C, SIGTERM and SIGHUP make `run` stop the program.
+
+Exit codes: 0 done, 1 the program failed or the cluster refused, with the reason, 2 wrong command line, 128 plus the number of
+the signal that interrupted `run`.";
+
+/// Run programs on workers, and show jobs, tasks, their output and workers.
+#[derive(Debug, Args)]
+#[command(after_help = HELP)]
+pub(crate) struct WorkArgs {
+    #[arg(long, value_name = "URL,URL", help = nodes_help())]
+    pub(crate) nodes: Option<String>,
+    /// How long one request to the cluster may take, retries included; --time-limit limits the program
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
+    timeout: Duration,
+    /// List the jobs of services too
+    #[arg(long, conflicts_with = "words")]
+    all: bool,
+    /// run: a file to put into the program's folder; may be given several times
+    #[arg(long = "send", value_name = "FILE")]
+    files: Vec<String>,
+    /// run: the only worker that may run the program
+    #[arg(long, value_name = "WORKER")]
+    on: Option<String>,
+    /// run: stop the program once it has run this long
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    time_limit: Option<Duration>,
+    /// run: print the task's name and exit without waiting
+    #[arg(short, long)]
+    detach: bool,
+    /// log: keep printing until the task is over, through retries
+    #[arg(short, long)]
+    follow: bool,
+    /// log: which attempt's output [default: the latest]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
+    attempt: Option<u32>,
+    /// What to do, see below; -- goes before words that begin with a dash
+    #[arg(value_name = "WORD")]
+    words: Vec<String>,
+}
+
+pub(crate) async fn run(args: WorkArgs) -> Result<(), Failure> {
+    let words: Vec<&str> = args.words.iter().map(String::as_str).collect();
+    args.check_flags(words.first().copied())?;
+    let client = kv::connect(args.nodes.as_deref(), args.timeout).await?;
+    match *words {
+        ["run", job, ref command @ ..] if !command.is_empty() => {
+            args.run_program(&client, job, command).await
+        }
+        ["log", job, ref task @ ..] if task.len() <= 1 => {
+            args.log(&Orders::new(&client), job, task.first().copied()).await
+        }
+        _ => {
+            let words = if args.all { vec!["--all".to_owned()] } else { args.words.clone() };
+            let command = Work::new(Vec::new).command().expect("the work service has a command");
+            Ok(say(&command.run(client, words).await.map_err(failed)?)?)
+        }
+    }
+}
+
+/// Prints an attempt's output, each stream to its own, and says on stderr what is missing from it.
+pub(crate) async fn print_log(orders: &Orders, task: &Known, attempt: u32) -> Result<(), Unfinished> {
+    let printed = async {
+        let (output, mut printer) = (orders.output(task, attempt).await?, Printer::default());
+        printer.print(output).await?;
+        printer.finish();
+        Ok(())
+    };
+    printed.await.map_err(|failure: Failure| Unfinished { code: 1, why: failure.to_string() })
+}
+
+impl WorkArgs {
+    /// Refuses flags that `action` would ignore.
+    fn check_flags(&self, action: Option<&str>) -> Result<(), Failure> {
+        let flags = [
+            ("--on", "run", self.on.is_some()),
+            ("--time-limit", "run", self.time_limit.is_some()),
+            ("--detach", "run", self.detach),
+            ("--follow", "log", self.follow),
+            ("--attempt", "log", self.attempt.is_some()),
+        ];
+        match flags.into_iter().find(|(_, owner, is_given)| *is_given && action != Some(owner)) {
+            Some((flag, owner, _)) => Err(Failure::Usage(format!(
+                "{flag} is an option of `flotilla work {owner}`; a program's own options go after --"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    async fn run_program(&self, client: &Client, job: &str, command: &[&str]) -> Result<(), Failure> {
+        let files: Vec<&str> = self.files.iter().map(String::as_str).collect();
+        let order = Order {
+            on: self.on.clone(),
+            time_max_ms: self.time_limit.map(|limit| u64::try_from(limit.as_millis()).unwrap_or(u64::MAX)),
+            ..program_order(client, job, command, &files).await.map_err(failed)?
+        };
+        let orders = Orders::new(client);
+        if !self.detach {
+            return run_attached(&orders, &order).await;
+        }
+        let obstacle = orders.roster().await?.obstacle(&order.kind, order.on.as_deref());
+        orders.hand_in(std::slice::from_ref(&order)).await.map_err(failed)?;
+        if let Some(reason) = obstacle {
+            notify(&reason.to_string());
+        }
+        Ok(print_data(&format!("{}\n", order.name))?)
+    }
+
+    async fn log(&self, orders: &Orders, job: &str, name: Option<&str>) -> Result<(), Failure> {
+        let mut task = find_task(orders, job, name).await.map_err(failed)?;
+        let attempt = self.attempt.unwrap_or(task.attempt);
+        if attempt > task.attempt {
+            return Err(failed(format!(
+                "task {} has had {} attempts, not {attempt}",
+                task.order.name, task.attempt
+            )));
+        }
+        if self.follow {
+            task = Follower::observer(orders, &task.order, attempt).follow().await?;
+        } else {
+            print_log(orders, &task, attempt).await.map_err(failed)?;
+        }
+        if task.state == State::Waiting || (self.follow && !matches!(task.state, State::Done { .. })) {
+            notify(&format!("task {}: {}", task.order.name, orders.roster().await?.status(&task)));
+        }
+        Ok(())
+    }
+}
+
+/// Submits the order and follows its task. A signal cancels the task; a second one ends the wait for that.
+async fn run_attached(orders: &Orders, order: &Order) -> Result<(), Failure> {
+    let mut signals = Signals::catch()?;
+    let mut submitted = pin!(orders.hand_in(std::slice::from_ref(order)));
+    let mut followed = pin!(Follower::owner(orders, order).follow());
+    let (signal, is_submitted) = tokio::select! {
+        signal = signals.recv() => (signal, false),
+        result = &mut submitted => {
+            result.map_err(failed)?;
+            tokio::select! {
+                // A terminal that closes also makes writes fail.
+                biased;
+                signal = signals.recv() => (signal, true),
+                task = &mut followed => return outcome(&task?),
+            }
+        }
+    };
+    let stopped = async {
+        if !is_submitted {
+            submitted.await?;
+        }
+        orders.cancel(&order.job, Some(&order.name)).await?;
+        Ok::<_, Error>(timeout(STOP_TIMEOUT, followed).await.ok().and_then(Result::ok))
+    };
+    let result = tokio::select! {
+        result = stopped => result.map_err(|error| error.to_string()),
+        second = signals.recv_order() => Err(format!("{second} ended the wait")),
+    };
+    Err(interrupted(signal, order, result))
+}
+
+fn outcome(task: &Known) -> Result<(), Failure> {
+    let status = match task.state {
+        State::Done { .. } => return Ok(()),
+        State::Cancelled => "was cancelled".to_owned(),
+        _ => Roster::default().status(task),
+    };
+    Err(failed(format!("the program {status} (job {}, task {})", task.order.job, task.order.name)))
+}
+
+/// What an interrupted `run` says: `stopped` is the task if its end was seen, or why it may not be cancelled.
+fn interrupted(signal: Signal, order: &Order, stopped: Result<Option<Known>, String>) -> Failure {
+    let message = match stopped {
+        Ok(Some(task)) if task.state != State::Cancelled => {
+            format!("the program had already ended: {}", Roster::default().status(&task))
+        }
+        Ok(Some(task)) if task.attempt == 0 => "cancelled the program before it started".to_owned(),
+        Ok(Some(_)) => "stopped the program".to_owned(),
+        Ok(None) => "cancelled the program; its worker stops it".to_owned(),
+        Err(why) => format!("{why}; {}", follow::advice(order)),
+    };
+    Failure::Interrupted(signal, escape::line(format!("{signal}: {message}")))
+}
+
+fn failed(error: impl ToString) -> Failure {
+    Failure::Failed(escape::line(error.to_string()))
+}
