@@ -12,7 +12,7 @@ use crate::log::{
 use crate::outbox::Outbox;
 use crate::request::Wanted;
 use crate::topics::Topics;
-use crate::window::{FetchPlan, PREFETCH_DEFAULT, Pending, RENEWAL_IDLE_MS, Window};
+use crate::window::{FetchPlan, PREFETCH_DEFAULT, Pending, Window};
 use bytes::Bytes;
 use service_host::Problem;
 use service_redis::{Reply, refusal, words};
@@ -91,7 +91,9 @@ impl<'a> Member<'a> {
     /// Delivers messages; returns true when the topic has become live, false when the connection has ended.
     pub(crate) async fn run(&mut self, outbox: &Outbox) -> Result<bool, Problem> {
         let mut changes = self.topics.data.changes(log_of(self.topic).as_bytes());
-        while self.topics.has_log(self.topic).await? {
+        let mut settings = self.topics.settings.changes();
+        while let Some(setting) = self.topics.settings.get(self.topic).await? {
+            self.window.set_ack_timeout(setting.ack_timeout_ms());
             let timeout = match self.round(outbox).await? {
                 NextRound::Now => continue,
                 NextRound::OnChange(timeout) => timeout,
@@ -100,7 +102,7 @@ impl<'a> Member<'a> {
             tokio::select! {
                 () = changes.next() => {}
                 () = sleep(timeout.unwrap_or_default()), if timeout.is_some() => {}
-                result = self.topics.until_live(self.topic) => result?,
+                Ok(()) = settings.changed() => {}
             }
         }
         Ok(true)
@@ -162,7 +164,10 @@ impl<'a> Member<'a> {
 
     async fn fetch(&mut self, plan: &FetchPlan, removed: u64) -> Result<FetchResult, Problem> {
         let claims = plan.claims.iter().map(|claim| self.claim(claim.number, claim.idle_ms_min, &[]));
-        let renewals = plan.renewals.iter().map(|number| self.claim(*number, RENEWAL_IDLE_MS, &[b"JUSTID"]));
+        let renewals = plan
+            .renewals
+            .iter()
+            .map(|number| self.claim(*number, self.window.renewal_idle_ms(), &[b"JUSTID"]));
         // No message has the number 0: this only advances the cursor, and never moves it back.
         let skip = (removed > self.cursor).then(|| self.claim(0, 0, &[b"LASTID", id_of(removed).as_bytes()]));
         let ignored_replies = renewals.len() + usize::from(skip.is_some());

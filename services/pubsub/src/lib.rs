@@ -7,11 +7,13 @@
 //! Whether a topic is kept is one setting, and no subscriber has to know it.
 
 mod ack;
+mod command;
 mod delivery;
 mod group;
 mod lines;
 mod log;
 mod outbox;
+mod overview;
 mod page;
 mod request;
 mod retention;
@@ -46,7 +48,7 @@ impl Service for PubSub {
     }
 
     fn command(&self) -> Option<Command> {
-        Some(Command::new("Show the topics that are kept, and what is in them", page::tell))
+        Some(command::command())
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -83,13 +83,15 @@ impl Topics {
 
     /// Rules out most topics by reading at most their length.
     async fn may_exceed(&self, topic: &str, setting: &Setting) -> Result<bool, Problem> {
-        if *setting == Setting::default() {
+        if matches!(setting, Setting { count_max: None, bytes_max: None, age_ms_max: None, .. }) {
             return Ok(false);
         }
         let length = self.data.call([b"xlen", log_of(topic).as_bytes()]).await;
         let length = count_in(&length).ok_or_else(|| refusal(&length))?;
         Ok(match setting {
-            Setting { count_max: Some(count_max), bytes_max: None, age_ms_max: None } => length > *count_max,
+            Setting { count_max: Some(count_max), bytes_max: None, age_ms_max: None, .. } => {
+                length > *count_max
+            }
             _ => length > 0,
         })
     }

@@ -3,7 +3,7 @@
 use crate::ack::acknowledge;
 use crate::log::extent;
 use crate::request::Wanted;
-use crate::setting::Setting;
+use crate::setting::{Setting, applicable};
 use crate::socket;
 use crate::subscription::begin;
 use crate::talk::Talk;
@@ -77,8 +77,13 @@ pub(crate) fn routes(topics: &Arc<Topics>) -> Routes {
             },
         )
         .get("/settings/{topic}", Right::Read, move |Path(topic): Path<String>| async move {
-            let setting = known.settings.all().await?.remove(&topic);
-            setting.map(Json).ok_or_else(|| Problem::not_found(format!("{topic} has no setting of its own")))
+            match applicable(&known.settings.all().await?, &topic) {
+                Some((name, setting)) if *name == topic => Ok(Json(setting.clone())),
+                Some((pattern, _)) => Err(Problem::not_found(format!(
+                    "{topic} has no setting of its own; that of {pattern} applies"
+                ))),
+                None => Err(Problem::not_found(format!("{topic} has no setting of its own"))),
+            }
         })
         .delete("/settings/{topic}", Right::Write, move |Path(topic): Path<String>| async move {
             unset.set(&topic, None).await.map(|()| StatusCode::NO_CONTENT)
@@ -87,6 +92,11 @@ pub(crate) fn routes(topics: &Arc<Topics>) -> Routes {
             hear(events.clone(), host, caller, who, headers)
         })
         .post("/acks", Right::Write, move |Query(who): Query<Who>| async move {
+            if who.from.is_some() || who.prefetch.is_some() {
+                return Err(Problem::bad_request(
+                    "an acknowledgement takes no from or prefetch: leave them out",
+                ));
+            }
             let number =
                 who.number.ok_or_else(|| Problem::bad_request("number must say which message is done"))?;
             acknowledge(&done, &who.wanted(), number).await
@@ -114,6 +124,11 @@ async fn publish(
     payload: Bytes,
 ) -> Result<Response, Problem> {
     if let Some(wait) = how.wait {
+        if how.reply.is_some() || how.stamp.is_some() || how.keep.is_some() {
+            return Err(Problem::bad_request(
+                "a request with wait takes no reply, stamp or keep: leave them out",
+            ));
+        }
         return Ok(topics.request(&topic, payload, Duration::from_millis(wait)).await?.into_response());
     }
     let stays = how.keep.is_some_and(|keep| keep != "false");
@@ -129,6 +144,11 @@ async fn hear(
     Query(who): Query<Who>,
     headers: HeaderMap,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
+    if who.number.is_some() {
+        return Err(Problem::bad_request(
+            "number belongs to acknowledgements: use from to start at a message",
+        ));
+    }
     if who.group.is_some() {
         // A member takes messages from the group's other members.
         caller.may(Right::Write, What::Service(host.name()))?;

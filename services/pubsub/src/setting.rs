@@ -1,11 +1,18 @@
 //! What is kept of a topic.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use service_bus::is_closed;
+use service_bus::{Interest, is_closed};
 use service_host::Problem;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 /// No topic has a longer name, in bytes.
 const NAME_BYTES_MAX: usize = 200;
+
+/// The default and the limits of `ack_timeout_ms`: from a second to a day.
+pub(crate) const ACK_TIMEOUT_MS_DEFAULT: u64 = 30_000;
+const ACK_TIMEOUTS_MS: RangeInclusive<u64> = 1_000..=86_400_000;
 
 /// How a topic, or all that a pattern means, is kept. One without a setting is live.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +27,35 @@ pub(crate) struct Setting {
     /// Those of the last so many ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) age_ms_max: Option<u64>,
+    /// How long a group member may hold a message unacknowledged before another member gets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ack_timeout_ms: Option<u64>,
+}
+
+impl Setting {
+    pub(crate) fn ack_timeout_ms(&self) -> u64 {
+        self.ack_timeout_ms.unwrap_or(ACK_TIMEOUT_MS_DEFAULT)
+    }
+
+    pub(crate) fn validate(&self) -> Result<(), Problem> {
+        let (timeout_ms, min, max) = (self.ack_timeout_ms(), ACK_TIMEOUTS_MS.start(), ACK_TIMEOUTS_MS.end());
+        match ACK_TIMEOUTS_MS.contains(&timeout_ms) {
+            true => Ok(()),
+            false => {
+                Err(Problem::bad_request(format!("ack_timeout_ms must be {min} to {max}: {timeout_ms}")))
+            }
+        }
+    }
+}
+
+/// The topic's own setting, or else that of the longest pattern that matches it; with its name.
+pub(crate) fn applicable<'a>(
+    settings: &'a BTreeMap<String, Setting>,
+    topic: &str,
+) -> Option<(&'a String, &'a Setting)> {
+    let matches = |pattern: &str| Interest::Words(Bytes::from(pattern.to_owned())).wants(topic.as_bytes());
+    let patterns = settings.iter().rev().filter(|(pattern, _)| matches(pattern));
+    settings.get_key_value(topic).or_else(|| patterns.max_by_key(|(pattern, _)| pattern.len()))
 }
 
 /// Refuses what cannot be a topic's name: words with points between them.

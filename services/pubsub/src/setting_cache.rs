@@ -17,6 +17,10 @@ use tokio::time::timeout;
 /// Settings are below this.
 const SETTINGS: &str = "settings/";
 
+/// Ends the key of a setting's acknowledgement timeout; no topic contains a slash. The timeout has a key of its own because older nodes
+/// ignore a value with an unknown field, and would treat the topic as live.
+const ACK_SUFFIX: &str = "/ack";
+
 /// How long a request waits for the cache to be filled.
 const FILL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -61,11 +65,18 @@ impl SettingCache {
     pub(crate) async fn get(&self, topic: &str) -> Result<Option<Setting>, Problem> {
         self.filled().await?;
         if let Some(own) = self.mirror.get(&key_of(topic)) {
-            return Ok(Some(own));
+            return Ok(Some(self.with_ack_timeout(topic, own)));
         }
         let mut best = None;
         self.mirror.each(SETTINGS, |key, setting| prefer_longer(&mut best, topic, key, &setting.value));
-        Ok(best.map(|(_, setting)| setting))
+        Ok(best.map(|(pattern, setting)| self.with_ack_timeout(&pattern, setting)))
+    }
+
+    fn with_ack_timeout(&self, name: &str, setting: Setting) -> Setting {
+        Setting {
+            ack_timeout_ms: self.mirror.get(&ack_key_of(name)).and_then(|ack| ack.ack_timeout_ms),
+            ..setting
+        }
     }
 
     /// All settings, by topic or pattern.
@@ -75,10 +86,11 @@ impl SettingCache {
         self.mirror.each(SETTINGS, |key, setting| {
             all.insert(String::from_utf8_lossy(&key[SETTINGS.len()..]).into_owned(), setting.value.clone());
         });
-        Ok(all)
+        let all = all.into_iter().filter(|(name, _)| !name.ends_with(ACK_SUFFIX));
+        Ok(all.map(|(name, setting)| (name.clone(), self.with_ack_timeout(&name, setting))).collect())
     }
 
-    /// Reads a topic's setting from the cluster.
+    /// Reads a topic's retention limits from the cluster.
     pub(crate) async fn read(&self, topic: &str) -> Result<Option<Setting>, Error> {
         let parse = |value: &[u8]| serde_json::from_slice::<Setting>(value).ok();
         if let Some(own) = self.client.get(key_of(topic)).await?.and_then(|own| parse(&own.bytes)) {
@@ -95,17 +107,19 @@ impl SettingCache {
 
     /// Stores the setting of a topic or pattern; `None` removes it.
     pub(crate) async fn write(&self, name: &str, setting: Option<&Setting>) -> Result<(), Error> {
-        match setting {
-            Some(setting) => {
-                let value = serde_json::to_vec(setting).expect("numbers are always JSON");
-                self.client.put(key_of(name), value).await?;
-            }
-            None => match self.client.delete(key_of(name)).await {
-                Ok(_) | Err(Error::NotFound) => {}
-                Err(error) => return Err(error),
-            },
+        let limits = setting.map(|setting| Setting { ack_timeout_ms: None, ..setting.clone() });
+        let ack_timeout_ms = setting.and_then(|setting| setting.ack_timeout_ms);
+        let ack = ack_timeout_ms.map(|_| Setting { ack_timeout_ms, ..Setting::default() });
+        let mut transaction = self.client.transaction();
+        for (key, value) in [(key_of(name), limits), (ack_key_of(name), ack)] {
+            transaction = match value {
+                Some(value) => {
+                    transaction.put(key, serde_json::to_vec(&value).expect("numbers are always JSON"))
+                }
+                None => transaction.delete(key),
+            };
         }
-        Ok(())
+        transaction.commit().await.map(drop)
     }
 
     async fn filled(&self) -> Result<(), Problem> {
@@ -125,11 +139,16 @@ fn key_of(name: &str) -> String {
     format!("{SETTINGS}{name}")
 }
 
+fn ack_key_of(name: &str) -> String {
+    format!("{SETTINGS}{name}{ACK_SUFFIX}")
+}
+
 /// Makes the setting at `key` the best one if its pattern matches `topic` and is the longest so far.
-fn prefer_longer(best: &mut Option<(usize, Setting)>, topic: &str, key: &[u8], setting: &Setting) {
+fn prefer_longer(best: &mut Option<(String, Setting)>, topic: &str, key: &[u8], setting: &Setting) {
     let pattern = &key[SETTINGS.len()..];
-    let is_longer = best.as_ref().is_none_or(|(length, _)| *length < pattern.len());
+    let is_longer = best.as_ref().is_none_or(|(other, _)| other.len() < pattern.len());
+    let is_longer = is_longer && !pattern.ends_with(ACK_SUFFIX.as_bytes());
     if is_longer && Interest::Words(Bytes::copy_from_slice(pattern)).wants(topic.as_bytes()) {
-        *best = Some((pattern.len(), setting.clone()));
+        *best = Some((String::from_utf8_lossy(pattern).into_owned(), setting.clone()));
     }
 }

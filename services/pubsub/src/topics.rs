@@ -71,6 +71,7 @@ impl Topics {
     /// Has a topic, or all that a pattern means, be kept from now on; `None` makes it live again.
     pub(crate) async fn set(&self, name: &str, setting: Option<&Setting>) -> Result<(), Problem> {
         check(name, true)?;
+        setting.map_or(Ok(()), Setting::validate)?;
         self.settings.write(name, setting).await?;
         self.cancel_removals().await?;
         // Who publishes next may ask any node: all that can be reached know it by then.

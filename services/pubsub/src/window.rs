@@ -1,23 +1,37 @@
 //! The prefetch window of a group member: decides which messages it takes next. It does no I/O and reads no clock; the idle times
 //! that it is given are in cluster time.
 
+use crate::setting::ACK_TIMEOUT_MS_DEFAULT;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The default and the highest number of unacknowledged messages of a member.
 pub(crate) const PREFETCH_DEFAULT: usize = 8;
 pub(crate) const PREFETCH_MAX: usize = 256;
 
-/// Another member may claim a message that has been unacknowledged for this long.
-const ACK_TIMEOUT_MS: u64 = 30_000;
+/// The times that follow from a topic's acknowledgement timeout.
+#[derive(Clone, Copy, Debug)]
+struct AckTimeouts {
+    /// Another member may claim a message that has been unacknowledged for this long.
+    ack_ms: u64,
+    /// A member gets its own message again only after this time: a member that hangs must not win the race for it.
+    own_ms: u64,
+    /// A message that leaves the window after this time counts as timed out: another member may have claimed and finished it unseen.
+    overdue_ms: u64,
+    /// A timeout that has run for less than this is not worth a write to restart it.
+    renewal_idle_ms: u64,
+}
 
-/// A member gets its own message again only after this time: a member that hangs must not win the race for it.
-const OWN_TIMEOUT_MS: u64 = ACK_TIMEOUT_MS + 5_000;
-
-/// A message that leaves the window after this time counts as timed out: another member may have claimed and finished it unseen.
-const OVERDUE_MS: u64 = ACK_TIMEOUT_MS - 1_000;
-
-/// A timeout that has run for less than this is not worth a write to restart it.
-pub(crate) const RENEWAL_IDLE_MS: u64 = 1_000;
+impl AckTimeouts {
+    fn new(ack_ms: u64) -> Self {
+        let margin_ms = (ack_ms / 10).min(1_000);
+        Self {
+            ack_ms,
+            own_ms: ack_ms + 5 * margin_ms,
+            overdue_ms: ack_ms - margin_ms,
+            renewal_idle_ms: margin_ms,
+        }
+    }
+}
 
 /// A message of the group that was delivered and is not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,6 +66,7 @@ pub(crate) struct FetchPlan {
 #[derive(Debug)]
 pub(crate) struct Window {
     prefetch: usize,
+    timeouts: AckTimeouts,
     /// The unacknowledged messages that this subscription has delivered, in that order; at most `prefetch`.
     held: Vec<u64>,
     /// Messages pending under the member's name that this subscription has not delivered. It takes them without a timeout.
@@ -67,7 +82,18 @@ pub(crate) struct Window {
 impl Window {
     pub(crate) fn new(prefetch: usize) -> Self {
         let (held, inherited, overdue) = Default::default();
-        Self { prefetch, held, inherited, is_resuming: true, overdue, is_stalled: false }
+        let timeouts = AckTimeouts::new(ACK_TIMEOUT_MS_DEFAULT);
+        Self { prefetch, timeouts, held, inherited, is_resuming: true, overdue, is_stalled: false }
+    }
+
+    /// Sets the timeout for all later plans, also of messages that are pending already.
+    pub(crate) fn set_ack_timeout(&mut self, ack_ms: u64) {
+        self.timeouts = AckTimeouts::new(ack_ms);
+    }
+
+    /// The idle time from which a renewal takes effect.
+    pub(crate) fn renewal_idle_ms(&self) -> u64 {
+        self.timeouts.renewal_idle_ms
     }
 
     /// Notes that messages may have been taken in the member's name without reaching it.
@@ -82,6 +108,7 @@ impl Window {
 
     /// Plans the next fetch from all of the group's pending messages, oldest first.
     pub(crate) fn plan(&mut self, pending: &[Pending]) -> FetchPlan {
+        let AckTimeouts { ack_ms, own_ms, overdue_ms, .. } = self.timeouts;
         let by_number: BTreeMap<u64, &Pending> = pending.iter().map(|entry| (entry.number, entry)).collect();
         let renewals = self.renewals(&by_number);
         let is_own = |number: &u64| by_number.get(number).is_some_and(|entry| entry.is_own);
@@ -98,40 +125,39 @@ impl Window {
         let (held, others): (Vec<&Pending>, Vec<&Pending>) =
             pending.iter().partition(|entry| self.held.contains(&entry.number));
         self.overdue =
-            held.iter().filter(|entry| entry.idle_ms >= OVERDUE_MS).map(|entry| entry.number).collect();
+            held.iter().filter(|entry| entry.idle_ms >= overdue_ms).map(|entry| entry.number).collect();
         let free = if self.is_stalled { 1 } else { self.prefetch }.saturating_sub(held.len());
         let is_claimable =
-            |entry: &&&Pending| entry.idle_ms >= ACK_TIMEOUT_MS || self.inherited.contains(&entry.number);
+            |entry: &&&Pending| entry.idle_ms >= ack_ms || self.inherited.contains(&entry.number);
         let mut claims: Vec<Claim> =
-            others.iter().filter(is_claimable).take(free).map(|entry| entry.claim()).collect();
+            others.iter().filter(is_claimable).take(free).map(|entry| entry.claim(ack_ms)).collect();
         let new_max = free - claims.len();
         // A member that is at work takes this one's expired messages as soon as it has room.
-        if others.iter().all(|entry| entry.idle_ms >= ACK_TIMEOUT_MS) {
-            claims.extend(
-                held.iter().filter(|entry| entry.idle_ms >= OWN_TIMEOUT_MS).map(|entry| entry.claim()),
-            );
+        if others.iter().all(|entry| entry.idle_ms >= ack_ms) {
+            claims
+                .extend(held.iter().filter(|entry| entry.idle_ms >= own_ms).map(|entry| entry.claim(ack_ms)));
         }
-        let left_ms = held
-            .iter()
-            .flat_map(|entry| [OVERDUE_MS, OWN_TIMEOUT_MS].map(|ms| ms.saturating_sub(entry.idle_ms)));
-        let left_ms = left_ms.chain(others.iter().map(|entry| ACK_TIMEOUT_MS.saturating_sub(entry.idle_ms)));
+        let left_ms =
+            held.iter().flat_map(|entry| [overdue_ms, own_ms].map(|ms| ms.saturating_sub(entry.idle_ms)));
+        let left_ms = left_ms.chain(others.iter().map(|entry| ack_ms.saturating_sub(entry.idle_ms)));
         FetchPlan { claims, renewals, new_max, next_timeout_ms: left_ms.filter(|left_ms| *left_ms > 0).min() }
     }
 
     /// A message that the member has skipped is not renewed: it must time out.
     fn renewals(&self, pending: &BTreeMap<u64, &Pending>) -> Vec<u64> {
+        let AckTimeouts { ack_ms, renewal_idle_ms, .. } = self.timeouts;
         let behind_acknowledged = self.held.iter().skip_while(|number| pending.contains_key(number));
         behind_acknowledged
             .filter_map(|number| pending.get(number))
-            .filter(|entry| entry.is_own && (RENEWAL_IDLE_MS..ACK_TIMEOUT_MS).contains(&entry.idle_ms))
+            .filter(|entry| entry.is_own && (renewal_idle_ms..ack_ms).contains(&entry.idle_ms))
             .map(|entry| entry.number)
             .collect()
     }
 }
 
 impl Pending {
-    fn claim(&self) -> Claim {
-        Claim { number: self.number, idle_ms_min: self.idle_ms.min(ACK_TIMEOUT_MS) }
+    fn claim(&self, ack_ms: u64) -> Claim {
+        Claim { number: self.number, idle_ms_min: self.idle_ms.min(ack_ms) }
     }
 }
 
@@ -179,6 +205,21 @@ mod tests {
         assert_eq!(window.plan(&[other(1, 31_000)]).claims, [Claim { number: 1, idle_ms_min: 30_000 }]);
     }
 
+    /// A topic's own timeout replaces the default, whether it is longer or shorter.
+    #[test]
+    fn the_timeout_is_configurable() {
+        let mut window = holding(&[1]);
+        window.set_ack_timeout(300_000);
+        assert!(window.plan(&[own(1, 200_000), other(2, 299_999)]).claims.is_empty());
+        assert_eq!(
+            window.plan(&[own(1, 0), other(2, 300_001)]).claims,
+            [Claim { number: 2, idle_ms_min: 300_000 }]
+        );
+        window.set_ack_timeout(1_000);
+        assert!(window.plan(&[own(1, 1_499)]).claims.is_empty());
+        assert_eq!(claimed(&window.plan(&[own(1, 1_500)])), [1]);
+    }
+
     /// An acknowledgement restarts the timeout of the messages behind it, but not of one that the member skipped.
     #[test]
     fn progress_renews_the_messages_that_waited() {
@@ -207,9 +248,9 @@ mod tests {
     #[test]
     fn a_member_that_hangs_gets_one_message() {
         assert_eq!(holding(&[1, 2]).plan(&[other(1, 0), other(2, 0)]).new_max, 1);
-        let mut window = holding(&[1, 2]);
-        assert_eq!(window.plan(&[own(1, 0), own(2, 0)]).next_timeout_ms, Some(OVERDUE_MS));
-        window.plan(&[own(1, OVERDUE_MS), own(2, OVERDUE_MS)]);
+        let (mut window, overdue_ms) = (holding(&[1, 2]), 29_000);
+        assert_eq!(window.plan(&[own(1, 0), own(2, 0)]).next_timeout_ms, Some(overdue_ms));
+        window.plan(&[own(1, overdue_ms), own(2, overdue_ms)]);
         assert_eq!(window.plan(&[]).new_max, 1, "another member has claimed and finished both");
         window.record_delivery(3);
         assert_eq!(window.plan(&[own(3, 5)]).new_max, 0);

@@ -214,7 +214,7 @@ async fn readers_take_no_work() {
         assert_eq!(status(&reader, method, path).await, StatusCode::FORBIDDEN, "{path}");
     }
     let refusal = nodes.pubsub(1).await.ask(&format!("auth {reader}\nSUB jobs GROUP g")).await;
-    assert!(refusal.contains("role is write"), "{refusal}");
+    assert!(refusal.contains("needs the role write"), "{refusal}");
 }
 
 /// One node's wrong clock neither shortens nor extends retention, nor does it show in the chat's timestamps.
@@ -290,4 +290,33 @@ async fn lines_have_no_control_characters() {
     let inbox = question.split(['(', ')']).nth(1).expect("a topic for the answer");
     subscriber.send(&format!("PUB {inbox} a\rb\x07")).await;
     assert_eq!(asker.line().await, r"ANS a\rb\x07");
+}
+
+/// A topic's acknowledgement timeout is set by HTTP or by the command, applies to pending messages, and is stored so that older nodes
+/// still read the setting. Each listed topic can be looked up.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_acknowledgement_timeout_is_a_setting() {
+    let nodes = Messaging::start(1).await;
+    let pubsub = async |args: &[&str]| run([&["pubsub", "--nodes", nodes.http(1)], args].concat()).await;
+    nodes.keep("jobs.*", json!({"count_max": 9, "ack_timeout_ms": 3_600_000})).await;
+    let stored = client(&nodes).await.space("pubsub").get("settings/jobs.*").await.expect("read");
+    assert_eq!(stored.expect("a setting").bytes, r#"{"count_max":9}"#);
+    publish(&mut nodes.pubsub(1).await, "jobs.a", 1..=1).await;
+    let mut ann = subscribe(&nodes, 1, "jobs.a GROUP g FROM 1").await;
+    expect(&mut ann, "jobs.a", [1]).await;
+    let shown = String::from_utf8(pubsub(&["jobs.a"]).await.stdout).expect("text");
+    assert!(shown.ends_with("setting jobs.*  count_max=9  ack_timeout_ms=3600000\n"), "{shown}");
+    assert!(pubsub(&["other"]).await.stderr.contains("other is not kept"));
+    let refused = pubsub(&["keep", "jobs.a", "--ack-timeout", "5ms"]).await;
+    assert!(refused.stderr.contains("ack_timeout_ms must be 1000 to"), "{}", refused.stderr);
+
+    assert_eq!(pubsub(&["keep", "jobs.a", "--ack-timeout", "1s"]).await.code(), Some(0));
+    let redelivery = expect(&mut ann, "jobs.a", [1]);
+    timeout(std::time::Duration::from_secs(28), redelivery)
+        .await
+        .expect("it comes before the default timeout");
+    let setting = async || nodes.cluster.nodes()[0].get_json("/v1/pubsub/settings/jobs.a").await;
+    assert_eq!(setting().await, Some(json!({"count_max": 9, "ack_timeout_ms": 1000})));
+    nodes.keep("jobs.a", json!({})).await;
+    eventually("the timeout is gone", async || (setting().await? == json!({})).then_some(())).await;
 }
