@@ -3,11 +3,12 @@
 
 mod hadoop;
 mod progress;
-mod sending;
+pub(crate) mod sending;
 mod showing;
+mod waiting;
 
 use crate::arguments::{nodes_help, parse_bytes, parse_time};
-use crate::escape;
+use crate::delay_notice::note;
 use crate::kv;
 use crate::kv::Failure;
 use crate::program::Unfinished;
@@ -17,34 +18,30 @@ use client::Client;
 use hadoop::HadoopArgs;
 use progress::Progress;
 use sending::Sending;
-use service_host::found_space;
-use service_mapreduce::{Job, Jobs, Map, Reduce, Seen, State};
+use service_mapreduce::{Job, Jobs, Map, Reduce, State, WordRules};
 use service_work::Orders;
+use showing::find;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use waiting::check_workers;
 
 /// How long one question to the cluster may take.
 const CALL_TIME: Duration = Duration::from_secs(30);
-
-/// How long a worker is waited for, and the pause between looks.
-const WORKER_TIME: Duration = Duration::from_secs(5);
-const WORKER_PAUSE: Duration = Duration::from_millis(100);
 
 /// The exit code of a command that was told to end.
 const INTERRUPTED: u8 = 130;
 
 const EXAMPLES: &str = "Examples:
-  flotilla mapreduce run wordcount --input books/ --output counts/
+  flotilla mapreduce run wordcount --lowercase --letters-only --input books/ --output counts/
   flotilla mapreduce run grep 'ERROR|FATAL' --input 'logs/*.gz' --output errors/
   flotilla mapreduce run --map ./mapper.py --reduce ./reducer.py --input 'logs/*' --output out/
   flotilla mapreduce run sort --input job:7 --output sorted/
 
 A mapper reads lines and writes KEY<TAB>VALUE lines; a reducer reads them sorted, so that those with one key follow each other. Files
 of this folder that a command names are sent along. Ctrl-C calls the job off.
-Exit codes: 0 done, 1 failed or called off, 2 wrong command line, 130 Ctrl-C";
+Exit codes: 0 done, 1 failed, called off or skipped input with --strict, 2 wrong command line, 130 Ctrl-C";
 
 /// Count, search, sort or put through your own programs text of any size, on all workers.
 #[derive(Debug, Args)]
@@ -64,22 +61,25 @@ enum Command {
     List,
     /// Show a job, its tasks and counters
     Show {
-        /// The job, as `list` shows it
+        /// The job's id or name, as `list` shows it
         id: String,
     },
     /// Call a job off
     Cancel {
-        /// The job, as `list` shows it
+        /// The job's id or name, as `list` shows it
         id: String,
     },
     /// Run a job once more, as a new one, and wait for its end
     Again {
-        /// The job, as `list` shows it
+        /// The job's id or name, as `list` shows it
         id: String,
+        /// Exit with 1 if the job skipped files, lines or words
+        #[arg(long)]
+        strict: bool,
     },
     /// Print what a job's tasks have said
     Logs {
-        /// The job, as `list` shows it
+        /// The job's id or name, as `list` shows it
         id: String,
         /// Of this task alone, as map/00007/1: all its attempts
         task: Option<String>,
@@ -99,6 +99,12 @@ pub(crate) struct RunArgs {
     /// The folder for the output: a new one, or an empty one
     #[arg(long, short, value_name = "FOLDER")]
     output: PathBuf,
+    /// wordcount: convert words to lower case
+    #[arg(long, aliases = ["lower", "lower-case"])]
+    lowercase: bool,
+    /// wordcount: a word is a run of letters, in any script; digits and punctuation separate words
+    #[arg(long, alias = "letters")]
+    letters_only: bool,
     /// The command that maps
     #[arg(long, value_name = "COMMAND", conflicts_with = "function")]
     map: Option<String>,
@@ -120,6 +126,9 @@ pub(crate) struct RunArgs {
     /// How many lines of each task may be left out over which the mapper fails
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     skip_bad: u64,
+    /// Exit with 1 if the job skipped files, lines or words; its output stays
+    #[arg(long, conflicts_with = "detach")]
+    strict: bool,
     /// How long one attempt at a task may take: 10m, 1h
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     timeout: Option<Duration>,
@@ -160,84 +169,46 @@ async fn act(args: MapReduceArgs) -> Result<(), Failure> {
     let jobs = Jobs::new(&client);
     match args.command {
         Command::Run(args) => {
-            let detaches = args.detach;
+            let (detaches, is_strict) = (args.detach, args.strict);
             let job = args.job(&client).await?;
             check_workers(&client).await?;
-            let id = jobs.hand_in(None, &job).await?;
-            if detaches { showing::say(&format!("{id}\n")) } else { wait(&jobs, &id).await }
+            if detaches {
+                return showing::say(&format!("{}\n", jobs.hand_in(None, &job).await?));
+            }
+            let signals = Signals::catch()?;
+            wait(&jobs, &jobs.hand_in(None, &job).await?, signals, is_strict).await
         }
-        Command::Again { id } => {
+        Command::Again { id, strict } => {
+            let earlier = find(&jobs, &id).await?;
             check_workers(&client).await?;
-            let id = jobs.again(&id).await.map_err(|error| about(&id, error))?;
-            wait(&jobs, &id).await
+            let signals = Signals::catch()?;
+            wait(&jobs, &jobs.again(&earlier.id).await?, signals, strict).await
         }
         Command::List => showing::list(&jobs).await,
-        Command::Show { id } => showing::show(&jobs, &id).await,
-        Command::Cancel { id } => jobs.cancel(&id).await.map_err(|error| about(&id, error)),
-        Command::Logs { id, task } => showing::logs(&jobs, &id, task.as_deref()).await,
+        Command::Show { id } => showing::show(&client, &find(&jobs, &id).await?).await,
+        Command::Cancel { id } => {
+            note(&waiting::cancel(&jobs, &find(&jobs, &id).await?.id).await?);
+            Ok(())
+        }
+        Command::Logs { id, task } => {
+            showing::logs(&jobs, &find(&jobs, &id).await?.id, task.as_deref()).await
+        }
         Command::Hadoop(_) => unreachable!("it is answered above"),
     }
 }
 
-/// An error over a job that was named.
-fn about(id: &str, error: client::Error) -> Failure {
-    match error {
-        client::Error::NotFound => Failure::Failed(format!("there is no job {id}")),
-        error => error.into(),
-    }
-}
-
-/// Refuses a job that nobody would begin. A worker that has just started is seen a moment later.
-async fn check_workers(client: &Client) -> Result<(), Failure> {
-    let orders = Orders::new(client);
-    found_space(client, service_work::SPACE).await?;
-    let until = Instant::now() + WORKER_TIME;
-    loop {
-        let workers = orders.workers().await?;
-        let can = |kind: &str| workers.iter().any(|worker| worker.kinds.contains(kind));
-        if can("map") && can("reduce") {
-            return Ok(());
-        }
-        if Instant::now() >= until {
-            let why = "no worker is there to do the job: `flotilla worker` starts one";
-            return Err(Failure::Failed(why.to_owned()));
-        }
-        sleep(WORKER_PAUSE).await;
-    }
-}
-
 /// Waits for a job's end, and shows meanwhile how far it is.
-async fn wait(jobs: &Jobs, id: &str) -> Result<(), Failure> {
-    let mut signals = Signals::catch()?;
+async fn wait(jobs: &Jobs, id: &str, signals: Signals, is_strict: bool) -> Result<(), Failure> {
     let mut progress = Progress::new(id);
-    let ended = tokio::select! {
-        ended = jobs.wait(id, |seen| progress.show(seen)) => ended.map_err(|error| about(id, error))?,
-        signal = signals.recv() => {
-            progress.end();
-            jobs.cancel(id).await?;
-            return Err(Failure::Interrupted(signal, format!("job {id} was called off")));
-        }
-    };
+    let ended = waiting::wait(jobs, id, signals, |seen| progress.show(seen)).await;
     progress.end();
-    outcome(&ended)
-}
-
-/// Tells how a job has ended.
-fn outcome(ended: &Seen) -> Result<(), Failure> {
-    let id = &ended.id;
-    match ended.state {
-        State::Done => {
-            let seconds =
-                ended.until_ms.unwrap_or(ended.since_ms).saturating_sub(ended.since_ms) as f64 / 1e3;
-            let folder = ended.job.folder.join(&ended.job.output);
-            showing::say(&format!("job {id} done in {seconds:.1}s, its output is in {}\n", folder.display()))
-        }
-        State::Cancelled => Err(Failure::Failed(format!("job {id} was called off"))),
-        State::Failed | State::Running => {
-            let why = escape::line(ended.why.as_deref().unwrap_or("nobody knows why"));
-            Err(Failure::Failed(format!("job {id} failed: {why}; `flotilla mapreduce logs {id}` tells more")))
-        }
+    let ended = ended?;
+    // A closed stdout must not hide what was skipped.
+    let outcome = waiting::outcome(&ended);
+    if ended.state == State::Done {
+        waiting::report_skipped(jobs, &ended, is_strict).await?;
     }
+    outcome
 }
 
 impl RunArgs {
@@ -246,15 +217,21 @@ impl RunArgs {
         let folder = std::env::current_dir()
             .map_err(|error| Failure::Failed(format!("this folder is not there any more: {error}")))?;
         let mut sending = Sending::new(&folder);
+        self.files.iter().try_for_each(|file| sending.file(file))?;
         let (map, reduce) = self.functions(&mut sending)?;
         let combine = self.combine.as_deref().map(|command| sending.command(command)).transpose()?;
-        self.files.iter().try_for_each(|file| sending.file(file))?;
         let mut variables = BTreeMap::new();
         for variable in &self.variables {
             let (name, value) = variable
                 .split_once('=')
                 .ok_or_else(|| Failure::Usage(format!("--set takes NAME=VALUE, not {variable}")))?;
             variables.insert(name.to_owned(), value.to_owned());
+        }
+        let mut input = self.input;
+        for wanted in &mut input {
+            if let Some(name) = wanted.strip_prefix("job:") {
+                *wanted = format!("job:{}", find(&Jobs::new(client), name).await?.id);
+            }
         }
         let files = sending.send(&Orders::new(client)).await?;
         Ok(Job {
@@ -268,15 +245,20 @@ impl RunArgs {
             memory_bytes: self.memory,
             split_bytes: self.split,
             folder,
-            ..Job::new(map, reduce, self.input, self.output)
+            ..Job::new(map, reduce, input, self.output)
         })
     }
 
     fn functions(&self, sending: &mut Sending) -> Result<(Map, Option<Reduce>), Failure> {
         let words: Vec<&str> = self.function.iter().map(String::as_str).collect();
         let sorted = self.reducers.map(|_| Reduce::Lines);
+        let mut rules = WordRules::default();
+        (rules.lowercase, rules.letters_only) = (self.lowercase, self.letters_only);
+        if rules != WordRules::default() && words != ["wordcount"] {
+            return Err(Failure::Usage("--lowercase and --letters-only are options of wordcount".to_owned()));
+        }
         match *words {
-            ["wordcount"] => Ok((Map::Words, Some(Reduce::Count))),
+            ["wordcount"] => Ok((rules.to_map(), Some(Reduce::Count))),
             ["sort"] => Ok((Map::Lines, Some(Reduce::Lines))),
             ["index"] => Ok((Map::Index, Some(Reduce::Index))),
             ["grep", pattern] => Ok((Map::Grep(pattern.to_owned()), sorted)),

@@ -2,12 +2,17 @@
 //! HDFS: `hdfs://` paths are folders below one of the user's own.
 
 mod files;
+mod settings;
 mod streaming;
 
-use super::{check_workers, outcome, showing};
+use super::progress::delay;
+use super::showing;
+use super::waiting::{check_workers, outcome, report_skipped, wait};
+use crate::delay_notice::{DelayNotice, note};
 use crate::kv;
 use crate::kv::Failure;
 use crate::output::write_stderr;
+use crate::signals::Signals;
 use clap::Args;
 use files::Root;
 use service_mapreduce::{Jobs, Seen, State};
@@ -26,6 +31,9 @@ pub(super) struct HadoopArgs {
     /// The folder that stands for hdfs:/// [default: ~/.flotilla/hdfs]
     #[arg(long, value_name = "FOLDER")]
     root: Option<PathBuf>,
+    /// Exit with 1 if a job skipped files or lines
+    #[arg(long)]
+    strict: bool,
     /// As Hadoop has them: version, fs …, jar …
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGS")]
     words: Vec<String>,
@@ -40,15 +48,18 @@ pub(super) async fn run(args: HadoopArgs, nodes: Option<&str>) -> Result<(), Fai
         ["version"] => showing::say(VERSION),
         ["fs" | "dfs", ref words @ ..] => files::act(&root, words),
         ["jar", _, ref words @ ..] => {
-            let streaming = Streaming::parse(words)?;
+            let streaming = Streaming::parse(words).map_err(Failure::Usage)?;
+            streaming.settings.notes.iter().for_each(|line| note(&format!("note: {line}")));
             let client = kv::connect(nodes, super::CALL_TIME).await?;
             check_workers(&client).await?;
             let job = streaming.job(&root, &client).await?;
             let jobs = Jobs::new(&client);
+            let signals = Signals::catch()?;
             let id = jobs.hand_in(None, &job).await?;
             tell(&format!("Running job: job_0_{id:0>4}"));
-            let mut last = String::new();
-            let ended = jobs.wait(&id, |seen| {
+            let (mut last, mut notice) = (String::new(), DelayNotice::default());
+            let ended = wait(&jobs, &id, signals, |seen| {
+                notice.update(&format!("job {id}"), delay(seen));
                 let now = progress(seen);
                 if now != last {
                     tell(&now);
@@ -59,9 +70,11 @@ pub(super) async fn run(args: HadoopArgs, nodes: Option<&str>) -> Result<(), Fai
             tell(&counters(&ended.counters));
             if ended.state == State::Done {
                 tell(&format!("Output directory: {}", streaming.output));
-                return Ok(());
+                return report_skipped(&jobs, &ended, args.strict).await;
             }
-            explain(&jobs, &ended).await;
+            if let Err(failure) = explain(&jobs, &ended).await {
+                note(&format!("cannot show the log of the failed task: {failure}"));
+            }
             outcome(&ended)
         }
         _ => Err(Failure::Usage(format!(
@@ -99,11 +112,12 @@ fn counters(all: &BTreeMap<String, u64>) -> String {
 }
 
 /// Prints what the task has said last that made the job fail: callers show it to their users.
-async fn explain(jobs: &Jobs, ended: &Seen) {
-    let Ok(tasks) = jobs.tasks(&ended.id).await else { return };
+async fn explain(jobs: &Jobs, ended: &Seen) -> Result<(), Failure> {
+    let tasks = jobs.tasks(&ended.id).await?;
     let failed = tasks.iter().find(|task| matches!(task.state, service_work::State::Failed { .. }));
-    let Some(task) = failed else { return };
-    for line in jobs.log(&ended.id, &task.order.name, task.attempt, 0).await.unwrap_or_default() {
-        drop(write_stderr(&format!("{}\n", line.text)));
-    }
+    let Some(task) = failed else { return Ok(()) };
+    let output = jobs.output(task, task.attempt).await?;
+    write_stderr(&String::from_utf8_lossy(&output.bytes(None)))?;
+    output.notices().iter().for_each(|notice| note(notice));
+    Ok(())
 }

@@ -1,23 +1,33 @@
 //! How far a job is, on one line of the terminal that is written anew.
 
+use crate::delay_notice::DelayNotice;
 use crate::output::write_status_line;
 use crate::terminal::human_time;
-use service_mapreduce::{Seen, Share};
+use service_mapreduce::{Seen, Share, State};
 use std::io::{IsTerminal, stderr};
 
-/// See the module. Where the errors go to a file, nothing is shown.
+/// See the module. Where the errors go to a file, only delays are shown.
 pub(super) struct Progress {
     id: String,
     is_shown: bool,
     last: String,
+    notice: DelayNotice,
 }
 
 impl Progress {
     pub(super) fn new(id: &str) -> Self {
-        Self { id: id.to_owned(), is_shown: stderr().is_terminal(), last: String::new() }
+        Self {
+            id: id.to_owned(),
+            is_shown: stderr().is_terminal(),
+            last: String::new(),
+            notice: DelayNotice::default(),
+        }
     }
 
     pub(super) fn show(&mut self, seen: &Seen) {
+        if !self.is_shown {
+            self.notice.update(&format!("job {}", self.id), delay(seen));
+        }
         let line = line(&self.id, seen);
         if self.is_shown && line != self.last {
             // What cannot be shown is not waited for.
@@ -34,6 +44,11 @@ impl Progress {
     }
 }
 
+/// Why a running job makes no progress.
+pub(super) fn delay(seen: &Seen) -> Option<&str> {
+    seen.why.as_deref().filter(|_| seen.state == State::Running)
+}
+
 fn line(id: &str, seen: &Seen) -> String {
     let percent = |share: Option<Share>| share.map_or(0.0, |share| (100.0 * share.part).floor());
     let mut line = match (seen.maps, seen.reduces) {
@@ -41,7 +56,9 @@ fn line(id: &str, seen: &Seen) -> String {
         (maps, None) => format!("job {id}: {}% mapped", percent(maps)),
         (maps, reduces) => format!("job {id}: {}% mapped, {}% reduced", percent(maps), percent(reduces)),
     };
-    if let Some(left_ms) = seen.left_ms {
+    if delay(seen).is_some() {
+        line.push_str(&format!(", {}", seen.status()));
+    } else if let Some(left_ms) = seen.left_ms {
         line.push_str(&format!(", about {} left", human_time(left_ms.max(1_000))));
     }
     line

@@ -107,9 +107,14 @@ fn made(result: &Value) -> Made {
 
 /// The plan that a job goes by, once there is one.
 pub(crate) fn plan(orders: &[Told<'_>]) -> Option<Plan> {
+    plan_result(orders)?.plan
+}
+
+/// The result of the planning task, once it is done.
+pub(crate) fn plan_result(orders: &[Told<'_>]) -> Option<Made> {
     let order = orders.iter().find(|told| told.name == "plan")?;
     match order.state {
-        Task::Done { result } => made(result).plan,
+        Task::Done { result } => Some(made(result)),
         _ => None,
     }
 }

@@ -10,7 +10,9 @@
 pub(crate) mod blocks;
 pub(crate) mod bytes;
 pub(crate) mod error;
+pub(crate) mod format;
 pub(crate) mod grep;
+pub(crate) mod keys;
 pub(crate) mod lines;
 pub(crate) mod map;
 pub(crate) mod merge;
@@ -24,6 +26,7 @@ pub(crate) mod sorter;
 pub(crate) mod spread;
 pub(crate) mod stop;
 pub(crate) mod table;
+pub(crate) mod tokenizer;
 pub(crate) mod words;
 
 /// The longest line, key and value together.

@@ -7,14 +7,15 @@ mod reduce;
 
 use crate::depot::{self, Depot};
 use crate::engine::error::Error;
+use crate::engine::keys::KeyFormat;
 use crate::engine::program::Program;
 use crate::engine::report::{Counters, Report};
 use crate::engine::stop::Stop;
-use crate::record::{Made, Record, Step, What};
+use crate::record::{Made, Record, Step, TIMED_OUT, What};
 use crate::store::{Store, id_of};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
-use service_work::{Cause, Hand, Trouble, Turn};
+use service_work::{Cause, Hand, Stream, Trouble, Turn};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +60,9 @@ struct Attempt {
     depot: Arc<Depot>,
     store: Store,
     id: String,
+    /// Its commands are without the mark of key settings.
     record: Arc<Record>,
+    keys: Option<Box<KeyFormat>>,
     what: What,
 }
 
@@ -96,8 +99,14 @@ async fn work(depot: Arc<Depot>, turn: Turn) -> Result<Value, Trouble> {
     let id =
         id_of(&turn.order().job).ok_or_else(|| Trouble::Never("this job is another service's".to_owned()))?;
     let store = Store::new(turn.client());
-    let record = store.job(&id).await?.ok_or_else(|| Trouble::Never("the job was forgotten".to_owned()))?;
-    let attempt = Attempt { turn, depot, store, id, record: Arc::new(record), what };
+    let mut record =
+        store.job(&id).await?.ok_or_else(|| Trouble::Never("the job was forgotten".to_owned()))?;
+    let mut keys = None;
+    if let Some(job) = record.job.without_key_fields() {
+        keys = Some(Box::new(KeyFormat::new(&job.variables).map_err(Trouble::Never)?));
+        record.job = job;
+    }
+    let attempt = Attempt { turn, depot, store, id, record: Arc::new(record), keys, what };
     if attempt.depot.wants_sweep().await {
         attempt.sweep().await?;
     }
@@ -132,7 +141,12 @@ impl Attempt {
 
     /// Whether another attempt is to follow: as many may fail as the job says, whatever became of workers meanwhile.
     async fn trouble(&self, error: Error) -> Trouble {
-        let why = error.to_string();
+        let why = match (&error, self.turn.cause(), self.record.job.attempt_ms_max) {
+            (Error::Over, Some(Cause::Late), Some(limit_ms)) => {
+                format!("{TIMED_OUT}: took longer than {limit_ms} ms")
+            }
+            _ => error.to_string(),
+        };
         self.turn.say(&why);
         match error {
             Error::Over if self.turn.cause() != Some(Cause::Late) => Trouble::Again(why),
@@ -155,7 +169,7 @@ impl Attempt {
         work: impl FnOnce(&Report, &Stop) -> Result<T, Error> + Send + 'static,
     ) -> Result<(T, Counters), Failure> {
         let turn = self.turn.clone();
-        let report = Arc::new(Report::new(move |line| turn.say(line)));
+        let report = Arc::new(Report::new(move |bytes| turn.write(Stream::Stdout, bytes)));
         let end = End(Stop::default());
         let mut working = {
             let (report, stop) = (report.clone(), end.0.clone());

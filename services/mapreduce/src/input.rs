@@ -5,13 +5,14 @@ mod sample;
 
 pub(crate) use sample::sample;
 
-use crate::engine::blocks::is_gzip;
 use crate::engine::error::Error;
+use crate::engine::format::FileFormat;
 use crate::engine::part::Part;
 use crate::engine::stop::Stop;
 use crate::raw::Raw;
+use crate::skipped::SkippedFiles;
 use serde::{Deserialize, Serialize};
-use std::fs::{self, File};
+use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -53,26 +54,42 @@ pub(crate) struct Keys {
 pub(crate) struct Found {
     pub(crate) path: PathBuf,
     pub(crate) bytes: u64,
-    pub(crate) is_gzip: bool,
+    pub(crate) format: FileFormat,
+}
+
+/// The files of the input, and those that were skipped.
+#[derive(Debug, Default)]
+pub(crate) struct Listing {
+    pub(crate) files: Vec<Found>,
+    pub(crate) skipped: SkippedFiles,
+}
+
+impl Listing {
+    fn skip_hidden(&mut self, path: &Path) {
+        // Every job's output has this marker.
+        if !path.ends_with("_SUCCESS") {
+            self.skipped.add(path, "the name starts with . or _");
+        }
+    }
 }
 
 /// The files that `wanted` means: one file, a folder with all that is in it, or a pattern for either. What begins with a point or an
 /// underscore is left out unless it is named.
-pub(crate) fn find(wanted: &Path, stop: &Stop, found: &mut Vec<Found>) -> Result<(), Error> {
-    let before = found.len();
+pub(crate) fn find(wanted: &Path, stop: &Stop, found: &mut Listing) -> Result<(), Error> {
+    let before = found.files.len();
     if wanted.exists() {
         return add(wanted, DEPTH_MAX, stop, found);
     }
-    for path in pattern::expand(wanted)? {
-        add(&path, DEPTH_MAX, stop, found)?;
+    for path in pattern::expand(wanted, &mut |hidden| found.skip_hidden(hidden))? {
+        add_entry(&path, DEPTH_MAX, stop, found)?;
     }
-    if found.len() == before {
+    if found.files.len() == before {
         return Err(Error::Never(format!("no file is there, or matches: {}", wanted.display())));
     }
     Ok(())
 }
 
-fn add(path: &Path, depth: usize, stop: &Stop, found: &mut Vec<Found>) -> Result<(), Error> {
+fn add(path: &Path, depth: usize, stop: &Stop, found: &mut Listing) -> Result<(), Error> {
     let about = fs::metadata(path).map_err(Error::at(path))?;
     if about.is_dir() {
         stop.check()?;
@@ -84,23 +101,37 @@ fn add(path: &Path, depth: usize, stop: &Stop, found: &mut Vec<Found>) -> Result
         }
         let names = fs::read_dir(path).map_err(Error::at(path))?;
         let mut names: Vec<PathBuf> = names.map(|entry| Ok(entry?.path())).collect::<Result<_, Error>>()?;
-        names.retain(|path| !is_hidden(path));
         names.sort_unstable();
-        return names.iter().try_for_each(|path| match fs::metadata(path) {
-            // Links that lead nowhere, sockets and their like are passed over, unless they are named themselves.
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            Ok(about) if !about.is_dir() && !about.is_file() => Ok(()),
-            _ => add(path, depth - 1, stop, found),
-        });
+        for path in names {
+            if is_hidden(&path) {
+                found.skip_hidden(&path);
+            } else {
+                add_entry(&path, depth - 1, stop, found)?;
+            }
+        }
+        return Ok(());
     }
     if !about.is_file() {
         return Err(Error::Never(format!("this is no file: {}", path.display())));
     }
-    if found.len() >= FILES_MAX {
+    if found.files.len() >= FILES_MAX {
         return Err(Error::Never(format!("more than {FILES_MAX} files")));
     }
-    let is_gzip = is_gzip(path, &mut File::open(path).map_err(Error::at(path))?)?;
-    found.push(Found { path: path.to_owned(), bytes: about.len(), is_gzip });
+    // A reducer that got no key leaves an empty file.
+    if about.len() == 0 && !path.file_name().is_some_and(|name| name.as_bytes().starts_with(b"part-")) {
+        found.skipped.add(path, "empty");
+    }
+    found.files.push(Found { path: path.to_owned(), bytes: about.len(), format: FileFormat::detect(path)? });
+    Ok(())
+}
+
+/// Adds what a folder contains or a pattern matches. Broken links, sockets and the like are skipped there.
+fn add_entry(path: &Path, depth: usize, stop: &Stop, found: &mut Listing) -> Result<(), Error> {
+    match fs::metadata(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => found.skipped.add(path, "broken link"),
+        Ok(about) if !about.is_dir() && !about.is_file() => found.skipped.add(path, "not a regular file"),
+        _ => return add(path, depth, stop, found),
+    }
     Ok(())
 }
 
@@ -115,7 +146,7 @@ pub(crate) fn split(files: &[Found], split_bytes: u64) -> Vec<Split> {
     let mut splits = Vec::new();
     let (mut task, mut bytes, mut written) = (Split::default(), 0, 0);
     for file in files.iter().filter(|file| file.bytes > 0) {
-        let count = if file.is_gzip { 1 } else { file.bytes.div_ceil(split_bytes) };
+        let count = if file.format.is_splittable() { file.bytes.div_ceil(split_bytes) } else { 1 };
         let at = |part: u64| (u128::from(file.bytes) * u128::from(part) / u128::from(count)) as u64;
         for part in 0..count {
             let part = Part { path: file.path.clone(), begin: at(part), end: at(part + 1), is_keyed: false };
@@ -141,7 +172,7 @@ mod tests {
     use super::*;
 
     fn found(name: &str, bytes: u64, is_gzip: bool) -> Found {
-        Found { path: name.into(), bytes, is_gzip }
+        Found { path: name.into(), bytes, format: FileFormat { is_gzip, ..FileFormat::default() } }
     }
 
     /// Large files are many tasks, small ones share one, and what is compressed stays whole.
@@ -169,15 +200,33 @@ mod tests {
             fs::write(path, name).unwrap();
         }
         let names = |wanted: &str| {
-            let mut found = Vec::new();
+            let mut found = Listing::default();
             find(&folder.path().join(wanted), &Stop::default(), &mut found)?;
             let name = |found: Found| found.path.strip_prefix(folder.path()).unwrap().display().to_string();
-            Ok::<Vec<String>, Error>(found.into_iter().map(name).collect())
+            Ok::<Vec<String>, Error>(found.files.into_iter().map(name).collect())
         };
         assert_eq!(names("").unwrap(), ["a/1.log", "a/2.log", "b.log"]);
         assert_eq!(names("a/_SUCCESS").unwrap(), ["a/_SUCCESS"]);
         assert_eq!(names("*/[!2]*.log").unwrap(), ["a/1.log"]);
         assert_eq!(names("*").unwrap(), ["a/1.log", "a/2.log", "b.log"]);
         assert!(matches!(names("c*"), Err(Error::Never(why)) if why.ends_with("c*")));
+    }
+
+    /// Each file that a folder or a pattern skips is counted with its reason; what a job leaves in its output is not.
+    #[test]
+    fn skipped_files_are_reported() {
+        let folder = tempfile::tempdir().unwrap();
+        for (name, text) in [("a", "x"), ("_b", "x"), ("c", ""), ("_SUCCESS", ""), ("part-00000", "")] {
+            fs::write(folder.path().join(name), text).unwrap();
+        }
+        std::os::unix::fs::symlink("gone", folder.path().join("d")).unwrap();
+        for wanted in ["", "*"] {
+            let mut found = Listing::default();
+            find(&folder.path().join(wanted), &Stop::default(), &mut found).unwrap();
+            let report = found.skipped.describe(&Default::default()).join("\n");
+            let expected = "skipped 1 file: broken link: /d\nskipped 1 file: empty: /c\n\
+                skipped 1 file: the name starts with . or _: /_b";
+            assert_eq!(report.replace(folder.path().to_str().unwrap(), ""), expected);
+        }
     }
 }

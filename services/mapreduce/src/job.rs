@@ -119,18 +119,4 @@ impl Job {
             split_bytes: split_bytes(),
         }
     }
-
-    /// What people see of it in a list.
-    pub fn title(&self) -> String {
-        if !self.name.is_empty() {
-            return self.name.clone();
-        }
-        match &self.map {
-            Map::Words => "word count".to_owned(),
-            Map::Grep(pattern) => format!("grep {pattern}"),
-            Map::Lines => "sort".to_owned(),
-            Map::Index => "index".to_owned(),
-            Map::Program(command) => command.clone(),
-        }
-    }
 }

@@ -1,12 +1,14 @@
 //! The way to jobs for everybody: commands, routes, pages, other services.
 
-use crate::course::{Told, named, plan};
+use crate::course::{Told, named, plan, plan_result};
+use crate::engine::keys::KeyFormat;
 use crate::job::Job;
-use crate::record::{Counters, End, Record, State, Step};
+use crate::record::{Counters, End, Record, State, Step, TIMED_OUT};
+use crate::skipped::{SKIPPED_FILES, SkippedFiles};
 use crate::store::{Store, work_name};
 use client::{Client, ClusterTime, Code, Error};
 use serde::Serialize;
-use service_work::{Known, Line, Orders, State as Task};
+use service_work::{Known, Line, Orders, Output, State as Task};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -33,7 +35,7 @@ pub struct Seen {
     pub job: Job,
     /// What has become of it.
     pub state: State,
-    /// Why it failed.
+    /// Why it failed, or what a running job waits for while none of its tasks runs.
     pub why: Option<String>,
     /// When it was handed in, in ms since 1970.
     pub since_ms: u64,
@@ -107,7 +109,7 @@ impl Jobs {
             let record = self.store.job(id).await?.ok_or(Error::NotFound)?;
             // One that has come to nothing still has something to tidy up.
             let is_over = record.end.as_ref().is_some_and(|end| end.state == State::Done || end.is_tidy);
-            let seen = seen(id, record, Some((&orders, self.store.time().await?)));
+            let seen = self.seen_with_tasks(id, record, &orders).await?;
             hear(&seen);
             if is_over {
                 return Ok(seen);
@@ -129,7 +131,32 @@ impl Jobs {
         check_id(id)?;
         let Some(record) = self.store.job(id).await? else { return Ok(None) };
         let orders = self.orders.look(&work_name(id)).await?;
-        Ok(Some(seen(id, record, Some((&orders, self.store.time().await?)))))
+        Ok(Some(self.seen_with_tasks(id, record, &orders).await?))
+    }
+
+    async fn seen_with_tasks(&self, id: &str, record: Record, tasks: &[Known]) -> Result<Seen, Error> {
+        let mut seen = seen(id, record, Some((tasks, self.store.time().await?)));
+        if seen.state == State::Running {
+            seen.why = self.wait_reason(tasks).await?;
+        }
+        Ok(seen)
+    }
+
+    /// What a job waits for, unless one of its tasks runs.
+    async fn wait_reason(&self, tasks: &[Known]) -> Result<Option<String>, Error> {
+        let is_running = tasks.iter().any(|task| matches!(task.state, Task::Running { .. }));
+        match tasks.iter().find(|task| task.state == Task::Waiting) {
+            Some(task) if !is_running => Ok(Some(self.orders.roster().await?.status(task))),
+            _ => Ok(tasks.is_empty().then(|| "waiting for the coordinator".to_owned())),
+        }
+    }
+
+    /// What a job has skipped, one sentence for each reason. Skipped lines are known once it is over.
+    ///
+    /// # Errors
+    /// As any read.
+    pub async fn skipped(&self, job: &Seen) -> Result<Vec<String>, Error> {
+        Ok(skipped_files(&self.tasks(&job.id).await?).describe(&job.counters))
     }
 
     /// All jobs, the latest first.
@@ -139,7 +166,11 @@ impl Jobs {
     pub async fn list(&self) -> Result<Vec<Seen>, Error> {
         let mut jobs = self.store.jobs().await?;
         jobs.sort_by_key(|(_, record)| std::cmp::Reverse(record.submission_order()));
-        Ok(jobs.into_iter().map(|(id, record)| seen(&id, record, None)).collect())
+        let mut all: Vec<Seen> = jobs.into_iter().map(|(id, record)| seen(&id, record, None)).collect();
+        for job in all.iter_mut().filter(|job| job.state == State::Running) {
+            job.why = self.wait_reason(&self.orders.look(&work_name(&job.id)).await?).await?;
+        }
+        Ok(all)
     }
 
     /// Calls a job off; one that is over stays as it is, and so does one whose output is whole.
@@ -189,6 +220,31 @@ impl Jobs {
         check_id(id)?;
         self.orders.log(&work_name(id), task, attempt, after).await
     }
+
+    /// The exact log of an attempt at a task, with notices of what is missing from it.
+    ///
+    /// # Errors
+    /// As any read.
+    pub async fn output(&self, task: &Known, attempt: u32) -> Result<Output, Error> {
+        self.orders.output(task, attempt).await
+    }
+}
+
+impl Seen {
+    /// The state for people: also `waiting for a worker` and `failed: timed out`.
+    pub fn status(&self) -> &str {
+        let mut clauses = self.why.as_deref().unwrap_or_default().split([':', '(']).map(str::trim);
+        match self.state {
+            State::Running if self.why.is_some() => clauses.next().unwrap_or_default(),
+            // The task's name may come first.
+            State::Failed if clauses.take(2).any(|clause| clause == TIMED_OUT) => "failed: timed out",
+            state => state.word(),
+        }
+    }
+}
+
+pub(crate) fn skipped_files(tasks: &[Known]) -> SkippedFiles {
+    plan_result(&Told::all(tasks)).unwrap_or_default().skipped
 }
 
 fn refused(message: String) -> Error {
@@ -216,7 +272,10 @@ fn beside(output: &Path, id: &str, next: &str) -> PathBuf {
 
 impl Job {
     /// Refuses what could not be done anywhere.
-    fn check(&self) -> Result<(), Error> {
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with the reason.
+    pub fn check(&self) -> Result<(), Error> {
         const REDUCERS_MAX: u32 = 1_000;
         let is_absolute = self.folder.join(&self.output).is_absolute();
         let problem = if self.input.is_empty() {
@@ -229,6 +288,8 @@ impl Job {
             "a combiner needs a reducer".to_owned()
         } else if self.split_bytes == 0 || self.failures_max == 0 || self.attempt_ms_max == Some(0) {
             "split_bytes, failures_max and attempt_ms_max must be above 0".to_owned()
+        } else if let Some(Err(why)) = self.without_key_fields().map(|job| KeyFormat::new(&job.variables)) {
+            why
         } else {
             return Ok(());
         };
@@ -245,8 +306,12 @@ fn seen(id: &str, record: Record, tasks: Option<(&[Known], ClusterTime)>) -> See
     let reduces = plan.filter(|plan| plan.reducers > 0).map(|plan| share(Step::Reduce, plan.reducers));
     let state = record.state();
     let Record { job, since_ms, cluster_ms, end, .. } = record;
-    let (until_ms, why, counters) =
+    let (until_ms, why, mut counters) =
         end.map_or_else(Default::default, |end| (Some(end.at_ms), end.why, end.counters));
+    let skipped = skipped_files(orders.unwrap_or_default());
+    if !skipped.is_empty() {
+        counters.insert(SKIPPED_FILES.to_owned(), skipped.count());
+    }
     let elapsed_ms = time.map(|time| time.earliest_ms().saturating_sub(cluster_ms.unwrap_or(since_ms)));
     let left_ms = elapsed_ms
         .filter(|_| state == State::Running)

@@ -40,6 +40,7 @@ mod coordinator;
 mod course;
 mod depot;
 mod engine;
+mod extension;
 mod hands;
 mod input;
 mod job;
@@ -49,8 +50,10 @@ mod raw;
 mod record;
 mod routes;
 mod service;
+mod skipped;
 mod store;
 
+pub use extension::WordRules;
 pub use hands::{LOOPBACK, hands};
 pub use job::{Job, Map, Reduce};
 pub use jobs::{Jobs, Seen, Share};

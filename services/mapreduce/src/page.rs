@@ -1,17 +1,16 @@
 //! `/mapreduce` in the console: all jobs, one with `?job=…`, and the log of a task with `&task=…`.
 
 use crate::SPACE;
-use crate::jobs::{Jobs, Seen, Share};
+use crate::jobs::{Jobs, Seen, Share, skipped_files};
 use crate::record::State;
 use maud::html;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use service_host::{Failure, Host, Markup, PageRequest};
-use service_work::{Known, Line, State as Task};
+use service_work::{Known, State as Task, output_section};
 
-/// So many jobs, tasks and lines are shown, the latest.
+/// So many jobs and tasks are shown, the latest.
 const JOBS_SHOWN: usize = 30;
 const TASKS_SHOWN: usize = 200;
-const LINES_SHOWN: usize = 500;
 
 fn encoded(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
@@ -32,7 +31,12 @@ pub(crate) async fn page(host: Host, request: PageRequest) -> Result<Markup, Fai
             let known = tasks.iter().find(|known| known.order.name == *task);
             let attempt = request.query.get("attempt").and_then(|attempt| attempt.parse().ok());
             let attempt = attempt.or(known.map(|known| known.attempt)).unwrap_or_default();
-            one_task(id, task, known, attempt, &jobs.log(id, task, attempt, 0).await?)
+            match known {
+                Some(known) => {
+                    one_task(id, known, attempt, output_section(&jobs.output(known, attempt).await?))
+                }
+                None => html! { p.soft { "There is no such task." } },
+            }
         }
     };
     Ok(html! {
@@ -56,7 +60,7 @@ fn all(jobs: &[Seen]) -> Markup {
                         tr {
                             td { a href=(page_of(&seen.id, None)) { (seen.id) } }
                             td { (seen.job.title()) }
-                            td { (seen.state.word()) }
+                            td { (seen.status()) }
                             td { (seen.job.output.display()) }
                         }
                     } }
@@ -96,12 +100,13 @@ fn one_job(id: &str, seen: Option<&Seen>, tasks: &[Known]) -> Markup {
         h2 { (id) " " (seen.job.title()) }
         p { a href=(format!("/{SPACE}")) { "All jobs" } }
         dl.facts {
-            div { dt { "state" } dd { (seen.state.word()) } }
+            div { dt { "state" } dd { (seen.status()) } }
             div { dt { "input" } dd { (seen.job.input.join(" ")) } }
             div { dt { "output" } dd { (seen.job.output.display()) } }
             @if let Some(left_ms) = seen.left_ms { div { dt { "time left" } dd { (left_ms / 1000) " s" } } }
         }
         @if let Some(why) = &seen.why { p { (why) } }
+        @for note in skipped_files(tasks).describe(&seen.counters) { p { (note) } }
         (bar("Map tasks", seen.maps))
         (bar("Reduce tasks", seen.reduces))
         div.deeds {
@@ -142,9 +147,8 @@ fn telling(task: &Known) -> String {
     }
 }
 
-fn one_task(id: &str, task: &str, known: Option<&Known>, attempt: u32, lines: &[Line]) -> Markup {
-    let lines = &lines[lines.len().saturating_sub(LINES_SHOWN)..];
-    let Some(known) = known else { return html! { p.soft { "There is no such task." } } };
+fn one_task(id: &str, known: &Known, attempt: u32, log: Markup) -> Markup {
+    let task = &known.order.name;
     html! {
         h2 { (task) }
         p { a href=(page_of(id, None)) { "All tasks of job " (id) } }
@@ -155,9 +159,7 @@ fn one_task(id: &str, task: &str, known: Option<&Known>, attempt: u32, lines: &[
             } }
         }
         h2 { "Log of attempt " (attempt) }
-        @if lines.is_empty() { p.soft { "It has said nothing." } } @else {
-            pre.bytes { @for line in lines { (line.text) "\n" } }
-        }
+        (log)
     }
 }
 

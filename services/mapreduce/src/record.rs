@@ -2,10 +2,14 @@
 
 use crate::job::Job;
 use crate::raw::path;
+use crate::skipped::SkippedFiles;
 use client::ClusterTime;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+
+/// Starts the reason of a task that exceeded `attempt_ms_max`.
+pub(crate) const TIMED_OUT: &str = "timed out";
 
 /// Names with numbers that add up over tasks.
 pub(crate) type Counters = BTreeMap<String, u64>;
@@ -183,4 +187,7 @@ pub(crate) struct Made {
     /// Runs that a reducer needs and that cannot be had any more: the map task, and the folder's name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) lost: Vec<(u32, String)>,
+    /// The files that the planning task skipped.
+    #[serde(default, skip_serializing_if = "SkippedFiles::is_empty")]
+    pub(crate) skipped: SkippedFiles,
 }

@@ -30,6 +30,9 @@ impl Root {
 pub(super) fn act(root: &Root, words: &[&str]) -> Result<(), Failure> {
     let Some((what, words)) = words.split_first() else { return Err(unknown("")) };
     let (options, names): (Vec<&str>, Vec<&str>) = words.iter().partition(|word| word.starts_with('-'));
+    if let Some(option) = options.iter().find(|option| !supported_options(what).contains(option)) {
+        return Err(Failure::Usage(format!("this Hadoop option is not supported: fs {what} {option}")));
+    }
     let has = |option: &str| options.contains(&option);
     match (*what, names.as_slice()) {
         ("-mkdir", names) => each(root, names, "mkdir", |path| {
@@ -49,7 +52,9 @@ pub(super) fn act(root: &Root, words: &[&str]) -> Result<(), Failure> {
             stdout.flush()
         }),
         ("-rm" | "-rmr", names) => each(root, names, "rm", |path| {
-            let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+            let is_recursive = has("-r") || has("-R") || *what == "-rmr";
+            let removed =
+                if is_recursive && path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
             removed.or_else(|error| {
                 if has("-f") && error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) }
             })
@@ -67,6 +72,18 @@ pub(super) fn act(root: &Root, words: &[&str]) -> Result<(), Failure> {
             Ok(write_bytes(format!("{bytes}  {bytes}  {name}\n").as_bytes())?)
         }),
         _ => Err(unknown(what)),
+    }
+}
+
+/// Copies always overwrite, there is no trash, and `-du` prints one sum for each path.
+fn supported_options(command: &str) -> &'static [&'static str] {
+    match command {
+        "-mkdir" => &["-p"],
+        "-put" | "-copyFromLocal" | "-get" | "-copyToLocal" => &["-f"],
+        "-rm" | "-rmr" => &["-r", "-R", "-f", "-skipTrash"],
+        "-ls" => &["-R"],
+        "-du" => &["-s"],
+        _ => &[],
     }
 }
 
@@ -154,6 +171,18 @@ mod tests {
         file.set_modified(UNIX_EPOCH + Duration::from_secs(951_827_696)).unwrap();
         let wanted = "-rw-r-----   1 flotilla flotilla          0 2000-02-29 12:34 a\n";
         assert_eq!(line(&file.metadata().unwrap(), "a"), wanted);
+    }
+
+    /// An unsupported option is rejected by its name, and `-rm` removes a folder only with `-r`.
+    #[test]
+    fn options_are_checked() {
+        let folder = tempfile::tempdir().unwrap();
+        let fs = |command: &str| act(&Root(folder.path().into()), &command.split(' ').collect::<Vec<_>>());
+        fs("-mkdir -p hdfs:///a/b").unwrap();
+        assert!(fs("-ls -t hdfs:///a").unwrap_err().to_string().ends_with("fs -ls -t"));
+        fs("-rm hdfs:///a").unwrap_err();
+        fs("-rm -R -f -skipTrash hdfs:///a").unwrap();
+        assert!(!folder.path().join("a").exists());
     }
 
     /// A path of HDFS lies below the root, wherever it is said to be served, and leads nowhere else.

@@ -1,16 +1,26 @@
 //! `hadoop jar STREAMING …`: the options of Hadoop's streaming, as a job.
 
 use super::files::Root;
+use super::settings::{INPUT_FORMAT, JOB_NAME, OUTPUT_FORMAT, PARTITIONER, REDUCES, Settings, class_name};
 use crate::kv::Failure;
 use crate::mapreduce::sending::Sending;
 use client::Client;
 use service_mapreduce::{Job, Map, Reduce};
 use service_work::Orders;
 use std::collections::BTreeMap;
+use std::path::Path;
 
-/// Who sorts by the first field and shares lines by it asks for what is done anyhow.
-const PARTITIONER: &str = "KeyFieldBasedPartitioner";
-const FIRST_FIELD: &str = "-k1,1";
+/// Options that stand for a setting. They override `-D`, wherever that is.
+const SETTING_OPTIONS: [(&str, &str); 5] = [
+    ("-numReduceTasks", REDUCES),
+    ("-partitioner", PARTITIONER),
+    ("-inputformat", INPUT_FORMAT),
+    ("-outputformat", OUTPUT_FORMAT),
+    ("-io", "stream.map.input"),
+];
+
+const SUPPORTED: &str = "-input -output -mapper -combiner -reducer -file -files -cacheFile -D -jobconf -cmdenv -numReduceTasks \
+    -partitioner -inputformat -outputformat -io -verbose";
 
 /// See the module.
 #[derive(Debug, Default, PartialEq)]
@@ -18,67 +28,100 @@ pub(super) struct Streaming {
     mapper: Option<String>,
     combiner: Option<String>,
     reducer: Option<String>,
-    reducers: Option<u32>,
     input: Vec<String>,
     pub(super) output: String,
     /// Paths, each with the name that the file has beside the programs.
     files: Vec<String>,
-    settings: BTreeMap<String, String>,
+    pub(super) settings: Settings,
     variables: BTreeMap<String, String>,
 }
 
-fn pair(text: &str) -> Result<(String, String), Failure> {
-    let (name, value) =
-        text.split_once('=').ok_or_else(|| Failure::Usage(format!("expected NAME=VALUE: {text}")))?;
-    Ok((name.to_owned(), value.to_owned()))
+fn pair<'a>(option: &str, text: &'a str) -> Result<(&'a str, &'a str), String> {
+    text.split_once('=').ok_or_else(|| format!("{option} takes NAME=VALUE: {text}"))
+}
+
+/// The command of `-mapper`, `-combiner` or `-reducer`; `None` for Hadoop's identity classes.
+fn command(option: &str, value: &str) -> Result<Option<String>, String> {
+    if matches!(class_name(value), "IdentityMapper" | "IdentityReducer") {
+        return Ok(None);
+    }
+    if value.starts_with("org.apache.") || value.eq_ignore_ascii_case("aggregate") {
+        return Err(format!("Java classes are not supported, only commands: {option} {value}"));
+    }
+    Ok(Some(value.to_owned()))
+}
+
+/// Splits a list of input paths at its commas, unless it names a file or is a pattern with alternatives.
+fn paths(list: &str) -> Vec<String> {
+    if list.contains('{') || Path::new(list).exists() {
+        return vec![list.to_owned()];
+    }
+    list.split(',').filter(|path| !path.is_empty()).map(str::to_owned).collect()
 }
 
 impl Streaming {
-    pub(super) fn parse(words: &[&str]) -> Result<Self, Failure> {
-        let mut job = Self::default();
-        let mut words = words.iter();
-        while let Some(option) = words.next() {
-            if *option == "-verbose" {
+    pub(super) fn parse(words: &[&str]) -> Result<Self, String> {
+        let (mut job, mut overrides) = (Self::default(), Vec::new());
+        let mut words = words.iter().copied().peekable();
+        while let Some(word) = words.next() {
+            let (option, joined) = match word.strip_prefix("-D").filter(|setting| !setting.is_empty()) {
+                Some(setting) => ("-D", Some(setting)),
+                None => (word.strip_prefix('-').filter(|rest| rest.starts_with('-')).unwrap_or(word), None),
+            };
+            if !SUPPORTED.split(' ').any(|supported| supported == option) {
+                return Err(format!("this Hadoop option is not supported: {word}; supported: {SUPPORTED}"));
+            }
+            if option == "-verbose" {
                 continue;
             }
-            let value = (*words.next().ok_or_else(|| Failure::Usage(format!("{option} lacks its value")))?)
-                .to_owned();
-            match *option {
-                "-mapper" => job.mapper = Some(value),
-                "-combiner" => job.combiner = Some(value),
-                "-reducer" => job.reducer = Some(value),
-                "-input" => job.input.push(value),
-                "-output" => job.output = value,
-                "-files" => job.files.extend(value.split(',').map(str::to_owned)),
-                "-file" => job.files.push(value),
-                "-D" | "-jobconf" => job.settings.extend([pair(&value)?]),
-                "-cmdenv" => job.variables.extend([pair(&value)?]),
-                "-numReduceTasks" => job.settings.extend([("mapreduce.job.reduces".to_owned(), value)]),
-                "-partitioner" if value.ends_with(PARTITIONER) => {}
-                _ => {
-                    return Err(Failure::Usage(format!(
-                        "this option of Hadoop's is not known here: {option} {value}"
-                    )));
+            let value = joined.or_else(|| words.next()).ok_or_else(|| format!("{option} lacks its value"))?;
+            match SETTING_OPTIONS.iter().find(|(name, _)| *name == option) {
+                Some((_, setting)) => overrides.push((option, *setting, value)),
+                None => job.apply(option, value)?,
+            }
+            if matches!(option, "-input" | "-file" | "-cacheFile") {
+                while let Some(value) = words.next_if(|word| !word.starts_with('-')) {
+                    job.apply(option, value)?;
                 }
             }
         }
-        let reducers = ["mapreduce.job.reduces", "mapred.reduce.tasks"].map(|name| job.settings.get(name));
-        if let Some(reducers) = reducers.into_iter().flatten().next() {
-            let wrong = |_| Failure::Usage(format!("the number of reducers is none: {reducers}"));
-            job.reducers = Some(reducers.parse().map_err(wrong)?);
+        for (option, setting, value) in overrides {
+            job.settings.set(setting, value).map_err(|why| format!("{option}: {why}"))?;
         }
-        match job.settings.get("mapreduce.partition.keypartitioner.options") {
-            Some(fields) if fields != FIRST_FIELD => {
-                return Err(Failure::Usage(format!(
-                    "lines are shared by their first field alone, not by {fields}"
-                )));
-            }
-            _ => {}
-        }
+        job.settings.finish()?;
         if job.input.is_empty() || job.output.is_empty() {
-            return Err(Failure::Usage("-input and -output must be there".to_owned()));
+            return Err("-input and -output must be there".to_owned());
         }
         Ok(job)
+    }
+
+    fn apply(&mut self, option: &str, value: &str) -> Result<(), String> {
+        let was_set = match option {
+            "-mapper" => std::mem::replace(&mut self.mapper, command(option, value)?).is_some(),
+            "-combiner" => std::mem::replace(&mut self.combiner, command(option, value)?).is_some(),
+            "-reducer" => std::mem::replace(&mut self.reducer, command(option, value)?).is_some(),
+            "-output" => !std::mem::replace(&mut self.output, value.to_owned()).is_empty(),
+            _ => return self.append(option, value),
+        };
+        if was_set { Err(format!("{option} is given twice")) } else { Ok(()) }
+    }
+
+    /// Takes an option that may be given several times.
+    fn append(&mut self, option: &str, value: &str) -> Result<(), String> {
+        match option {
+            "-input" => self.input.extend(paths(value)),
+            "-files" => self.files.extend(value.split(',').map(str::to_owned)),
+            "-file" | "-cacheFile" => self.files.push(value.to_owned()),
+            "-cmdenv" => {
+                let (name, value) = pair(option, value)?;
+                self.variables.insert(name.to_owned(), value.to_owned());
+            }
+            _ => {
+                let (name, value) = pair(option, value)?;
+                self.settings.set(name, value)?;
+            }
+        }
+        Ok(())
     }
 
     /// The job, with its files sent to the cluster.
@@ -86,35 +129,37 @@ impl Streaming {
         let folder = std::env::current_dir()
             .map_err(|error| Failure::Failed(format!("this folder is not there any more: {error}")))?;
         let text = |name: &str| Ok::<_, Failure>(root.path(name)?.to_string_lossy().into_owned());
-        let mut sending = Sending::new(&folder);
+        let mut sending = Sending::scripts_only(&folder);
         for file in &self.files {
-            let (path, name) =
-                file.rsplit_once('#').unwrap_or((file, file.rsplit('/').next().unwrap_or(file)));
+            let default_name = file.trim_end_matches('/').rsplit('/').next().unwrap_or(file);
+            let (path, name) = file.rsplit_once('#').unwrap_or((file, default_name));
             sending.file(&format!("{}#{name}", text(path)?))?;
         }
-        let files = sending.send(&Orders::new(client)).await?;
-        let reduce = match (&self.reducer, self.reducers) {
-            (_, Some(0)) => None,
-            (Some(command), _) if command == "NONE" => None,
-            (Some(command), _) => Some(Reduce::Program(command.clone())),
-            (None, _) => Some(Reduce::Lines),
+        let mut resolve =
+            |command: &Option<String>| command.as_deref().map(|it| sending.command(it)).transpose();
+        let reducers = self.settings.number(REDUCES).map(|count| u32::try_from(count).unwrap_or(u32::MAX));
+        let (reduce, combine) = if reducers == Some(0) || self.reducer.as_deref() == Some("NONE") {
+            (None, None)
+        } else {
+            (Some(resolve(&self.reducer)?.map_or(Reduce::Lines, Reduce::Program)), resolve(&self.combiner)?)
         };
-        // Programs know settings by names that a shell can say.
-        let told = |name: &str| name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
-        let mut variables: BTreeMap<String, String> =
-            self.settings.iter().map(|(name, value)| (told(name), value.clone())).collect();
+        let map = resolve(&self.mapper)?.map_or(Map::Lines, Map::Program);
+        let mut variables = self.settings.variables();
         variables.extend(self.variables.clone());
         let input = self.input.iter().map(|name| text(name)).collect::<Result<_, _>>()?;
-        let map = self.mapper.clone().map_or(Map::Lines, Map::Program);
-        Ok(Job {
-            name: self.settings.get("mapreduce.job.name").cloned().unwrap_or_default(),
-            combine: self.combiner.clone().filter(|_| reduce.is_some()),
-            reducers: self.reducers.filter(|reducers| *reducers > 0),
-            files,
+        let job = Job::new(map, reduce, input, root.path(&self.output)?);
+        let job = Job {
+            name: self.settings.get(JOB_NAME).unwrap_or_default().to_owned(),
+            combine,
+            // Hadoop's default is one reducer, which a job that sorts relies on.
+            reducers: reducers.or(self.settings.has_comparator().then_some(1)).filter(|count| *count > 0),
+            split_bytes: self.settings.split_bytes(job.split_bytes),
+            files: sending.send(&Orders::new(client)).await?,
             variables,
             folder,
-            ..Job::new(map, reduce, input, root.path(&self.output)?)
-        })
+            ..job
+        };
+        Ok(if self.settings.has_key_fields() { job.with_key_fields() } else { job })
     }
 }
 
@@ -122,20 +167,44 @@ impl Streaming {
 mod tests {
     use super::*;
 
-    /// What mrjob says is understood, and what would change the result and is not known is refused.
+    /// What mrjob says is understood, and what would change the result and is not known is refused by its name.
     #[test]
     fn options_are_understood() {
         let words = "-files hdfs:///f/a.py#a.py,hdfs:///f/b#b -D mapreduce.job.reduces=0 -input hdfs:///in -output hdfs:///out -mapper";
         let mut words: Vec<&str> = words.split(' ').collect();
         words.push("/bin/sh -ex setup.sh python3 a.py");
         let job = Streaming::parse(&words).unwrap();
-        assert_eq!((job.reducers, job.files.len(), &*job.output), (Some(0), 2, "hdfs:///out"));
+        assert_eq!(
+            (job.settings.number(REDUCES), job.files.len(), &*job.output),
+            (Some(0), 2, "hdfs:///out")
+        );
         assert_eq!(job.mapper.as_deref(), Some("/bin/sh -ex setup.sh python3 a.py"));
-        for bad in
-            ["-inputformat X", "-D x", "-mapper", "-D mapreduce.partition.keypartitioner.options=-k2,2"]
-        {
+        for bad in [
+            "-inputformat X",
+            "-outputformat org.apache.hadoop.mapred.SequenceFileOutputFormat",
+            "-partitioner X",
+            "-io typedbytes",
+            "-archives a.zip",
+            "-lazyOutput",
+            "-reducer aggregate",
+            "-mapper cat",
+            "-D x",
+            "-mapper",
+            "-D mapreduce.partition.keypartitioner.options=-k2,2",
+        ] {
             let words: Vec<&str> = words.iter().copied().chain(bad.split(' ')).collect();
-            Streaming::parse(&words).expect_err(bad);
+            let why = Streaming::parse(&words).expect_err(bad);
+            assert!(bad.split([' ', '=']).any(|word| why.contains(word)), "{why}");
         }
+    }
+
+    /// Joined `-D`, lists of inputs and files, and `-numReduceTasks` before `-D` are read as Hadoop reads them.
+    #[test]
+    fn spellings_of_tutorials_work() {
+        let words = "-numReduceTasks 2 -Dmapred.reduce.tasks=5 -input a,b c -file m.py r.py -output o \
+            -reducer org.apache.hadoop.mapred.lib.IdentityReducer";
+        let job = Streaming::parse(&words.split(' ').collect::<Vec<_>>()).unwrap();
+        assert_eq!((job.settings.number(REDUCES), job.reducer), (Some(2), None));
+        assert_eq!((job.input.join(" "), job.files.join(" ")), ("a b c".to_owned(), "m.py r.py".to_owned()));
     }
 }

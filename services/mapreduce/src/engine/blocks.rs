@@ -2,29 +2,23 @@
 //!
 //! A file is split wherever that happens to be: a part has the lines that begin in it, and reads beyond its end to finish the
 //! last. A line ends with LF, or with CR and LF; either comes out as LF, and so does the end of a file whose last line has none.
-//! What gzip has compressed is known by its first bytes, not by its name, and is one part.
+//! A file that is compressed, or in UTF-16 or UTF-32, is one part. A byte order mark is not part of the first line.
 
 use super::error::Error;
+use super::format::FileFormat;
 use super::part::Part;
 use super::skips::Skips;
 use super::{RECORD_BYTES_MAX, words};
-use flate2::bufread::MultiGzDecoder;
 use memchr::{memchr, memrchr};
+use service_work::TextEncoding;
 use std::fs::File;
-use std::io::{self, BufReader, ErrorKind, Read, Seek, SeekFrom};
-use std::path::{Path, PathBuf};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// How much is read at a time.
 const BLOCK_BYTES: usize = 1 << 20;
-
-/// How files begin that gzip has compressed.
-const GZIP: &[u8] = b"\x1f\x8b\x08";
-
-/// How files begin that others have compressed.
-const FOREIGN: [(&[u8], &str); 4] =
-    [(b"\x28\xb5\x2f\xfd", "zstd"), (b"\xfd7zXZ\0", "xz"), (b"BZh", "bzip2"), (b"PK\x03\x04", "zip")];
 
 /// What blocks end with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +51,7 @@ pub(crate) struct Blocks<'s> {
 
 enum Source {
     Plain(File),
-    Gzip(Box<MultiGzDecoder<BufReader<Counted>>>, Arc<AtomicU64>),
+    Decoded(Box<dyn Read>, Arc<AtomicU64>),
 }
 
 /// A file, and how much of it was read.
@@ -71,40 +65,23 @@ impl Read for Counted {
     }
 }
 
-/// How a file is compressed, by its first bytes.
-///
-/// # Errors
-/// [`Error::Never`] where it is compressed by what this cannot read.
-pub(crate) fn is_gzip(path: &Path, file: &mut File) -> Result<bool, Error> {
-    let mut first = Vec::new();
-    Read::by_ref(file).take(6).read_to_end(&mut first).map_err(Error::at(path))?;
-    file.seek(SeekFrom::Start(0)).map_err(Error::at(path))?;
-    match FOREIGN.iter().find(|(magic, _)| first.starts_with(magic)) {
-        Some((_, by)) => {
-            let why = "is compressed by";
-            Err(Error::Never(format!("{} {why} {by}, of which only gzip is read here", path.display())))
-        }
-        None => Ok(first.starts_with(GZIP)),
-    }
-}
-
 impl<'s> Blocks<'s> {
     /// Lines that are too long are left out, as far as `skips` allows that.
     pub(crate) fn open(part: &Part, cut: Cut, skips: &'s Skips) -> Result<Self, Error> {
         let path = part.path.clone();
         let mut file = File::open(&path).map_err(Error::at(&path))?;
-        let is_gzip = part.begin == 0 && is_gzip(&path, &mut file)?;
+        let format = if part.is_keyed { FileFormat::default() } else { FileFormat::detect(&path)? };
+        let is_whole = !format.is_splittable();
         // The byte before tells whether a line begins here.
         let at = part.begin.saturating_sub(1);
         file.seek(SeekFrom::Start(at)).map_err(Error::at(&path))?;
-        let source = if is_gzip {
+        let source = if is_whole {
             let read = Arc::new(AtomicU64::new(0));
-            let file = BufReader::with_capacity(BLOCK_BYTES, Counted(file, read.clone()));
-            Source::Gzip(Box::new(MultiGzDecoder::new(file)), read)
+            Source::Decoded(format.reader(Counted(file, read.clone())), read)
         } else {
             Source::Plain(file)
         };
-        let end = Some(part.end).filter(|_| !is_gzip);
+        let end = Some(part.end).filter(|_| !is_whole);
         Ok(Self {
             path,
             source,
@@ -115,7 +92,8 @@ impl<'s> Blocks<'s> {
             buffer: Vec::with_capacity(2 * BLOCK_BYTES),
             given: 0,
             is_amid: part.begin > 0,
-            is_ended: end == Some(part.begin),
+            // An older planner splits UTF-16 files. The first part then reads the whole file.
+            is_ended: end == Some(part.begin) || (is_whole && part.begin > 0),
             skips,
             skipped: 0,
         })
@@ -125,7 +103,7 @@ impl<'s> Blocks<'s> {
     pub(crate) fn progress(&self) -> u64 {
         match &self.source {
             Source::Plain(_) => (self.at + self.given as u64).saturating_sub(self.begin),
-            Source::Gzip(_, read) => read.load(Ordering::Relaxed),
+            Source::Decoded(_, read) => read.load(Ordering::Relaxed),
         }
     }
 
@@ -181,15 +159,9 @@ impl<'s> Blocks<'s> {
     fn read(&mut self) -> Result<usize, Error> {
         let read = match &mut self.source {
             Source::Plain(file) => file.take(BLOCK_BYTES as u64).read_to_end(&mut self.buffer),
-            Source::Gzip(file, _) => file.take(BLOCK_BYTES as u64).read_to_end(&mut self.buffer),
+            Source::Decoded(file, _) => file.take(BLOCK_BYTES as u64).read_to_end(&mut self.buffer),
         };
-        read.map_err(|error| match (&self.source, error.kind()) {
-            (
-                Source::Gzip(..),
-                ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::UnexpectedEof,
-            ) => Error::Never(format!("{} is damaged: {error}", self.path.display())),
-            _ => Error::at(&self.path)(error),
-        })
+        read.map_err(Error::decoding(&self.path))
     }
 
     /// The first end of a line, or of a word, from `from` on.
@@ -205,7 +177,7 @@ impl<'s> Blocks<'s> {
     /// What is left at the end of the file.
     fn last(&mut self) -> Option<&[u8]> {
         self.is_ended = true;
-        if self.is_amid || self.buffer.is_empty() {
+        if self.is_amid || self.buffer.len() == self.bom_bytes() {
             return None;
         }
         self.buffer.push(b'\n');
@@ -230,7 +202,13 @@ impl<'s> Blocks<'s> {
     fn give(&mut self, bytes: usize) -> &[u8] {
         self.given = bytes;
         let shown = if self.cut == Cut::Lines { plain(&mut self.buffer[..bytes]) } else { bytes };
-        &self.buffer[..shown]
+        &self.buffer[self.bom_bytes()..shown]
+    }
+
+    /// The length of the byte order mark that starts the buffer.
+    fn bom_bytes(&self) -> usize {
+        let has_bom = self.at == 0 && self.buffer.starts_with(TextEncoding::UTF8_BOM);
+        if has_bom { TextEncoding::UTF8_BOM.len() } else { 0 }
     }
 }
 
@@ -253,6 +231,7 @@ mod tests {
     use flate2::Compression;
     use flate2::write::GzEncoder;
     use std::io::Write;
+    use std::path::Path;
 
     fn read(path: &Path, ends: &[u64], cut: Cut) -> Vec<Vec<u8>> {
         let parts = ends.windows(2).map(|ends| {
@@ -321,6 +300,31 @@ mod tests {
         assert!(matches!(failed(&part), Err(Error::Never(why)) if why.contains("log.txt is damaged")));
         std::fs::write(&path, b"BZh91AY").unwrap();
         assert!(matches!(failed(&part), Err(Error::Never(why)) if why.contains("bzip2")));
+    }
+
+    /// UTF-16 and UTF-32, also inside gzip, and a byte order mark give the lines of the plain file, however the file is split.
+    /// Invalid text fails with its offset.
+    #[test]
+    fn encodings_are_decoded() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("text");
+        let text = "größe 🙂 x\r\n".repeat(4_000);
+        let marked = format!("\u{feff}{text}");
+        let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
+        let utf32 = text.chars().flat_map(|character| u32::from(character).to_be_bytes()).collect();
+        let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
+        gzip.write_all(&utf16(&marked)).unwrap();
+        for bytes in
+            [marked.clone().into_bytes(), utf16(&marked), utf16(&text), utf32, gzip.finish().unwrap()]
+        {
+            std::fs::write(&path, &bytes).unwrap();
+            let parts = read(&path, &[0, 1, 101, bytes.len() as u64], Cut::Lines);
+            assert!(parts.concat() == text.replace('\r', "").as_bytes());
+        }
+        std::fs::write(&path, b"\xff\xfea\0b").unwrap();
+        let (part, skips) = (Part { path, begin: 0, end: 5, is_keyed: false }, Skips::new(0));
+        let error = Blocks::open(&part, Cut::Lines, &skips).unwrap().next().unwrap_err();
+        assert!(matches!(error, Error::Never(why) if why.ends_with("invalid UTF-16LE at byte 4")));
     }
 
     /// A line that is too long is refused with its place, or left out where that was asked for.

@@ -4,6 +4,7 @@ use super::blocks::{Blocks, Cut};
 use super::bytes::{hash, share};
 use super::error::Error;
 use super::grep::Grep;
+use super::keys::KeyFormat;
 use super::lines::{LineWriter, each_line, lines};
 use super::part::Part;
 use super::program::Program;
@@ -12,8 +13,11 @@ use super::skips::Skips;
 use super::sorter::{Combine, Sorter};
 use super::spread::Spread;
 use super::stop::Stop;
+use super::tokenizer::tokenize;
 use super::words::words;
+use crate::extension::WordRules;
 use crate::job::Map;
+use crate::skipped::{INVALID_WORDS, LONG_LINES, SKIPPED_LINES};
 use memchr::{memchr, memchr_iter};
 use std::ffi::OsString;
 use std::fs::File;
@@ -44,7 +48,7 @@ pub(crate) struct Mapping<'a> {
 /// Where mapped lines go.
 enum Sink<'a> {
     Sorter(&'a Spread, Sorter<'a>),
-    Output(LineWriter<File>),
+    Output(Option<&'a KeyFormat>, LineWriter<File>),
 }
 
 impl Sink<'_> {
@@ -52,7 +56,8 @@ impl Sink<'_> {
     fn add(&mut self, line: &[u8]) -> Result<(), Error> {
         match self {
             Self::Sorter(spread, sorter) => sorter.add_line(spread, line),
-            Self::Output(output) => output.write(&[line], 1),
+            Self::Output(None, output) => output.write(&[line], 1),
+            Self::Output(Some(keys), output) => output.write(&keys.output(keys.mapped(line)), 1),
         }
     }
 }
@@ -72,7 +77,7 @@ impl Mapping<'_> {
         };
         match self.run(Sink::Sorter(self.spread, sorter))? {
             Sink::Sorter(_, sorter) => sorter.finish(),
-            Sink::Output(_) => unreachable!("a sink stays what it is"),
+            Sink::Output(..) => unreachable!("a sink stays what it is"),
         }
     }
 
@@ -80,7 +85,7 @@ impl Mapping<'_> {
     pub(crate) fn write(&self, path: &Path) -> Result<(), Error> {
         let file = File::create(path).map_err(Error::at(path))?;
         let kept = file.try_clone()?;
-        if let Sink::Output(output) = self.run(Sink::Output(LineWriter::new(file)))? {
+        if let Sink::Output(_, output) = self.run(Sink::Output(self.spread.keys(), LineWriter::new(file)))? {
             let (lines, bytes) = output.finish()?;
             self.surroundings.0.count("output lines", lines);
             self.surroundings.0.count("output bytes", bytes);
@@ -94,7 +99,10 @@ impl Mapping<'_> {
         let mut done = 0;
         for part in self.parts {
             match self.map {
-                Map::Program(command) => self.run_program(command, part, done, &mut sink)?,
+                Map::Program(command) => match WordRules::parse(command) {
+                    Some(rules) => self.run_tokenizer(rules, part, done, &mut sink)?,
+                    None => self.run_program(command, part, done, &mut sink)?,
+                },
                 function => self.run_function(function, part, done, &mut sink)?,
             }
             done += part.end - part.begin;
@@ -124,7 +132,8 @@ impl Mapping<'_> {
             report.reached(before + blocks.progress());
         }
         report.count("input lines", lines);
-        report.count("left out lines", blocks.skipped());
+        report.count(SKIPPED_LINES, blocks.skipped());
+        report.count(LONG_LINES, blocks.skipped());
         Ok(())
     }
 
@@ -158,6 +167,26 @@ impl Mapping<'_> {
         }
     }
 
+    fn run_tokenizer(
+        &self,
+        rules: WordRules,
+        part: &Part,
+        before: u64,
+        sink: &mut Sink<'_>,
+    ) -> Result<(), Error> {
+        let mut add = |text: &[u8]| {
+            self.surroundings.0.count(INVALID_WORDS, tokenize(text, rules, |word| sink.add(word))?);
+            Ok(())
+        };
+        if part.is_keyed {
+            self.blocks(part, Cut::Lines, before, |block| {
+                lines(block).try_for_each(|line| add(unkeyed(line).1))
+            })
+        } else {
+            self.blocks(part, Cut::Words, before, add)
+        }
+    }
+
     fn index(&self, part: &Part, before: u64, sink: &mut Sink<'_>) -> Result<(), Error> {
         let file = shown_name(&part.path, self.base);
         let mut entry = Vec::new();
@@ -183,6 +212,7 @@ impl Mapping<'_> {
         let number = |number: u64| OsString::from(number.to_string());
         let variables = [
             ("mapreduce_map_input_file", part.path.clone().into_os_string()),
+            ("map_input_file", part.path.clone().into_os_string()),
             ("mapreduce_map_input_start", number(part.begin)),
             ("mapreduce_map_input_length", number(part.end - part.begin)),
         ];
@@ -232,9 +262,10 @@ impl Mapping<'_> {
                         match halves(text) {
                             Some((first, second)) => rest.extend([second, first]),
                             None if self.skips.take() => {
-                                report.count("left out lines", 1);
+                                report.count(SKIPPED_LINES, 1);
                                 let shown = String::from_utf8_lossy(&text[..text.len().min(SHOWN_BYTES_MAX)]);
-                                report.say(&format!("left out: {}", shown.trim_end()));
+                                let cut = if text.len() > SHOWN_BYTES_MAX + 1 { " (truncated)" } else { "" };
+                                report.say(&format!("left out: {}{cut}", shown.trim_end()));
                             }
                             None => return Err(Error::Again(why)),
                         }

@@ -11,8 +11,11 @@ use std::path::PathBuf;
 use std::process::{Child, ChildStderr, ChildStdout, Command, ExitStatus, Stdio};
 use std::thread;
 
-/// The longest line of a log; what is longer goes on in the next one.
-const LOG_LINE_BYTES_MAX: u64 = 8 << 10;
+/// A longer line of a program's standard error goes to the log in several pieces.
+const LOG_PIECE_BYTES_MAX: u64 = 8 << 10;
+
+/// Lets a command find the job's files by their names, as under Hadoop.
+const EXTEND_PATH: &str = r#"PATH="$PATH:$PWD"; "#;
 
 /// A program as a shell is told it, and what surrounds it.
 #[derive(Clone, Debug)]
@@ -91,7 +94,11 @@ impl Program {
     fn start(&self) -> io::Result<Child> {
         let mut shell = Command::new("/bin/sh");
         self.environment.surround(&mut shell);
-        shell.arg("-c").arg(&self.command).current_dir(&self.folder).process_group(0);
+        shell
+            .arg("-c")
+            .arg(format!("{EXTEND_PATH}{}", self.command))
+            .current_dir(&self.folder)
+            .process_group(0);
         shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()
     }
 
@@ -122,14 +129,16 @@ fn wait(child: &mut Child, group: i32, stop: &Stop) -> Result<ExitStatus, Error>
 /// Puts what a program says into the log, and its last line into `last`.
 fn listen(errors: ChildStderr, report: &Report, last: &mut String) {
     let mut errors = BufReader::new(errors);
-    let mut line = Vec::new();
+    let (mut line, mut is_line_open) = (Vec::new(), false);
     loop {
         line.clear();
-        match Read::by_ref(&mut errors).take(LOG_LINE_BYTES_MAX).read_until(b'\n', &mut line) {
+        match Read::by_ref(&mut errors).take(LOG_PIECE_BYTES_MAX).read_until(b'\n', &mut line) {
+            Ok(0) if is_line_open => return report.say(""),
             Ok(0) => return,
             Ok(_) => {
+                is_line_open = !line.ends_with(b"\n");
+                report.hear(&line);
                 let text = String::from_utf8_lossy(line.trim_ascii_end());
-                report.hear(&text);
                 if !text.trim().is_empty() {
                     *last = text.into_owned();
                 }

@@ -2,6 +2,7 @@
 
 use super::bytes::key;
 use super::error::Error;
+use super::keys::{KeyFormat, KeyValue};
 use super::lines::{LineWriter, each_line};
 use super::merge::{Merge, Piece};
 use super::program::Program;
@@ -20,6 +21,8 @@ pub(crate) struct Reducing<'a> {
     pub(crate) reduce: &'a Reduce,
     /// What surrounds a program, whose command this does not say.
     pub(crate) program: &'a Program,
+    /// With key settings, the pieces hold records and not lines.
+    pub(crate) keys: Option<&'a KeyFormat>,
     pub(crate) pieces: Vec<Piece>,
     pub(crate) memory: usize,
     /// For runs that are merged in steps.
@@ -33,7 +36,8 @@ impl Reducing<'_> {
         let (report, stop) = self.surroundings;
         let bytes = self.pieces.iter().map(|piece| piece.extent.length()).sum();
         report.expect(bytes);
-        let merge = Merge::new(self.pieces, self.memory, self.folder, stop)?;
+        let merge = Merge::new(self.pieces, self.memory, self.folder, stop)
+            .map_err(|error| error.writing(self.folder))?;
         let mut lines = Lines { merge, report, stop, bytes, seen: 0, total: 0 };
         let file = File::create(path).map_err(Error::at(path))?;
         let kept = file.try_clone()?;
@@ -46,17 +50,28 @@ impl Reducing<'_> {
             }
             Reduce::Lines => {
                 while let Some((line, count)) = lines.next()? {
-                    output.write(&[line], count)?;
+                    match self.keys {
+                        Some(keys) => output.write(&keys.output(KeyValue::decode(line)?), count)?,
+                        None => output.write(&[line], count)?,
+                    }
                 }
             }
             Reduce::Index => index(&mut lines, &mut output)?,
             Reduce::Program(command) => {
                 let program = Program { command: command.clone(), ..self.program.clone() };
-                let take = |from: ChildStdout| each_line(from, |line| output.write(&[line], 1));
+                let take = |from: ChildStdout| {
+                    each_line(from, |line| match self.keys {
+                        Some(keys) => output.write(&keys.output(keys.reduced(line)), 1),
+                        None => output.write(&[line], 1),
+                    })
+                };
                 program.run(self.surroundings, take, |input| {
                     let mut input = LineWriter::new(input);
                     while let Some((line, count)) = lines.next()? {
-                        input.write(&[line], count)?;
+                        match self.keys {
+                            Some(keys) => input.write(&keys.reduce_input(KeyValue::decode(line)?), count)?,
+                            None => input.write(&[line], count)?,
+                        }
                     }
                     input.finish().map(drop)
                 })?;

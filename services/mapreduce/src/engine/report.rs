@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The most counters of a task; what a program counts beyond them is left out.
+/// The most counters of a task. Reports of further ones stay in the log, with a note.
 const COUNTERS_MAX: usize = 200;
 
 /// The longest name of a counter, in bytes.
@@ -14,7 +14,7 @@ const NAME_BYTES_MAX: usize = 200;
 const COUNTER: &str = "reporter:counter:";
 const STATUS: &str = "reporter:status:";
 
-type Say = dyn Fn(&str) + Send + Sync;
+type Say = dyn Fn(&[u8]) + Send + Sync;
 
 /// Names with numbers that add up over tasks.
 pub(crate) type Counters = BTreeMap<String, u64>;
@@ -28,39 +28,41 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Lines of the log go to `say`.
-    pub(crate) fn new(say: impl Fn(&str) + Send + Sync + 'static) -> Self {
+    /// The bytes of the log go to `say`.
+    pub(crate) fn new(say: impl Fn(&[u8]) + Send + Sync + 'static) -> Self {
         let (counters, done, total) = (Mutex::default(), AtomicU64::new(0), AtomicU64::new(0));
         Self { say: Box::new(say), counters, done, total }
     }
 
     pub(crate) fn say(&self, line: &str) {
-        (self.say)(line);
+        (self.say)(format!("{line}\n").as_bytes());
     }
 
-    /// A line of a program's standard error.
-    pub(crate) fn hear(&self, line: &str) {
-        if let Some(counted) = line.strip_prefix(COUNTER) {
-            // group,counter,amount: names may hold commas, the amount does not.
-            if let Some((name, amount)) = counted.rsplit_once(',')
-                && let Ok(amount) = amount.trim().parse()
-            {
-                self.count(name, amount);
-                return;
+    /// A line of a program's standard error with its end, or a piece of one.
+    pub(crate) fn hear(&self, line: &[u8]) {
+        // group,counter,amount: names may hold commas, the amount does not.
+        if let Some(counted) = line.strip_prefix(COUNTER.as_bytes())
+            && let Some((name, amount)) = String::from_utf8_lossy(counted).rsplit_once(',')
+            && let Ok(amount) = amount.trim().parse()
+        {
+            let counters = self.counters();
+            let fits = counters.len() < COUNTERS_MAX || counters.contains_key(name);
+            drop(counters);
+            if fits && name.len() <= NAME_BYTES_MAX {
+                return self.count(name, amount);
             }
+            let note = format!("not counted, the limit is {COUNTERS_MAX} names of {NAME_BYTES_MAX} bytes: ");
+            (self.say)(note.as_bytes());
         }
-        self.say(line.strip_prefix(STATUS).unwrap_or(line));
+        (self.say)(line.strip_prefix(STATUS.as_bytes()).unwrap_or(line));
     }
 
+    /// The limits do not apply here: a program's counters must not displace the count of skipped lines.
     pub(crate) fn count(&self, name: &str, amount: u64) {
-        if amount == 0 || name.len() > NAME_BYTES_MAX {
-            return;
-        }
-        let mut counters = self.counters();
-        if let Some(counter) = counters.get_mut(name) {
+        if amount > 0 {
+            let mut counters = self.counters();
+            let counter = counters.entry(name.to_owned()).or_default();
             *counter = counter.saturating_add(amount);
-        } else if counters.len() < COUNTERS_MAX {
-            counters.insert(name.to_owned(), amount);
         }
     }
 
@@ -105,7 +107,8 @@ mod tests {
     fn programs_count() {
         let said = Arc::new(Mutex::new(Vec::new()));
         let heard = said.clone();
-        let report = Report::new(move |line| heard.lock().unwrap().push(line.to_owned()));
+        let report =
+            Report::new(move |line| heard.lock().unwrap().push(String::from_utf8_lossy(line).into_owned()));
         for line in [
             "reporter:counter:words,long,2",
             "reporter:counter:words,long,3",
@@ -114,10 +117,14 @@ mod tests {
             "reporter:counter:odd",
             "plain",
         ] {
-            report.hear(line);
+            report.hear(line.as_bytes());
         }
         let counted = Counters::from([("words,long".to_owned(), 5), ("a,b, c".to_owned(), 1)]);
         assert_eq!(report.counted(), counted);
         assert_eq!(*said.lock().unwrap(), ["half", "reporter:counter:odd", "plain"]);
+        (0..COUNTERS_MAX).for_each(|number| report.hear(format!("{COUNTER}g,{number},1").as_bytes()));
+        report.count("own", 1);
+        assert_eq!(report.counted().len(), COUNTERS_MAX + 1);
+        assert!(said.lock().unwrap()[3].starts_with("not counted"));
     }
 }

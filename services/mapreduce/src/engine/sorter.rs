@@ -7,6 +7,7 @@ pub(crate) use combine::Combine;
 use super::RECORD_BYTES_MAX;
 use super::bytes::hash;
 use super::error::Error;
+use super::keys::{KeyFormat, KeyValue};
 use super::run::RunWriter;
 use super::spread::Spread;
 use super::table::{Event, Table};
@@ -63,8 +64,17 @@ impl<'a> Sorter<'a> {
     /// Adds a line that is there once, at the place that `spread` has for it.
     #[inline]
     pub(crate) fn add_line(&mut self, spread: &Spread, line: &[u8]) -> Result<(), Error> {
+        if let Some(keys) = spread.keys() {
+            return self.add_pair(keys, keys.mapped(line));
+        }
         let whole = hash(line);
         self.add(spread.partition(line, whole, self.partitions), whole, line)
+    }
+
+    /// Adds a line of a job with key settings, as its record.
+    fn add_pair(&mut self, keys: &KeyFormat, pair: KeyValue<'_>) -> Result<(), Error> {
+        let record = keys.encode(pair);
+        self.add(keys.partition(pair, self.partitions), hash(&record), &record)
     }
 
     /// Empties the memory.

@@ -1,6 +1,7 @@
 //! Which reducer a line goes to.
 
 use super::bytes::{hash, key, share};
+use super::keys::KeyFormat;
 use crate::raw::Raw;
 
 /// How keys are shared among reducers.
@@ -11,6 +12,8 @@ pub(crate) enum Spread {
     /// By order: each reducer has the lines from its own border on, so that their outputs are in order one after the other. The
     /// first needs none.
     Ranges(Vec<Raw>),
+    /// By fields of the key, which also set the order.
+    KeyFields(Box<KeyFormat>),
 }
 
 impl Spread {
@@ -24,7 +27,14 @@ impl Spread {
                 share(if key.len() == line.len() { whole } else { hash(key) }, partitions)
             }
             Self::Ranges(borders) => borders.partition_point(|border| border.0.as_slice() <= line) as u32,
+            Self::KeyFields(keys) => keys.partition(keys.mapped(line), partitions),
         }
+    }
+
+    /// The job's key settings, if it has any.
+    #[inline]
+    pub(crate) fn keys(&self) -> Option<&KeyFormat> {
+        if let Self::KeyFields(keys) = self { Some(keys) } else { None }
     }
 }
 

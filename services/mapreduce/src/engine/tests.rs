@@ -1,6 +1,7 @@
 //! The engine as a whole, on one machine: what it makes of random text is what the plainest code makes of it.
 
 use super::error::Error;
+use super::keys::KeyFormat;
 use super::map::Mapping;
 use super::merge::Piece;
 use super::part::Part;
@@ -93,8 +94,8 @@ impl Local<'_> {
         surroundings: (&Report, &Stop),
     ) -> Result<Vec<u8>, Error> {
         let path = folder.join("out");
-        let reducing =
-            Reducing { reduce: &self.reduce, program, pieces, memory: self.memory, folder, surroundings };
+        let (keys, memory) = (self.spread.keys(), self.memory);
+        let reducing = Reducing { reduce: &self.reduce, program, keys, pieces, memory, folder, surroundings };
         reducing.write(&path)?;
         Ok(std::fs::read(path)?)
     }
@@ -267,4 +268,33 @@ fn words_are_indexed() {
         Local { map: Map::Index, reduce: Reduce::Index, partitions: 1, split_bytes: 4, ..Local::default() };
     let output = job.run(b"b a b\nc b\n").unwrap().concat();
     assert_eq!(String::from_utf8(output).unwrap(), "a\ttext\nb\ttext\nc\ttext\n");
+}
+
+/// Key settings hold through several map tasks and a combiner: one reducer gets all lines of a first field, in the comparator's order.
+#[test]
+fn key_fields_reach_the_reducer() {
+    let settings = [
+        ("stream_map_output_field_separator", ","),
+        ("stream_num_map_output_key_fields", "2"),
+        ("stream_reduce_input_field_separator", ","),
+        ("mapreduce_map_output_key_field_separator", ","),
+        ("mapreduce_partition_keypartitioner_options", "-k1,1"),
+        ("mapreduce_partition_keycomparator_options", "-k1,1 -k2,2nr"),
+        ("mapreduce_output_textoutputformat_separator", ";"),
+    ];
+    let keys = KeyFormat::new(&settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
+    let spread = Spread::KeyFields(Box::new(keys.unwrap()));
+    for combine in [None, Some("cat")] {
+        let job = Local {
+            map: Map::Lines,
+            combine,
+            reduce: Reduce::Program("sed 's/,/\\t/'".to_owned()),
+            spread: spread.clone(),
+            partitions: 2,
+            split_bytes: 14,
+            ..Local::default()
+        };
+        let outputs = job.run(b"a,9,x\nb,1,y\na,100,z\nb,20,w\na,10,v\n").unwrap();
+        assert_eq!(outputs, [&b"b;20,w\nb;1,y\n"[..], b"a;100,z\na;10,v\na;9,x\n"], "{combine:?}");
+    }
 }

@@ -13,6 +13,7 @@ use crate::raw::Raw;
 use crate::record::{Made, Output, Plan, Runs};
 use crate::store::{Committed, Kept};
 use client::Range;
+use service_work::{InvalidText, TextEncoding};
 use std::fs::File;
 
 impl Attempt {
@@ -31,9 +32,10 @@ impl Attempt {
     }
 
     async fn map_to_runs(&self, plan: Plan, parts: Vec<Part>) -> Result<Made, Failure> {
-        let spread = match self.store.borders::<Vec<Raw>>(&self.id, plan).await? {
-            borders if borders.is_empty() => Spread::Hash,
-            borders => Spread::Ranges(borders),
+        let spread = match (self.keys.clone(), self.store.borders::<Vec<Raw>>(&self.id, plan).await?) {
+            (Some(keys), _) => Spread::KeyFields(keys),
+            (None, borders) if borders.is_empty() => Spread::Hash,
+            (None, borders) => Spread::Ranges(borders),
         };
         let name = self.draw_name();
         let folder = depot::make(self.turn.folder(), &self.id, &self.record, &name)?;
@@ -73,6 +75,7 @@ impl Attempt {
     async fn map_to_output(&self, parts: Vec<Part>) -> Result<Made, Failure> {
         let (record, program, name) = (self.record.clone(), self.program(), self.draw_name());
         let path = self.record.aside().join(&name);
+        let spread = self.keys.clone().map_or(Spread::Hash, Spread::KeyFields);
         let (_, counters) = self
             .on_thread(move |report, stop| {
                 let job = &record.job;
@@ -81,14 +84,14 @@ impl Attempt {
                     program: &program,
                     combine: None,
                     parts: &parts,
-                    spread: &Spread::Hash,
+                    spread: &spread,
                     partitions: 1,
                     memory: 0,
                     skips: Skips::new(job.skips_max),
                     base: &job.folder,
                     surroundings: (report, stop),
                 };
-                mapping.write(&path)
+                mapping.write(&path).map_err(|error| error.writing(&path))
             })
             .await?;
         self.commit_output(Output { name, counters }).await
@@ -120,7 +123,12 @@ impl Attempt {
                 let mut key = found.key.to_vec();
                 // What would end it early.
                 key.iter_mut().filter(|byte| matches!(byte, b'\t' | b'\n')).for_each(|byte| *byte = b'?');
-                let value = found.value.strip_suffix(b"\n").unwrap_or(&found.value);
+                let encoding = TextEncoding::detect(&found.value);
+                let text = encoding.decode(&found.value).map_err(|InvalidText { offset, .. }| {
+                    let key = String::from_utf8_lossy(&key);
+                    Error::Never(format!("the value of {key} is invalid {encoding} at byte {offset}"))
+                })?;
+                let value = text.strip_suffix(b"\n").unwrap_or(&text);
                 for line in value.split(|byte| *byte == b'\n') {
                     file.write(&[&key, b"\t", line], 1)?;
                 }

@@ -3,14 +3,13 @@
 use super::{Attempt, Failure};
 use crate::engine::error::Error;
 use crate::engine::spread::borders;
-use crate::engine::stop::Stop;
-use crate::input::{Found, Keys, Split, find, sample, split};
+use crate::input::{Found, Keys, Listing, Split, find, sample, split};
 use crate::job::{Job, Map, Reduce};
 use crate::raw::Raw;
 use crate::record::{Made, Plan, Record, State};
 use client::{Code, Range};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// Unless a job says how many reducers it wants, there is one for so much input, and never more than this.
 const REDUCER_BYTES: u64 = 256 << 20;
@@ -47,10 +46,12 @@ impl Attempt {
         }
         let Input { paths, keys, keys_bytes, sample } = input;
         let record = self.record.clone();
-        let ((mut splits, reducers, borders), _) = self
+        let (((mut splits, reducers, borders), skipped), _) = self
             .on_thread(move |_, stop| {
                 prepare(&record)?;
-                look(&record.job, &paths, keys_bytes, sample, stop)
+                let mut found = Listing::default();
+                paths.iter().try_for_each(|path| find(path, stop, &mut found))?;
+                Ok((look(&record.job, &found.files, keys_bytes, sample)?, found.skipped))
             })
             .await?;
         splits.extend(keys.into_iter().map(|keys| Split { keys: Some(keys), ..Split::default() }));
@@ -58,7 +59,7 @@ impl Attempt {
         self.store.plan(&self.id, attempt, &splits, &borders).await?;
         let maps = u32::try_from(splits.len()).unwrap_or(u32::MAX);
         self.turn.say(&format!("{maps} map tasks, {reducers} reducers"));
-        Ok(Made { plan: Some(Plan { attempt, maps, reducers }), ..Made::default() })
+        Ok(Made { plan: Some(Plan { attempt, maps, reducers }), skipped, ..Made::default() })
     }
 
     /// Where an earlier job's output is.
@@ -134,14 +135,11 @@ fn prepare(record: &Record) -> Result<(), Error> {
 /// What each map task reads, how many reducers there are, and where their ranges begin.
 fn look(
     job: &Job,
-    paths: &[PathBuf],
+    files: &[Found],
     keys_bytes: u64,
     mut lines: Vec<Vec<u8>>,
-    stop: &Stop,
 ) -> Result<(Vec<Split>, u32, Vec<Raw>), Error> {
-    let mut files = Vec::new();
-    paths.iter().try_for_each(|path: &PathBuf| find(Path::new(path), stop, &mut files))?;
-    let length = |file: &Found| file.bytes * if file.is_gzip { GZIP_RATIO } else { 1 };
+    let length = |file: &Found| file.bytes * if file.format.is_gzip { GZIP_RATIO } else { 1 };
     let bytes = keys_bytes + files.iter().map(length).sum::<u64>();
     let reducers = match (&job.reduce, job.reducers) {
         (None, _) => 0,
@@ -150,10 +148,10 @@ fn look(
     };
     let is_sorted = job.reduce == Some(Reduce::Lines) && matches!(job.map, Map::Lines | Map::Grep(_));
     let ranges = if is_sorted && reducers > 1 {
-        lines.extend(sample(&files)?);
+        lines.extend(sample(files)?);
         borders(lines, reducers)
     } else {
         Vec::new()
     };
-    Ok((split(&files, job.split_bytes), reducers, ranges))
+    Ok((split(files, job.split_bytes), reducers, ranges))
 }

@@ -36,18 +36,20 @@ impl Attempt {
         let reduce = reduce.ok_or_else(|| Error::Never("the job has no reducer".to_owned()))?;
         let (program, memory, name) = (self.program(), self.memory(), self.draw_name());
         let (path, folder) = (self.record.aside().join(&name), folder.to_owned());
+        let keys = self.keys.clone();
         let (_, counters) = self
             .on_thread(move |report, stop| {
                 let surroundings = (report, stop);
                 let reducing = Reducing {
                     reduce: &reduce,
                     program: &program,
+                    keys: keys.as_deref(),
                     pieces,
                     memory,
                     folder: &folder,
                     surroundings,
                 };
-                reducing.write(&path)
+                reducing.write(&path).map_err(|error| error.writing(&path))
             })
             .await?;
         self.commit_output(Output { name, counters }).await

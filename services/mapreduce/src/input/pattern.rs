@@ -9,10 +9,11 @@ use std::path::{Component, Path, PathBuf};
 /// How many folders `**` looks through.
 const FOLDERS_MAX: usize = 100_000;
 
-/// The paths that match, in order.
-pub(super) fn expand(pattern: &Path) -> Result<Vec<PathBuf>, Error> {
+/// The paths that match, in order. `skip` gets the hidden ones that would have matched.
+pub(super) fn expand(pattern: &Path, skip: &mut dyn FnMut(&Path)) -> Result<Vec<PathBuf>, Error> {
     let mut paths = vec![PathBuf::new()];
-    for part in pattern.components() {
+    let mut parts = pattern.components().peekable();
+    while let Some(part) = parts.next() {
         let name = match part {
             Component::Normal(name) if name.as_bytes().iter().any(|byte| b"*?[".contains(byte)) => name,
             plain => {
@@ -24,9 +25,20 @@ pub(super) fn expand(pattern: &Path) -> Result<Vec<PathBuf>, Error> {
         let mut next = Vec::new();
         for path in paths {
             if name == "**" {
-                below(path, &mut next)?;
-            } else {
-                next.extend(entries(&path)?.into_iter().filter(|path| is_wanted(name, path)));
+                below(path, &mut next, skip)?;
+                continue;
+            }
+            for entry in entries(&path)? {
+                let own = entry.file_name().map(OsStr::as_bytes).unwrap_or_default();
+                if !matches(name.as_bytes(), own) {
+                    continue;
+                }
+                // What is hidden must be named by its first letter.
+                if name.as_bytes().first() == own.first() || !super::is_hidden(&entry) {
+                    next.push(entry);
+                } else if parts.peek().is_none() || entry.is_dir() {
+                    skip(&entry);
+                }
             }
         }
         paths = next;
@@ -46,21 +58,20 @@ fn entries(folder: &Path) -> Result<Vec<PathBuf>, Error> {
 }
 
 /// A folder, and all that are below it.
-fn below(folder: PathBuf, found: &mut Vec<PathBuf>) -> Result<(), Error> {
+fn below(folder: PathBuf, found: &mut Vec<PathBuf>, skip: &mut dyn FnMut(&Path)) -> Result<(), Error> {
     if found.len() >= FOLDERS_MAX {
         return Err(Error::Never(format!("more than {FOLDERS_MAX} folders: {}", folder.display())));
     }
     let folders = entries(&folder)?;
     found.push(folder);
-    let is_plain = |path: &PathBuf| path.is_dir() && !path.is_symlink() && !super::is_hidden(path);
-    folders.into_iter().filter(is_plain).try_for_each(|folder| below(folder, found))
-}
-
-/// What is hidden must be named by its first letter.
-fn is_wanted(pattern: &OsStr, path: &Path) -> bool {
-    let name = path.file_name().map(OsStr::as_bytes).unwrap_or_default();
-    let is_named = pattern.as_bytes().first() == name.first();
-    (is_named || !super::is_hidden(path)) && matches(pattern.as_bytes(), name)
+    for folder in folders.into_iter().filter(|path| path.is_dir() && !path.is_symlink()) {
+        if super::is_hidden(&folder) {
+            skip(&folder);
+        } else {
+            below(folder, found, skip)?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether a name matches. After a `*` that did not, the last one takes a byte more: no other needs to.

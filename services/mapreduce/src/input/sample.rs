@@ -2,7 +2,6 @@
 
 use super::Found;
 use crate::engine::error::Error;
-use flate2::read::MultiGzDecoder;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 
@@ -22,8 +21,9 @@ pub(crate) fn sample(files: &[Found]) -> Result<Vec<Vec<u8>>, Error> {
     for file in files {
         while next < before + file.bytes {
             take(file, next - before, &mut lines)?;
-            // The beginning of what is compressed stands for the whole.
-            next = if file.is_gzip { before + file.bytes } else { next + step.max(PLACE_BYTES) };
+            // The beginning of what is compressed or decoded stands for the whole.
+            next =
+                if file.format.is_splittable() { next + step.max(PLACE_BYTES) } else { before + file.bytes };
         }
         before += file.bytes;
     }
@@ -33,9 +33,9 @@ pub(crate) fn sample(files: &[Found]) -> Result<Vec<Vec<u8>>, Error> {
 fn take(file: &Found, at: u64, lines: &mut Vec<Vec<u8>>) -> Result<(), Error> {
     let mut source = File::open(&file.path).map_err(Error::at(&file.path))?;
     let mut text = Vec::new();
-    if file.is_gzip {
+    if !file.format.is_splittable() {
         // What is wrong with it is told by who reads all of it.
-        drop(MultiGzDecoder::new(source).take(PLACE_BYTES).read_to_end(&mut text));
+        drop(file.format.reader(source).take(PLACE_BYTES).read_to_end(&mut text));
     } else {
         source.seek(SeekFrom::Start(at)).map_err(Error::at(&file.path))?;
         source.take(PLACE_BYTES).read_to_end(&mut text).map_err(Error::at(&file.path))?;
@@ -59,7 +59,7 @@ mod tests {
         let path = folder.path().join("numbers");
         let text: String = (0..1_500_000).map(|number| format!("{number:07}\n")).collect();
         std::fs::write(&path, &text).unwrap();
-        let files = [Found { path, bytes: text.len() as u64, is_gzip: false }];
+        let files = [Found { path, bytes: text.len() as u64, format: Default::default() }];
         let lines = sample(&files).unwrap();
         assert!((1_000..10_000).contains(&lines.len()), "{}", lines.len());
         let tenths: std::collections::BTreeSet<u8> = lines.iter().map(|line| line[1]).collect();

@@ -2,6 +2,7 @@
 
 use super::Sorter;
 use crate::engine::error::Error;
+use crate::engine::keys::KeyValue;
 use crate::engine::lines::{LineWriter, each_line};
 use crate::engine::program::Program;
 use crate::engine::report::Report;
@@ -33,14 +34,20 @@ impl Combine<'_> {
         let take = |output: ChildStdout| {
             each_line(output, |line| {
                 put_out += 1;
-                into.add_line(spread, line)
+                match spread.keys() {
+                    Some(keys) => into.add_pair(keys, keys.combined(line)),
+                    None => into.add_line(spread, line),
+                }
             })
         };
         program.run(*surroundings, take, |input| {
             let mut input = LineWriter::new(input);
-            table.drain(partitions, |event| match event {
-                Event::Line(line, count) => input.write(&[line], count),
-                Event::End => Ok(()),
+            table.drain(partitions, |event| match (event, spread.keys()) {
+                (Event::Line(record, count), Some(keys)) => {
+                    input.write(&keys.reduce_input(KeyValue::decode(record)?), count)
+                }
+                (Event::Line(line, count), None) => input.write(&[line], count),
+                (Event::End, _) => Ok(()),
             })?;
             read = input.finish()?.0;
             Ok(())
