@@ -1,15 +1,20 @@
 //! `flotilla stream`: one description of a job, as a batch, every so often, or record by record.
 
+mod batch;
+
 use crate::arguments::{nodes_help, parse_time};
+use crate::delay_notice::note;
 use crate::escape;
 use crate::kv;
 use crate::kv::Failure;
 use crate::output::{OutputFormat, write_line};
 use crate::program::Unfinished;
+use crate::signals::Signals;
 use clap::{Args, Subcommand};
+use client::Client;
 use serde_json::{Map, Value, json};
-use service_stream::{Description, Glance, Jobs, Names, Pace, Part, Refusal, Shown};
-use service_work::{Known, State};
+use service_stream::{Description, Glance, Jobs, KIND, Names, Pace, Part, Refusal, Shown};
+use service_work::{Orders, Sent, TextEncoding};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -19,6 +24,12 @@ const CALL_TIME: Duration = Duration::from_secs(30);
 
 /// How long a cluster that has just begun may be without a worker.
 const WORKER_TIME: Duration = Duration::from_secs(15);
+
+/// How long a worker may be missing before the command says so.
+const NOTICE_TIME: Duration = Duration::from_secs(2);
+
+/// The exit code after Ctrl-C.
+const INTERRUPTED: u8 = 130;
 
 /// So many results of a batch are printed once it has ended.
 const RESULTS_SHOWN: usize = 100;
@@ -41,9 +52,12 @@ enum Command {
     Run {
         /// Its description, in TOML or JSON
         file: PathBuf,
-        /// Read all that is there, once, and wait for the results
+        /// Read all that is there, once, and wait for the results; Ctrl-C stops the batch
         #[arg(long)]
         batch: bool,
+        /// Exit with 1 if the batch skipped records, values or files; its results stay
+        #[arg(long, requires = "batch")]
+        strict: bool,
         /// Take what is new every so often, as 5s, instead of record by record
         #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "batch")]
         every: Option<Duration>,
@@ -58,7 +72,7 @@ enum Command {
     /// Print a job's results: what its last batch came to, and what came since
     Show {
         job: String,
-        /// Only the group with these values
+        /// Only the group with these values, as ada or customer=ada
         #[arg(long, value_name = "VALUE")]
         group: Vec<String>,
         /// The latest so many
@@ -87,7 +101,11 @@ pub(crate) async fn run(args: StreamArgs) -> Result<ExitCode, Unfinished> {
     match carry_out(args).await {
         Ok(()) | Err(Failure::ClosedPipe) => Ok(ExitCode::SUCCESS),
         Err(failure) => {
-            let code = if matches!(failure, Failure::Usage(_)) { 2 } else { 1 };
+            let code = match failure {
+                Failure::Usage(_) => 2,
+                Failure::Interrupted(..) => INTERRUPTED,
+                _ => 1,
+            };
             Err(Unfinished { code, why: failure.to_string() })
         }
     }
@@ -101,13 +119,12 @@ async fn carry_out(args: StreamArgs) -> Result<(), Failure> {
     let client = kv::connect(nodes.as_deref(), CALL_TIME).await?;
     let jobs = Jobs::new(&client);
     match command {
-        Command::Run { file, batch, every } => {
-            let pace = match (batch, every) {
-                (true, _) => Pace::Batch,
-                (false, Some(every)) => Pace::Every(every),
-                (false, None) => Pace::Stream,
-            };
-            begin(&jobs, &file, pace, output).await
+        Command::Run { file, batch, strict, every } => {
+            if batch {
+                run_batch(&jobs, &file, strict, output).await
+            } else {
+                begin(&client, &file, every.map_or(Pace::Stream, Pace::Every)).await
+            }
         }
         Command::Check { .. } => Ok(()),
         Command::List => {
@@ -127,7 +144,7 @@ async fn carry_out(args: StreamArgs) -> Result<(), Failure> {
             }
             Ok(())
         }
-        Command::Show { job, group, limit, .. } => print(&jobs.show(&job, &group, limit).await?, output),
+        Command::Show { job, group, limit, .. } => show(&jobs, &job, &group, limit, output).await,
         Command::Stop { job } => Ok(jobs.stop(&job).await?),
         Command::Remove { job } => Ok(jobs.remove(&job).await?),
     }
@@ -136,7 +153,10 @@ async fn carry_out(args: StreamArgs) -> Result<(), Failure> {
 /// The description in a file, with paths as they are meant from there.
 fn read(file: &Path) -> Result<Description, Failure> {
     let wrong = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
-    let text = std::fs::read_to_string(file).map_err(|error| wrong(error.to_string()))?;
+    let bytes = std::fs::read(file).map_err(|error| wrong(error.to_string()))?;
+    let encoding = TextEncoding::detect(&bytes);
+    let text = encoding.decode(&bytes).ok().and_then(|text| String::from_utf8(text.into_owned()).ok());
+    let text = text.ok_or_else(|| wrong(format!("the file is not valid {encoding}")))?;
     let mut description = Description::parse(&text).map_err(wrong)?;
     let folder = std::path::absolute(folder_of(file)).map_err(|error| wrong(error.to_string()))?;
     let whole = |path: &String| folder.join(path).to_string_lossy().into_owned();
@@ -152,40 +172,70 @@ fn folder_of(file: &Path) -> &Path {
     file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-async fn begin(jobs: &Jobs, file: &Path, pace: Pace, output: OutputFormat) -> Result<(), Failure> {
-    let description = read(file)?;
-    if pace == Pace::Batch && !jobs.has_worker(WORKER_TIME).await? {
-        return Err(Failure::Failed("there is no worker to do it: `flotilla worker` starts one".to_owned()));
-    }
-    let files = jobs.send(&description, folder_of(file)).await;
-    let files = files.map_err(|error| Failure::Failed(error.to_string()))?;
-    let begun = jobs.begin(&description, pace, &files).await?;
-    let name = &begun.name;
-    if pace != Pace::Batch {
-        let said = format!(
-            "{name} begins: `flotilla stream list` says how far it is, `flotilla stream show {name}` what it came to"
-        );
-        return Ok(write_line(&said)?);
-    }
-    let mut seen = Vec::new();
-    loop {
-        seen = jobs.changed(name, &seen).await?;
-        let ours: Vec<&Known> = seen.iter().filter(|task| begun.tasks.contains(&task.order.name)).collect();
-        if let Some(why) = ours.iter().find_map(|task| failure(&task.state)) {
-            return Err(Failure::Failed(format!("{name} {why}")));
-        }
-        if ours.len() == begun.tasks.len() && ours.iter().all(|task| task.state.is_over()) {
-            return print(&jobs.show(name, &[], RESULTS_SHOWN).await?, output);
-        }
-    }
+async fn send_files(jobs: &Jobs, description: &Description, file: &Path) -> Result<Vec<Sent>, Failure> {
+    jobs.send(description, folder_of(file)).await.map_err(|error| Failure::Failed(error.to_string()))
 }
 
-fn failure(state: &State) -> Option<String> {
-    match state {
-        State::Failed { why } => Some(format!("failed: {}", escape::line(why))),
-        State::Cancelled => Some("was stopped".to_owned()),
-        State::Waiting | State::Running { .. } | State::Done { .. } => None,
+/// Begins a stream. It waits in the cluster if no worker can take it.
+async fn begin(client: &Client, file: &Path, pace: Pace) -> Result<(), Failure> {
+    let (jobs, description) = (Jobs::new(client), read(file)?);
+    let name = jobs.begin(&description, pace, &send_files(&jobs, &description, file).await?).await?.name;
+    write_line(&format!(
+        "{name} begins: `flotilla stream list` says how far it is, `flotilla stream show {name}` what it came to"
+    ))?;
+    // In a new cluster, workers register once the first task is there.
+    jobs.has_worker(NOTICE_TIME).await?;
+    if let Some(reason) = Orders::new(client).roster().await?.obstacle(KIND, description.on.as_deref()) {
+        note(&format!("{name}: {reason}"));
     }
+    Ok(())
+}
+
+async fn run_batch(jobs: &Jobs, file: &Path, is_strict: bool, output: OutputFormat) -> Result<(), Failure> {
+    let description = read(file)?;
+    let name = &description.name;
+    if !jobs.has_worker(NOTICE_TIME).await? {
+        note(&format!("{name}: waiting for a worker"));
+        if !jobs.has_worker(WORKER_TIME - NOTICE_TIME).await? {
+            return Err(Failure::Failed(
+                "there is no worker to do it: `flotilla worker` starts one".to_owned(),
+            ));
+        }
+    }
+    let files = send_files(jobs, &description, file).await?;
+    let signals = Signals::catch()?;
+    batch::wait(jobs, &jobs.begin(&description, Pace::Batch, &files).await?, signals).await?;
+    let skipped = jobs.skipped(name).await?;
+    // A closed stdout must not hide what was skipped.
+    let printed = print(&jobs.show(name, &[], RESULTS_SHOWN).await?, output);
+    skipped.iter().for_each(|line| note(line));
+    if is_strict && !skipped.is_empty() {
+        return Err(Failure::Failed(format!("{name} skipped some of its input, and --strict is set")));
+    }
+    printed
+}
+
+/// Prints results, and on stderr why they may be incomplete.
+async fn show(
+    jobs: &Jobs,
+    name: &str,
+    group: &[String],
+    limit: usize,
+    output: OutputFormat,
+) -> Result<(), Failure> {
+    let mut shown = jobs.show(name, group, limit).await?;
+    // Results print a group as FIELD=VALUE.
+    let value = |(text, field): (&String, &String)| Some(text.strip_prefix(&format!("{field}="))?.to_owned());
+    let values: Option<Vec<String>> = group.iter().zip(&shown.columns).map(value).collect();
+    if let Some(values) = values.filter(|values| shown.results.is_empty() && !values.is_empty()) {
+        shown = jobs.show(name, &values, limit).await?;
+    }
+    print(&shown, output)?;
+    if shown.glance.why.is_some() {
+        note(&line(&shown.glance));
+    }
+    jobs.skipped(name).await?.iter().for_each(|line| note(line));
+    Ok(())
 }
 
 /// A job in one line.
@@ -232,6 +282,11 @@ fn print(shown: &Shown, output: OutputFormat) -> Result<(), Failure> {
     shown.results.iter().try_for_each(|result| write_line(&escape::line(row(result))))?;
     if shown.has_more {
         write_line("…")?;
+        note(&format!(
+            "only {} results are shown; `flotilla stream show {} --limit N` shows more",
+            shown.results.len(),
+            shown.glance.name
+        ));
     }
     Ok(())
 }

@@ -82,6 +82,21 @@ impl Aggregate {
         })
     }
 
+    /// The field whose values it needs. `count F` needs none: it counts the records that have one.
+    pub(crate) fn field(&self) -> Option<&str> {
+        match self {
+            Self::Count(_) => None,
+            Self::Sum(field)
+            | Self::Min(field)
+            | Self::Max(field)
+            | Self::Mean(field)
+            | Self::Distinct(field)
+            | Self::First(field)
+            | Self::Last(field)
+            | Self::Top { field, .. } => Some(field),
+        }
+    }
+
     /// What one record comes to.
     ///
     /// # Errors

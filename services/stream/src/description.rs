@@ -187,6 +187,7 @@ impl Description {
     /// # Errors
     /// Where and why it is none, for people.
     pub fn parse(text: &str) -> Result<Self, String> {
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         if text.trim_start().starts_with('{') {
             return serde_json::from_str(text).map_err(|error| error.to_string());
         }

@@ -3,6 +3,7 @@
 use csv_core::{ReadRecordResult, Reader as Separated, ReaderBuilder};
 use regex_lite::Regex;
 use serde_json::{Map, Value};
+use service_work::TextEncoding;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The field that a text without further structure is in.
@@ -85,6 +86,8 @@ impl Format {
     /// # Errors
     /// Why it has none.
     pub(crate) fn read(&self, record: &[u8]) -> Result<Fields, String> {
+        let encoding = TextEncoding::detect(record);
+        let record = &*encoding.decode(record).map_err(|_| format!("record is not valid {encoding}"))?;
         let text = || std::str::from_utf8(record).map_err(|_| "record is not UTF-8".to_owned());
         match self {
             Self::Json => {
@@ -97,6 +100,26 @@ impl Format {
                 let named = |name: &str| Some((name.to_owned(), found.name(name)?.as_str().into()));
                 Ok(Fields(pattern.capture_names().flatten().filter_map(named).collect()))
             }
+        }
+    }
+
+    /// Whether a line holds the names of the separated fields, in any letter case.
+    ///
+    /// # Errors
+    /// If it holds them in another order: the fields of all further lines would be mixed up.
+    pub(crate) fn is_header(&self, line: &[u8]) -> Result<bool, String> {
+        let (Self::Separated(_, names), Ok(fields)) = (self, self.read(line)) else { return Ok(false) };
+        let found: Vec<&str> =
+            names.iter().filter_map(|name| Some(fields.find(name)?.as_str()?.trim())).collect();
+        let is_same = |name: &str, found: &str| name.to_lowercase() == found.to_lowercase();
+        if names.iter().zip(&found).all(|(name, found)| is_same(name, found)) {
+            return Ok(true);
+        }
+        match names.iter().all(|name| found.iter().any(|found| is_same(name, found))) {
+            true => {
+                Err(format!("source.fields must be in the order of the file's header: {}", found.join(", ")))
+            }
+            false => Ok(false),
         }
     }
 }
@@ -143,6 +166,7 @@ mod tests {
         assert_eq!(read(&Format::Json, r#"{"a":{"b":[1,2]}}"#), Ok(json!({"a": {"b": [1, 2]}})));
         assert_eq!(read(&Format::Json, "42"), Ok(json!({"value": 42})));
         assert!(read(&Format::Json, "{").unwrap_err().starts_with("no JSON"));
+        assert_eq!(read(&Format::Json, "\u{feff}42"), read(&Format::Json, "4\x002\0"));
         assert_eq!(read(&Format::Text, "a b"), Ok(json!({"text": "a b"})));
         let table = Format::Separated(separated_by(b','), vec!["who".into(), "what".into(), "note".into()]);
         assert_eq!(
@@ -150,6 +174,11 @@ mod tests {
             Ok(json!({"who": "ada", "what": "a, \"b\"", "note": ""}))
         );
         assert_eq!(read(&table, "größe,2,x"), Ok(json!({"who": "größe", "what": "2", "note": "x"})));
+        assert_eq!(
+            [b"Who,what,note", b"who,what,else"].map(|line| table.is_header(line)),
+            [Ok(true), Ok(false)]
+        );
+        assert!(table.is_header(b"what,who,note").unwrap_err().ends_with("what, who, note"));
         for line in ["a,b", "a,b,c,d", "a", ""] {
             assert!(read(&table, line).is_err(), "{line}");
         }

@@ -13,7 +13,7 @@ use client::Client;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use service_work::{Hand, Trouble, Turn};
+use service_work::{Hand, Stream, Trouble, Turn};
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -36,6 +36,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// A batch gives an attempt up after so many setbacks between which it has committed nothing. A stream never does.
 const SETBACKS_MAX: u32 = 8;
+
+/// A batch fails when its program has failed after this many setbacks in a row.
+const PROGRAM_RETRIES_MAX: u32 = 3;
 
 /// Does the parts of jobs: orders of the kind `stream`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -80,6 +83,7 @@ async fn go_on(turn: &Turn, what: &What, plan: &Plan) -> Result<Value, Trouble> 
             ended => return ended,
         };
         turn.say(&format!("goes on from the last commit: {why}"));
+        turn.progress(json!({ "retrying": why }));
         setbacks += 1;
         if what.batch.is_some() && setbacks >= SETBACKS_MAX {
             return Err(Trouble::Again(why));
@@ -117,7 +121,7 @@ async fn read(turn: &Turn, what: &What, plan: &Plan, setbacks: &mut u32) -> Resu
     if reading.run.head.has_ended {
         return reading.end().await;
     }
-    let say = |line: &str| turn.say(line);
+    let say = |bytes: &[u8]| turn.write(Stream::Stdout, bytes);
     let workshop = Workshop { folder: turn.folder(), environment: turn.environment(), say: &say };
     let every = what.every_ms.map(Duration::from_millis);
     let patience = if every.is_some() { PATIENCE_OF_ROUNDS } else { PATIENCE };
@@ -128,9 +132,18 @@ async fn read(turn: &Turn, what: &What, plan: &Plan, setbacks: &mut u32) -> Resu
         let portion = source.next(patience).await?;
         let silence = idle.silence(started, patience);
         let (is_last, is_idle) = (portion.is_last, portion.is_idle());
-        let mut entries = mapped(plan, what.part, portion, workshop).await?;
+        let mut entries = match mapped(plan, what.part, portion, workshop).await {
+            Err(Trouble::Again(why)) if is_batch && *reading.setbacks >= PROGRAM_RETRIES_MAX => {
+                return Err(Trouble::Never(why));
+            }
+            entries => entries?,
+        };
         reading.take(&mut entries).await?;
         if is_last {
+            // Every part reads the same files; one reports them.
+            if what.part == 0 {
+                reading.run.head.counts.file_notes = source.skipped().await?;
+            }
             return reading.end().await;
         }
         if !is_idle {

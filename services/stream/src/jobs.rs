@@ -1,5 +1,6 @@
 //! Jobs as people handle them: begun, looked at, stopped, removed. Any program with a client can.
 
+use crate::counts::Counts;
 use crate::description::Description;
 use crate::hand::What;
 use crate::machine::{Cell, CellKey, Stage};
@@ -13,7 +14,7 @@ use client::{Client, Code, Error, Range, Value};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json, json};
 use service_host::{Failure, found_space};
-use service_work::{Known, Order, Orders, Sent, State, Trouble};
+use service_work::{Known, Order, Orders, Sent, State, Trouble, shebang_problem};
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
 use std::time::Duration;
@@ -76,7 +77,7 @@ pub struct Glance {
     pub name: String,
     /// `running`, `waiting` for a worker, `failed`, `stopped` or `done`.
     pub state: String,
-    /// Why it failed.
+    /// Why it failed, what it waits for, or the error after which it is retrying.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
     /// How it is done: `batch`, or `stream`.
@@ -196,6 +197,7 @@ impl Jobs {
             let own =
                 step.program.first().filter(|program| program.contains('/') && !program.starts_with('/'));
             for name in step.files.iter().chain(own) {
+                let is_program = Some(name) == own;
                 let is_plain = |part: &Component<'_>| matches!(part, Component::Normal(_));
                 let name: std::path::PathBuf = Path::new(name).components().filter(is_plain).collect();
                 let path = folder.join(&name);
@@ -204,7 +206,11 @@ impl Jobs {
                 let about = tokio::fs::metadata(&path).await?;
                 let is_executable =
                     std::os::unix::fs::PermissionsExt::mode(&about.permissions()) & 0o111 != 0;
+                let is_executable = is_executable || bytes.starts_with(b"#!");
                 let name = name.to_string_lossy().into_owned();
+                if let Some(problem) = shebang_problem(&name, &bytes).filter(|_| is_program) {
+                    return Err(problem.into());
+                }
                 all.insert(name.clone(), self.orders.send(&name, bytes.into(), is_executable).await?);
             }
         }
@@ -366,6 +372,7 @@ impl Jobs {
         let tasks = self.tasks(name).await?;
         let (last, of_last) = last_begun(&tasks);
         let (state, why) = state_of(&of_last);
+        let why = if why.is_some() { why } else { self.delay(&of_last).await? };
         let mut parts = Vec::new();
         for part in 0..description.parts {
             let base = view::base_of(&self.space, name, part).await?;
@@ -383,6 +390,37 @@ impl Jobs {
         }
         let pace = if matches!(last, Some((true, _))) { "batch" } else { "stream" }.to_owned();
         Ok(Glance { name: name.clone(), state, why, pace, parts })
+    }
+
+    /// Why some of these tasks make no progress: one waits for a worker, or is retrying after an error.
+    ///
+    /// # Errors
+    /// As any read.
+    pub async fn delay(&self, tasks: &[&Known]) -> Result<Option<String>, Error> {
+        if let Some(task) = tasks.iter().find(|task| task.state == State::Waiting) {
+            return Ok(Some(self.orders.roster().await?.status(task)));
+        }
+        let mut running = tasks.iter().filter(|task| !task.state.is_over());
+        Ok(running.find_map(|task| task.progress["retrying"].as_str()).map(|why| format!("retrying: {why}")))
+    }
+
+    /// What the results of [`show`](Self::show) lack, one sentence for each reason.
+    ///
+    /// # Errors
+    /// As [`show`](Self::show).
+    pub async fn skipped(&self, name: &str) -> Result<Vec<String>, Refusal> {
+        let mut counts = Counts::default();
+        for part in 0..self.job(name).await?.description.parts {
+            for layer in view::layers(view::base_of(&self.space, name, part).await?) {
+                let head = self.space.get(Place { job: name.to_owned(), part, layer }.head()).await?;
+                if let Some(head) = head.and_then(|head| serde_json::from_slice::<Head>(&head.bytes).ok()) {
+                    // Every part reads the whole topic, and misses the same messages.
+                    let missing = if part == 0 { head.counts.missing } else { 0 };
+                    counts.merge(Counts { missing, ..head.counts });
+                }
+            }
+        }
+        Ok(counts.describe())
     }
 
     /// A job with its results, the latest `limit` of them, of all groups or of the one with these values.
@@ -451,6 +489,17 @@ impl Jobs {
             Ok(()) | Err(Error::NotFound) => Ok(()),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Stops the tasks of one beginning: a batch, but not the stream beside it.
+    ///
+    /// # Errors
+    /// Where some may still run.
+    pub async fn stop_tasks(&self, begun: &Begun) -> Result<(), Error> {
+        for task in &begun.tasks {
+            self.orders.cancel(&names::tasks(&begun.name), Some(task)).await?;
+        }
+        Ok(())
     }
 
     /// Has a job that was stopped, or has failed, go on as it was begun last.

@@ -41,6 +41,7 @@
 mod aggregate;
 mod amount;
 mod clock;
+mod counts;
 mod datum;
 mod description;
 mod fields;
@@ -58,6 +59,7 @@ mod result;
 mod routes;
 mod run;
 mod sink;
+mod skipped;
 mod source;
 mod steps;
 mod store;

@@ -1,7 +1,7 @@
 //! From what a source gives to what is counted: each record goes through a job's steps, some of which may be programs.
 
 use crate::fields::{Fields, Format, TEXT};
-use crate::plan::{Plan, Work};
+use crate::plan::{Origin, Plan, Work};
 use crate::run::Entry;
 use crate::source::{Item, Portion, Record};
 use crate::steps::Step;
@@ -9,6 +9,7 @@ use futures_util::future::try_join3;
 use serde_json::Value;
 use service_work::{Environment, Trouble};
 use std::collections::VecDeque;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -20,21 +21,34 @@ const KEY: &str = "_key";
 /// A program writes no more for one portion, in bytes.
 const WRITTEN_BYTES_MAX: u64 = 256 << 20;
 
+/// How much of a program's standard error is read at a time.
+const LOG_PIECE_BYTES: usize = 8 << 10;
+
 /// Where programs run, what they find in their environment, and who hears what they complain about.
 #[derive(Clone, Copy)]
 pub(crate) struct Workshop<'w> {
     pub(crate) folder: &'w Path,
     pub(crate) environment: &'w Environment,
-    pub(crate) say: &'w (dyn Fn(&str) + Send + Sync),
+    pub(crate) say: &'w (dyn Fn(&[u8]) + Send + Sync),
 }
 
 /// The entries that a portion makes for one part of a job.
 pub(crate) async fn mapped(
     plan: &Plan,
     part: u32,
-    portion: Portion,
+    mut portion: Portion,
     workshop: Workshop<'_>,
 ) -> Result<VecDeque<Entry>, Trouble> {
+    // A line's order is its offset, and a portion is of one file.
+    let first_line = portion.items.iter().enumerate().find_map(|(place, item)| match item {
+        Item::Record(record) if record.order == 0 => Some((place, &record.bytes)),
+        _ => None,
+    });
+    if let (Origin::Files(_), Some((place, line))) = (&plan.source, first_line)
+        && plan.format.is_header(line).map_err(Trouble::Never)?
+    {
+        portion.items.remove(place);
+    }
     if plan.steps.iter().any(|step| matches!(step, Work::Program { .. })) {
         return by_programs(plan, part, portion, workshop).await;
     }
@@ -167,8 +181,14 @@ async fn run(
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
-        .map_err(|error| Trouble::Again(format!("cannot start {name}: {error}")))?;
-    let (Some(mut stdin), Some(stdout), Some(stderr)) =
+        .map_err(|error| {
+            let why = format!("cannot start {name}: {error}");
+            match error.kind() {
+                ErrorKind::NotFound | ErrorKind::PermissionDenied => Trouble::Never(why),
+                _ => Trouble::Again(why),
+            }
+        })?;
+    let (Some(mut stdin), Some(stdout), Some(mut stderr)) =
         (child.stdin.take(), child.stdout.take(), child.stderr.take())
     else {
         return Err(Trouble::Again(format!("cannot talk to {name}")));
@@ -183,11 +203,16 @@ async fn run(
     };
     let hear = async {
         let mut lines = Vec::new();
-        let mut stdout = BufReader::new(stdout.take(WRITTEN_BYTES_MAX));
+        let mut stdout = BufReader::new(stdout.take(WRITTEN_BYTES_MAX + 1));
         loop {
             let mut line = Vec::new();
             if stdout.read_until(b'\n', &mut line).await? == 0 {
-                return Ok(lines);
+                return match stdout.get_ref().limit() {
+                    0 => Err(Trouble::Never(format!(
+                        "{name} wrote more than {WRITTEN_BYTES_MAX} bytes for one portion"
+                    ))),
+                    _ => Ok(lines),
+                };
             }
             line.pop_if(|last| *last == b'\n');
             if !line.is_empty() {
@@ -196,11 +221,13 @@ async fn run(
         }
     };
     let complaints = async {
-        let mut lines = BufReader::new(stderr).split(b'\n');
-        while let Some(line) = lines.next_segment().await? {
-            (workshop.say)(&String::from_utf8_lossy(&line));
+        let mut piece = vec![0; LOG_PIECE_BYTES];
+        loop {
+            match stderr.read(&mut piece).await? {
+                0 => return Ok::<_, Trouble>(()),
+                count => (workshop.say)(&piece[..count]),
+            }
         }
-        Ok::<_, std::io::Error>(())
     };
     let ((), lines, ()) = try_join3(tell, hear, complaints).await?;
     let status = child.wait().await?;

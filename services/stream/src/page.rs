@@ -31,7 +31,12 @@ pub(crate) async fn page(host: Host, request: PageRequest) -> Result<Markup, Fai
             let shown = jobs.show(job, &[], RESULTS_SHOWN).await?;
             let has_late = shown.glance.parts.iter().any(|part| part.late > 0);
             let records = if has_late { jobs.late(job).await? } else { Vec::new() };
-            html! { (one(&shown)) (late(&records)) }
+            let skipped = jobs.skipped(job).await?;
+            html! {
+                (one(&shown))
+                @if !skipped.is_empty() { h2 { "Skipped" } ul { @for note in &skipped { li { (note) } } } }
+                (late(&records))
+            }
         }
     };
     Ok(html! {
@@ -52,7 +57,7 @@ fn all(jobs: &[Glance]) -> Markup {
                         @let parts = &job.parts;
                         tr {
                             td { a href=(format!("/stream?job={}", encoded(&job.name))) { (job.name) } }
-                            td { (job.state) " " span.soft { (job.pace) } }
+                            td { (job.state) " " span.soft { (job.pace) } @if let Some(why) = &job.why { div.soft { (why) } } }
                             td { (parts.iter().map(|part| part.records).sum::<u64>()) }
                             td { (parts.iter().map(|part| part.late).sum::<u64>()) }
                             td { @if let Some(lag) = parts.iter().filter_map(|part| part.lag).max() { (lag) } }

@@ -187,7 +187,12 @@ impl Plan {
         };
         let partials = self.results.iter().map(|(_, aggregate)| aggregate.single(&fields, time));
         let partials = partials.collect::<Result<Vec<_>, _>>()?;
-        Ok(Read { event: Event { split, time, group: Arc::from(group), partials }, fields })
+        let needed = self.results.iter().filter_map(|(_, aggregate)| aggregate.field());
+        let mut absent: Vec<String> =
+            needed.filter(|field| fields.find(field).is_none()).map(str::to_owned).collect();
+        absent.sort_unstable();
+        absent.dedup();
+        Ok(Read { event: Event { split, time, group: Arc::from(group), partials }, fields, absent })
     }
 
     /// The fields that a group is known by.

@@ -2,6 +2,7 @@
 //! got. Whoever goes on from a commit is given the source's entries from its position on again, and passes over what was taken.
 
 use crate::clock::Clock;
+use crate::counts::Counts;
 use crate::fields::Fields;
 use crate::machine::{Cell, CellKey, Changes, Event, Machine, Rules, TooMany};
 use crate::position::{Mark, Position};
@@ -31,6 +32,8 @@ pub(crate) struct Read {
     pub(crate) event: Event,
     /// What it was, for those that are put aside.
     pub(crate) fields: Fields,
+    /// The fields of aggregates that it lacks.
+    pub(crate) absent: Vec<String>,
 }
 
 /// What a job has committed beside its cells.
@@ -70,20 +73,6 @@ struct Taken {
     entries: u64,
     /// Of the next entry.
     windows: usize,
-}
-
-/// What has become of records.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Counts {
-    pub(crate) records: u64,
-    /// Came after all or some of their windows were over.
-    pub(crate) late: u64,
-    /// Could not be read.
-    pub(crate) unread: u64,
-    /// Why the last of these could not.
-    pub(crate) why: Option<String>,
-    /// Had gone from their topic before they were read.
-    pub(crate) missing: u64,
 }
 
 /// A late record, as it is put aside.
@@ -195,9 +184,11 @@ impl Run {
                         return Ok(true);
                     }
                     self.head.counts.records += 1;
+                    read.absent.iter().for_each(|field| self.head.counts.incomplete.add(field));
                 }
                 Entry::Unread(why) => {
                     self.head.counts.unread += 1;
+                    self.head.counts.unread_by_reason.add(why);
                     self.head.counts.why = Some(why.clone());
                 }
                 Entry::Elsewhere(split, time) => self.machine.clock.pass(*split, *time, self.disorder_ms),
@@ -289,7 +280,7 @@ fn next_mark(entries: &VecDeque<Entry>) -> Option<&Mark> {
 }
 
 impl Aside {
-    fn new(Read { event, fields }: &Read, windows: Vec<i64>) -> Self {
+    fn new(Read { event, fields, .. }: &Read, windows: Vec<i64>) -> Self {
         let mut record = serde_json::Value::Object(fields.0.clone()).to_string();
         let mut end = record.len().min(ASIDE_BYTES_MAX);
         while !record.is_char_boundary(end) {

@@ -38,7 +38,21 @@ pub(crate) async fn file_bytes(plan: &Plan, part: u32) -> Result<u64, Trouble> {
     match measured.await {
         Ok(about) => Ok(about.len()),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
-        Err(error) => Err(Trouble::Again(format!("{path}: {error}"))),
+        Err(error) => Err(sink_error(&path)(error)),
+    }
+}
+
+/// A full disk may have room again; a wrong path stays wrong.
+fn sink_error(path: &str) -> impl Fn(std::io::Error) -> Trouble {
+    move |error| {
+        let why = format!("cannot write {path}: {error}");
+        match error.kind() {
+            ErrorKind::NotFound
+            | ErrorKind::PermissionDenied
+            | ErrorKind::IsADirectory
+            | ErrorKind::NotADirectory => Trouble::Never(why),
+            _ => Trouble::Again(why),
+        }
     }
 }
 
@@ -84,8 +98,8 @@ pub(crate) async fn carry(
             let path = path_of(plan, file, store.place.part);
             let lines =
                 results.iter().flat_map(|(_, result)| result.iter().copied().chain([b'\n'])).collect();
-            let failed = |error: std::io::Error| Trouble::Again(format!("{path}: {error}"));
-            let file = locked(&path, true).await.map_err(failed)?;
+            let failed = sink_error(&path);
+            let file = locked(&path, true).await.map_err(&failed)?;
             if !turn.transaction().commit().await?.held {
                 return Err(overtaken());
             }

@@ -122,6 +122,14 @@ impl Source {
         }
     }
 
+    /// What a batch that has reached its end did not read, as sentences.
+    pub(crate) async fn skipped(&mut self) -> Result<Vec<String>, Trouble> {
+        match self {
+            Self::Files(files) => files.skipped().await,
+            Self::Topic(_) | Self::Keys(_) => Ok(Vec::new()),
+        }
+    }
+
     /// Whether a source that returns nothing has nothing: it is also silent while the node that serves it is paused or cut off.
     pub(crate) async fn is_drained(&mut self, client: &Client) -> bool {
         match self {

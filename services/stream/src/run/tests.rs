@@ -88,7 +88,7 @@ fn event(id: usize, time: i64, group: i64, n: i64) -> Read {
     let fields = Fields::of(json!({"id": id, "n": n}));
     let partials = RESULTS.map(|text| Aggregate::parse(text).unwrap().single(&fields, time).unwrap());
     let group = format!("[{group}]").into();
-    Read { event: Event { split: 0, time, group, partials: partials.into() }, fields }
+    Read { event: Event { split: 0, time, group, partials: partials.into() }, fields, absent: Vec::new() }
 }
 
 /// Entries as a source gives them from a position on: up to three records in a message. A topic has an order, and keys have none.

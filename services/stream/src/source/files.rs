@@ -1,24 +1,31 @@
 //! Files that may grow, each line a record. A line counts once it has ended.
 //!
 //! A file is known by its inode and its first bytes, so that one that is renamed goes on where it was, and a new one of the same name
-//! begins at its beginning.
+//! begins at its beginning. Positions count the bytes of the file, also where it is decoded from UTF-16 or UTF-32.
+
+mod listing;
 
 use super::{Item, PORTION_BYTES, Portion, Record};
 use crate::position::{FileAt, FilesAt, Mark};
+use crate::skipped::{ReasonCounts, counted};
 use bytes::Bytes;
-use regex_lite::Regex;
-use service_work::Trouble;
+use listing::{Found, file_error, look};
+use service_work::{TextEncoding, Trouble};
 use std::collections::BTreeMap;
-use std::io::{ErrorKind, SeekFrom};
-use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::io::SeekFrom;
 use std::time::Duration;
-use tokio::fs::{self, File};
+use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio::time::{Instant, sleep};
 
-/// No job reads more files: all of them are in its position.
-const FILES_MAX: usize = 1_000;
+/// How files begin that are compressed.
+const COMPRESSIONS: [(&[u8], &str); 5] = [
+    (b"\x1f\x8b\x08", "gzip"),
+    (b"\x28\xb5\x2f\xfd", "zstd"),
+    (b"\xfd7zXZ\0", "xz"),
+    (b"BZh91AY", "bzip2"),
+    (b"PK\x03\x04", "zip"),
+];
 
 /// The longest line, in bytes; longer ones are passed over.
 const LINE_BYTES_MAX: usize = 1 << 20;
@@ -49,6 +56,9 @@ struct Growing {
     /// How long it was when it was looked at last.
     bytes: u64,
     open: Option<File>,
+    encoding: TextEncoding,
+    /// What has compressed it. Such a file is skipped.
+    compression: Option<&'static str>,
     /// What was read of a line that has not ended yet.
     begun: Vec<u8>,
     /// How much of it is left out, where it is too long.
@@ -59,80 +69,11 @@ struct Growing {
     gone: Option<Instant>,
 }
 
-/// A file that is there.
-struct Found {
-    path: String,
-    inode: u64,
-    bytes: u64,
-}
-
-/// The files that patterns mean, in the order of their names.
-async fn look(patterns: &[String]) -> Result<Vec<Found>, Trouble> {
-    let mut paths = Vec::new();
-    for pattern in patterns {
-        paths.extend(matching(pattern).await?);
-    }
-    paths.sort();
-    paths.dedup();
-    if paths.len() > FILES_MAX {
-        return Err(Trouble::Never(format!("source has {} files, limit is {FILES_MAX}", paths.len())));
-    }
-    let mut found = Vec::new();
-    for path in paths {
-        match fs::metadata(&path).await {
-            Ok(about) if about.is_file() => {
-                let path = path.to_string_lossy().into_owned();
-                found.push(Found { path, inode: about.ino(), bytes: about.len() });
-            }
-            Ok(_) => {}
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(Trouble::Again(format!("{}: {error}", path.display()))),
-        }
-    }
-    Ok(found)
-}
-
-/// `*` and `?` stand for what is in a name, never for a slash.
-async fn matching(pattern: &str) -> Result<Vec<PathBuf>, Trouble> {
-    let mut found = vec![PathBuf::from(if pattern.starts_with('/') { "/" } else { "" })];
-    for part in pattern.split('/').filter(|part| !part.is_empty()) {
-        if !part.contains(['*', '?']) {
-            found.iter_mut().for_each(|path| path.push(part));
-            continue;
-        }
-        let escaped: String = part.chars().map(escaped).collect();
-        let names = Regex::new(&format!("^{escaped}$"));
-        let names =
-            names.map_err(|error| Trouble::Never(format!("no pattern of files: {pattern}: {error}")))?;
-        let mut below = Vec::new();
-        for path in found {
-            let Ok(mut entries) = fs::read_dir(&path).await else { continue };
-            while let Some(entry) = entries.next_entry().await? {
-                let name = entry.file_name();
-                let is_hidden = name.as_encoded_bytes().starts_with(b".") && !part.starts_with('.');
-                if !is_hidden && names.is_match(&name.to_string_lossy()) {
-                    below.push(path.join(name));
-                }
-            }
-        }
-        found = below;
-    }
-    Ok(found)
-}
-
-fn escaped(letter: char) -> String {
-    match letter {
-        '*' => ".*".to_owned(),
-        '?' => ".".to_owned(),
-        letter if letter.is_alphanumeric() || "_-/ ".contains(letter) => letter.to_string(),
-        letter => format!("\\x{{{:x}}}", u32::from(letter)),
-    }
-}
-
 /// What a file begins with, as a number.
 async fn fingerprint(path: &str, bytes: u64) -> Result<u32, Trouble> {
     let mut first = Vec::new();
-    File::open(path).await?.take(bytes).read_to_end(&mut first).await?;
+    let file = File::open(path).await.map_err(file_error(path))?;
+    file.take(bytes).read_to_end(&mut first).await.map_err(file_error(path))?;
     Ok(crc32fast::hash(&first))
 }
 
@@ -144,9 +85,17 @@ async fn begun(found: &Found) -> Result<FileAt, Trouble> {
 
 /// What a batch reads: files as long as they are.
 pub(super) async fn as_they_are(patterns: &[String]) -> Result<FilesAt, Trouble> {
-    let mut files = BTreeMap::new();
-    for (number, found) in (0..).zip(look(patterns).await?) {
-        files.insert(number, FileAt { until: Some(found.bytes), ..begun(&found).await? });
+    let (mut files, mut skipped) = (BTreeMap::new(), ReasonCounts::default());
+    let all = look(patterns, &mut skipped).await?;
+    if all.is_empty() {
+        let reasons: Vec<&str> = skipped.iter().map(|(_, reason)| reason).collect();
+        return Err(Trouble::Never(format!("the batch has no file to read: {}", reasons.join("; "))));
+    }
+    for (number, found) in (0..).zip(all) {
+        // A stream waits for a file to become readable; a batch must end.
+        let at =
+            begun(&found).await.map_err(|(Trouble::Again(why) | Trouble::Never(why))| Trouble::Never(why))?;
+        files.insert(number, FileAt { until: Some(found.bytes), ..at });
     }
     Ok(FilesAt { files, is_closed: true })
 }
@@ -189,7 +138,7 @@ impl Files {
 
     /// Sees which files have grown, are new, or have gone.
     async fn look(&mut self, portion: &mut Portion) -> Result<(), Trouble> {
-        let mut found = look(&self.patterns).await?;
+        let mut found = look(&self.patterns, &mut ReasonCounts::default()).await?;
         let mut gone = Vec::new();
         for (number, file) in &mut self.files {
             let mut same = None;
@@ -250,6 +199,25 @@ impl Files {
         Ok(())
     }
 
+    /// The files that the patterns skip, and the last lines that have not ended.
+    pub(super) async fn skipped(&self) -> Result<Vec<String>, Trouble> {
+        let (mut files, mut lines) = (ReasonCounts::default(), ReasonCounts::default());
+        look(&self.patterns, &mut files).await?;
+        for file in self.files.values().filter(|file| file.has_open_line()) {
+            lines.add(&format!(
+                "the last line has no line end (LF), and counts once it has one: {}",
+                file.at.path
+            ));
+        }
+        let describe = |counts: &ReasonCounts, noun: &str| -> Vec<String> {
+            counts
+                .iter()
+                .map(|(count, reason)| format!("skipped {}: {reason}", counted(count, noun)))
+                .collect()
+        };
+        Ok([describe(&lines, "record"), describe(&files, "file")].concat())
+    }
+
     /// How many bytes were not read yet.
     pub(super) fn lag(&self) -> u64 {
         self.files.values().map(|file| file.end().saturating_sub(file.at.next)).sum()
@@ -266,7 +234,23 @@ async fn fingerprint_of(file: &Growing, found: &Found, bytes: u64) -> Result<u32
 
 impl Growing {
     fn new(at: FileAt) -> Self {
-        Self { at, bytes: 0, open: None, begun: Vec::new(), left_out: 0, is_read: false, gone: None }
+        let (encoding, begun) = (TextEncoding::Bytes, Vec::new());
+        Self {
+            at,
+            bytes: 0,
+            open: None,
+            encoding,
+            compression: None,
+            begun,
+            left_out: 0,
+            is_read: false,
+            gone: None,
+        }
+    }
+
+    /// Whether the end that was read is within a line.
+    fn has_open_line(&self) -> bool {
+        self.left_out > 0 || !self.encoding.decode(&self.begun).is_ok_and(|text| text.is_empty())
     }
 
     fn end(&self) -> u64 {
@@ -299,16 +283,27 @@ impl Growing {
     async fn read(&mut self, number: u32, portion: &mut Portion) -> Result<(), Trouble> {
         let from = self.read_to();
         let wanted = self.end().saturating_sub(from).min(PORTION_BYTES as u64);
+        // Until a line has ended, the file may have been too short to show its format.
+        let is_format_known = self.open.is_some() && self.at.next > 0;
+        let failed = file_error(self.at.path.clone());
         let file = match &mut self.open {
             Some(file) => file,
-            None => {
-                let mut file = File::open(&self.at.path).await?;
-                file.seek(SeekFrom::Start(from)).await?;
-                self.open.insert(file)
-            }
+            None => self.open.insert(File::open(&self.at.path).await.map_err(&failed)?),
         };
+        if !is_format_known {
+            let mut head = Vec::new();
+            file.rewind().await.map_err(&failed)?;
+            file.take(TextEncoding::HEAD_BYTES as u64).read_to_end(&mut head).await.map_err(&failed)?;
+            file.seek(SeekFrom::Start(from)).await.map_err(&failed)?;
+            self.encoding = TextEncoding::detect(&head);
+            self.compression =
+                COMPRESSIONS.iter().find(|(magic, _)| head.starts_with(magic)).map(|(_, name)| *name);
+        }
+        if let Some(compression) = self.compression {
+            return self.skip_compressed(number, compression, portion);
+        }
         let mut piece = Vec::new();
-        file.take(wanted).read_to_end(&mut piece).await?;
+        file.take(wanted).read_to_end(&mut piece).await.map_err(&failed)?;
         if (piece.len() as u64) < wanted {
             return Err(Trouble::Again(format!("file has become shorter: {}", self.at.path)));
         }
@@ -320,30 +315,69 @@ impl Growing {
         Ok(())
     }
 
+    /// Fails a batch. A stream goes on, since log rotation puts compressed copies beside the files that it follows.
+    fn skip_compressed(
+        &mut self,
+        number: u32,
+        compression: &str,
+        portion: &mut Portion,
+    ) -> Result<(), Trouble> {
+        let why = format!("file is compressed by {compression}, decompress it first: {}", self.at.path);
+        if self.at.until.is_some() {
+            return Err(Trouble::Never(why));
+        }
+        if self.at.next == 0 {
+            portion.items.push(Item::Unread(why));
+        }
+        (self.at.next, self.left_out, self.begun, self.is_read) = (self.end(), 0, Vec::new(), true);
+        portion.items.push(Item::Passed(Mark::Line { file: number, next: self.at.next }));
+        portion.items.push(Item::HasMore(number, false));
+        Ok(())
+    }
+
     /// Makes records of the lines that end in what was read.
     fn split(&mut self, number: u32, piece: &[u8], portion: &mut Portion) {
-        for line in piece.split_inclusive(|byte| *byte == b'\n') {
-            self.begun.extend_from_slice(line);
-            let Some((b'\n', text)) = self.begun.split_last() else {
-                if self.begun.len() > LINE_BYTES_MAX {
-                    self.left_out += std::mem::take(&mut self.begun).len() as u64;
-                }
-                return;
-            };
-            let text = text.strip_suffix(b"\r").unwrap_or(text);
-            let begin = self.at.next;
-            self.at.next += self.left_out + self.begun.len() as u64;
-            if self.left_out > 0 || text.len() > LINE_BYTES_MAX {
-                let why = format!("line is longer than {LINE_BYTES_MAX} bytes: {} at {begin}", self.at.path);
-                portion.items.push(Item::Unread(why));
-            } else if !text.is_empty() {
-                let order = i64::try_from(begin).unwrap_or(i64::MAX);
-                let bytes = Bytes::copy_from_slice(text);
-                portion.items.push(Item::Record(Record { bytes, key: None, split: number, order }));
-            }
+        let mut buffer = std::mem::take(&mut self.begun);
+        buffer.extend_from_slice(piece);
+        let (line_feed, mut rest) = (self.encoding.line_feed(), buffer.as_slice());
+        while let Some(units) = find_unit(rest, line_feed) {
+            let (line, after) = rest.split_at(units * line_feed.len());
+            portion.items.extend(self.record(number, line));
+            self.at.next += std::mem::take(&mut self.left_out) + (line.len() + line_feed.len()) as u64;
             portion.items.push(Item::Passed(Mark::Line { file: number, next: self.at.next }));
-            (self.left_out, self.begun) = (0, Vec::new());
+            rest = &after[line_feed.len()..];
         }
+        if rest.len() > LINE_BYTES_MAX + line_feed.len() {
+            let whole_units = rest.len() - rest.len() % line_feed.len();
+            self.left_out += whole_units as u64;
+            rest = &rest[whole_units..];
+        }
+        self.begun = rest.to_vec();
+    }
+
+    /// The record of the next line; `None` if it is empty.
+    fn record(&self, number: u32, line: &[u8]) -> Option<Item> {
+        let (path, begin) = (&self.at.path, self.at.next);
+        let text = self.encoding.decode(line);
+        let text = text.as_deref().map(|text| text.strip_suffix(b"\r").unwrap_or(text));
+        if self.left_out > 0 || text.is_ok_and(|text| text.len() > LINE_BYTES_MAX) {
+            return Some(Item::Unread(format!(
+                "line is longer than {LINE_BYTES_MAX} bytes: {path} at {begin}"
+            )));
+        }
+        let Ok(text) = text else {
+            return Some(Item::Unread(format!("line is not valid {}: {path} at {begin}", self.encoding)));
+        };
+        let (bytes, order) = (Bytes::copy_from_slice(text), i64::try_from(begin).unwrap_or(i64::MAX));
+        (!text.is_empty()).then_some(Item::Record(Record { bytes, key: None, split: number, order }))
+    }
+}
+
+/// How many code units precede the first that equals `unit`.
+fn find_unit(bytes: &[u8], unit: &[u8]) -> Option<usize> {
+    match unit {
+        [unit] => bytes.iter().position(|byte| byte == unit),
+        unit => bytes.chunks_exact(unit.len()).position(|other| other == unit),
     }
 }
 

@@ -6,9 +6,9 @@ use std::path::Path;
 
 const PATIENCE: Duration = Duration::from_millis(1);
 
-fn add(path: &Path, text: &str) {
+fn add(path: &Path, text: impl AsRef<[u8]>) {
     let file = std::fs::OpenOptions::new().create(true).append(true).open(path);
-    file.unwrap().write_all(text.as_bytes()).unwrap();
+    file.unwrap().write_all(text.as_ref()).unwrap();
 }
 
 /// Reads what there is, and goes on with `at`. Files have their turns, so that their lines are put in order here.
@@ -67,7 +67,7 @@ async fn lines_are_read_once() {
 async fn long_lines_are_passed_over() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("long");
-    add(&path, &format!("a\n{}\nb\n", "x".repeat(3 * LINE_BYTES_MAX)));
+    add(&path, format!("a\n{}\nb\n", "x".repeat(3 * LINE_BYTES_MAX)));
     let read = lines(&[path.to_str().unwrap().to_owned()], &mut FilesAt::default()).await;
     assert_eq!((read.len(), &*read[0], &*read[1]), (3, "a", "b"));
     assert!(read[2].contains("longer than"), "{}", read[2]);
@@ -86,4 +86,49 @@ async fn a_batch_has_an_end() {
     let portion = files.next(PATIENCE).await.unwrap();
     assert_eq!(portion.items.iter().filter(|item| matches!(item, Item::Record(_))).count(), 2);
     assert!(files.next(PATIENCE).await.unwrap().is_last);
+}
+
+/// UTF-16 gives the same lines as UTF-8, also when it grows a byte at a time and each read resumes from the committed position.
+#[tokio::test]
+async fn utf16_is_decoded() {
+    let folder = tempfile::tempdir().unwrap();
+    // The bytes of the second line contain a line feed that is no code unit.
+    let texts = ["\u{feff}größe\r\n\u{a41}一\nend\n", "größe\r\n\u{a41}一\nend\n"];
+    for (number, text) in texts.into_iter().enumerate() {
+        let path = folder.path().join(number.to_string());
+        let (patterns, mut at, mut read) =
+            ([path.to_str().unwrap().to_owned()], FilesAt::default(), Vec::new());
+        for byte in text.encode_utf16().flat_map(u16::to_le_bytes) {
+            add(&path, [byte]);
+            read.extend(lines(&patterns, &mut at).await);
+        }
+        assert_eq!(read, ["größe", "\u{a41}一", "end"]);
+    }
+}
+
+/// A batch names what it skips and fails on a compressed file or without any file; a stream skips a compressed file once.
+#[tokio::test]
+async fn skipped_files_are_named() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    let patterns = ["*.log", "gone"].map(|name| path(name).to_str().unwrap().to_owned());
+    assert!(
+        matches!(as_they_are(&patterns).await, Err(Trouble::Never(why)) if why.contains("no file matches"))
+    );
+    for (name, text) in [("a.log", "one\ntwo"), (".b.log", "x\n"), ("c.log", "")] {
+        add(&path(name), text);
+    }
+    let mut files = Files::new(&patterns, &as_they_are(&patterns).await.unwrap());
+    while !files.next(PATIENCE).await.unwrap().is_last {}
+    let notes = files.skipped().await.unwrap();
+    let names: Vec<&str> = notes.iter().filter_map(|note| note.rsplit('/').next()).collect();
+    assert_eq!(names, ["a.log", "c.log", "gone", ".b.log"], "{notes:?}");
+
+    add(&path("z.gz"), b"\x1f\x8b\x08 a\nb\n");
+    let (patterns, mut at) = ([path("z.gz").to_str().unwrap().to_owned()], FilesAt::default());
+    let mut files = Files::new(&patterns, &as_they_are(&patterns).await.unwrap());
+    assert!(matches!(files.next(PATIENCE).await, Err(Trouble::Never(why)) if why.contains("gzip")));
+    assert!(matches!(&lines(&patterns, &mut at).await[..], [why] if why.contains("gzip")));
+    add(&path("z.gz"), "c\n");
+    assert!(lines(&patterns, &mut at).await.is_empty());
 }

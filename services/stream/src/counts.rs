@@ -1,0 +1,57 @@
+//! What has become of a job's records, and the report of those that its results lack.
+
+use crate::skipped::{ReasonCounts, counted};
+use serde::{Deserialize, Serialize};
+
+/// What has become of records. Older releases neither write nor keep the counts by reason.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Counts {
+    pub(crate) records: u64,
+    /// Came after all or some of their windows were over.
+    pub(crate) late: u64,
+    /// Could not be read.
+    pub(crate) unread: u64,
+    /// Why the last of these could not.
+    pub(crate) why: Option<String>,
+    /// Had gone from their topic before they were read.
+    pub(crate) missing: u64,
+    #[serde(default, skip_serializing_if = "ReasonCounts::is_empty")]
+    pub(crate) unread_by_reason: ReasonCounts,
+    /// Records that counted, but lack the field of an aggregate.
+    #[serde(default, skip_serializing_if = "ReasonCounts::is_empty")]
+    pub(crate) incomplete: ReasonCounts,
+    /// What a batch over files did not read, as sentences. It is set at the batch's end.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) file_notes: Vec<String>,
+}
+
+impl Counts {
+    /// Adds the counts of another part or layer.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.records += other.records;
+        self.late += other.late;
+        self.unread += other.unread;
+        self.missing += other.missing;
+        self.why = other.why.or(self.why.take());
+        self.unread_by_reason.merge(&other.unread_by_reason);
+        self.incomplete.merge(&other.incomplete);
+        self.file_notes.extend(other.file_notes);
+    }
+
+    /// One sentence for each reason why the results lack something.
+    pub(crate) fn describe(&self) -> Vec<String> {
+        let uncategorized = self.unread.saturating_sub(self.unread_by_reason.total());
+        let others = [
+            (uncategorized, self.why.as_deref().unwrap_or_default()),
+            (self.late, "too late for their window; see window.disorder and window.lateness"),
+            (self.missing, "retention removed them from the topic before they were read"),
+        ];
+        let records = self.unread_by_reason.iter().chain(others).filter(|(count, _)| *count > 0);
+        let records =
+            records.map(|(count, reason)| format!("skipped {}: {reason}", counted(count, "record")));
+        let values = self.incomplete.iter().map(|(count, field)| {
+            format!("skipped {} in aggregates: the record has no {field}", counted(count, "value"))
+        });
+        records.chain(values).chain(self.file_notes.iter().cloned()).collect()
+    }
+}

@@ -1,0 +1,79 @@
+//! What a job has skipped, by reason. It is committed with the job's position, so each record counts once.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The most reasons that are counted apart; further ones only add to the total.
+const REASONS_MAX: usize = 16;
+
+/// How many characters of a reason are kept.
+const EXAMPLE_CHARS_MAX: usize = 300;
+
+/// Counts by kind of reason.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReasonCounts(BTreeMap<String, ReasonCount>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct ReasonCount {
+    count: u64,
+    /// The first reason of this kind.
+    example: String,
+}
+
+impl ReasonCounts {
+    /// Counts one reason. Reasons are of one kind if they differ only in digits and after their first colon.
+    pub(crate) fn add(&mut self, reason: &str) {
+        self.add_many(reason, 1);
+    }
+
+    fn add_many(&mut self, reason: &str, count: u64) {
+        let example = || reason.chars().take(EXAMPLE_CHARS_MAX);
+        let kind = example().take_while(|character| *character != ':');
+        let kind: String = kind.filter(|character| !character.is_ascii_digit()).collect();
+        if self.0.len() < REASONS_MAX || self.0.contains_key(&kind) {
+            self.0
+                .entry(kind)
+                .or_insert_with(|| ReasonCount { count: 0, example: example().collect() })
+                .count += count;
+        }
+    }
+
+    pub(crate) fn merge(&mut self, other: &Self) {
+        other.0.values().for_each(|reason| self.add_many(&reason.example, reason.count));
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn total(&self) -> u64 {
+        self.0.values().map(|reason| reason.count).sum()
+    }
+
+    /// Each count with its example.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &str)> {
+        self.0.values().map(|reason| (reason.count, reason.example.as_str()))
+    }
+}
+
+/// A count with its noun, as `1 record` or `2 records`.
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reasons of one kind count together, and the number of kinds is bounded.
+    #[test]
+    fn reasons_are_grouped() {
+        let mut counts = ReasonCounts::default();
+        for reason in ["n is no number: a", "line has 3 fields", "n is no number: b", "line has 14 fields"] {
+            counts.add(reason);
+        }
+        assert_eq!(counts.iter().collect::<Vec<_>>(), [(2, "line has 3 fields"), (2, "n is no number: a")]);
+        (1..100).for_each(|length| counts.add(&"x".repeat(length)));
+        assert_eq!(counts.iter().count(), REASONS_MAX);
+    }
+}

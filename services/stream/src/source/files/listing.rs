@@ -1,0 +1,120 @@
+//! Finds the files that a source's patterns match, and notes those that it skips.
+
+use crate::skipped::ReasonCounts;
+use regex_lite::Regex;
+use service_work::Trouble;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use tokio::fs;
+
+/// No job reads more files: all of them are in its position.
+const FILES_MAX: usize = 1_000;
+
+/// A file that is there.
+pub(super) struct Found {
+    pub(super) path: String,
+    pub(super) inode: u64,
+    pub(super) bytes: u64,
+}
+
+/// An error about a file, with its name.
+pub(super) fn file_error(path: impl AsRef<Path>) -> impl Fn(io::Error) -> Trouble {
+    move |error| Trouble::Again(format!("cannot read {}: {error}", path.as_ref().display()))
+}
+
+/// The files that patterns mean, in the order of their names.
+pub(super) async fn look(patterns: &[String], skipped: &mut ReasonCounts) -> Result<Vec<Found>, Trouble> {
+    let mut paths = Vec::new();
+    for pattern in patterns {
+        let matches = matching(pattern, skipped).await?;
+        if matches.is_empty() {
+            skipped.add(&format!("no file matches: {pattern}"));
+        }
+        paths.extend(matches);
+    }
+    paths.sort();
+    paths.dedup();
+    if paths.len() > FILES_MAX {
+        return Err(Trouble::Never(format!("source has {} files, limit is {FILES_MAX}", paths.len())));
+    }
+    let mut found = Vec::new();
+    for path in paths {
+        let mut skip = |reason: &str| skipped.add(&format!("{reason}: {}", path.display()));
+        match fs::metadata(&path).await {
+            Ok(about) if about.is_file() => {
+                if about.len() == 0 {
+                    skip("empty");
+                }
+                let path = path.to_string_lossy().into_owned();
+                found.push(Found { path, inode: about.ino(), bytes: about.len() });
+            }
+            Ok(about) if about.is_dir() => skip("a folder, not a file"),
+            Ok(_) => skip("not a regular file"),
+            Err(error) if is_absent(&error) => skip("not found"),
+            Err(error) => return Err(Trouble::Again(format!("{}: {error}", path.display()))),
+        }
+    }
+    Ok(found)
+}
+
+fn is_absent(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+}
+
+/// `*` and `?` stand for what is in a name, never for a slash.
+async fn matching(pattern: &str, skipped: &mut ReasonCounts) -> Result<Vec<PathBuf>, Trouble> {
+    let mut found = vec![PathBuf::from(if pattern.starts_with('/') { "/" } else { "" })];
+    let mut has_wildcard = false;
+    for part in pattern.split('/').filter(|part| !part.is_empty()) {
+        if !part.contains(['*', '?']) {
+            found.iter_mut().for_each(|path| path.push(part));
+            continue;
+        }
+        has_wildcard = true;
+        let escaped: String = part.chars().map(escaped).collect();
+        let names = Regex::new(&format!("^{escaped}$"));
+        let names =
+            names.map_err(|error| Trouble::Never(format!("no pattern of files: {pattern}: {error}")))?;
+        let mut below = Vec::new();
+        for path in found {
+            let mut entries = match fs::read_dir(&path).await {
+                Ok(entries) => entries,
+                Err(error) if is_absent(&error) => continue,
+                Err(error) => {
+                    skipped.add(&format!("unreadable folder: {}: {error}", path.display()));
+                    continue;
+                }
+            };
+            while let Some(entry) = entries.next_entry().await? {
+                let name = entry.file_name();
+                if !names.is_match(&name.to_string_lossy()) {
+                    continue;
+                }
+                if name.as_encoded_bytes().starts_with(b".") && !part.starts_with('.') {
+                    skipped.add(&format!("the name starts with a point: {}", entry.path().display()));
+                } else {
+                    below.push(path.join(name));
+                }
+            }
+        }
+        found = below;
+    }
+    let mut matches = Vec::new();
+    for path in found {
+        // `*/a.log` does not ask for that file in every folder.
+        if !has_wildcard || !fs::symlink_metadata(&path).await.is_err_and(|error| is_absent(&error)) {
+            matches.push(path);
+        }
+    }
+    Ok(matches)
+}
+
+fn escaped(letter: char) -> String {
+    match letter {
+        '*' => ".*".to_owned(),
+        '?' => ".".to_owned(),
+        letter if letter.is_alphanumeric() || "_-/ ".contains(letter) => letter.to_string(),
+        letter => format!("\\x{{{:x}}}", u32::from(letter)),
+    }
+}
