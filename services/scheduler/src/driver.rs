@@ -22,7 +22,7 @@ use client::{Client, Code, Error, Record, Revision, Value};
 use futures_util::future::{select_all, try_join_all};
 use service_host::{Failure, Host};
 use service_recipes::{Mirror, draw};
-use service_work::{Hand, JobWatch, Known, Order, State, Worker, WorkerConfig};
+use service_work::{Hand, JobWatch, Known, Order, State, Worker, WorkerConfig, is_permanent};
 use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -273,15 +273,18 @@ impl Desk {
         };
         let mut tasks = self.tasks(name, &state.runs).await?;
         // First, since more may be due by the time that this is done: what was decided begins before anything else is decided.
-        if !self.begin(name, &found, &mut tasks, now_ms).await? {
-            return Ok(true);
-        }
+        let Some(rejected) = self.begin(name, &found, &mut tasks, now_ms).await? else { return Ok(true) };
         let fate = |run: &Run| match tasks.get(&run.id)? {
             Some(task) => fate(task),
+            None if let Some(why) = rejected.get(&run.id) => {
+                Some(Fate { is_done: false, code: None, attempts: 0, why: why.clone() })
+            }
             // It was to end before anything had begun, and nothing begins for a run that is to end.
             None => run.ending.map(|_| Fate { is_done: false, code: None, attempts: 0, why: String::new() }),
         };
+        let is_unstarted = |run: &Run| matches!(tasks.get(&run.id), Some(Some(task)) if task.attempt == 0);
         let decided = state.decide(schedule, &times, now_ms, fate);
+        let decided = decided.with_unstarted(schedule, state, is_unstarted, now_ms);
         if decided.state != *state || !decided.ended.is_empty() {
             self.remember(name, &found, (&decided, &timeline), ended).await?;
             return Ok(true);
@@ -310,24 +313,30 @@ impl Desk {
         Ok(try_join_all(tasks).await?.into_iter().collect())
     }
 
-    /// Hands in what has no task yet; false where the schedule has changed meanwhile.
+    /// Hands in what has no task yet, and returns the runs that the cluster rejects for good, with the reasons; `None` where the
+    /// schedule has changed meanwhile.
     async fn begin(
         &self,
         name: &str,
         found: &Found,
         tasks: &mut HashMap<String, Option<Known>>,
         now_ms: u64,
-    ) -> Result<bool, Error> {
+    ) -> Result<Option<HashMap<String, String>>, Error> {
+        let mut rejected = HashMap::new();
         let goes_on = |run: &&Run| run.ending.is_none() && !run.is_late(&found.schedule, now_ms);
         for run in found.state.runs.iter().filter(goes_on) {
             if matches!(tasks.get(&run.id), Some(None)) {
-                if !self.hand_in(name, found, &order(&found.schedule, job(name, &run.id))).await? {
-                    return Ok(false);
+                match self.hand_in(name, found, &order(&found.schedule, job(name, &run.id))).await {
+                    Ok(true) => drop(tasks.remove(&run.id)),
+                    Ok(false) => return Ok(None),
+                    Err(error) if is_permanent(&error) => {
+                        drop(rejected.insert(run.id.clone(), error.to_string()))
+                    }
+                    Err(error) => return Err(error),
                 }
-                tasks.remove(&run.id);
             }
         }
-        Ok(true)
+        Ok(Some(rejected))
     }
 
     /// Writes what was decided, and has everybody know of it who is to.
@@ -387,7 +396,14 @@ impl Desk {
                 let (kind, what) = notice.telling(told).order();
                 let order =
                     Order { attempts_max: NOTICES, ..Order::new(job(name, &ended.id), "notice", kind, what) };
-                self.hand_in(name, found, &order).await
+                match self.hand_in(name, found, &order).await {
+                    // Trying again would hold up the schedule for good.
+                    Err(error) if is_permanent(&error) => {
+                        tracing::warn!(name, run = ended.id, %error, "cannot send the notice of a failed run");
+                        Ok(true)
+                    }
+                    handed_in => handed_in,
+                }
             }
             _ => Ok(true),
         }
@@ -435,10 +451,15 @@ impl Desk {
     /// Resolves once a run's task is over, and nothing of it goes on.
     async fn ended(&self, job: &str) -> Result<(), Error> {
         let mut subscription = self.jobs.subscribe(job);
-        while self.schedules.orders.one(job, TASK).await?.as_ref().and_then(fate).is_none() {
+        loop {
+            match self.schedules.orders.one(job, TASK).await? {
+                Some(task) if fate(&task).is_some() => return Ok(()),
+                // Without another worker, nothing else would notice that the last attempt was lost.
+                Some(task) => self.schedules.orders.fail_if_lost(&task).await?,
+                None => {}
+            }
             subscription.changed().await;
         }
-        Ok(())
     }
 
     /// Whether this node has heard of a change since the schedule was read.
@@ -460,7 +481,9 @@ fn fate(task: &Known) -> Option<Fate> {
     let (is_done, code, why) = match &task.state {
         State::Waiting | State::Running { .. } => return None,
         State::Cancelled if task.is_ending => return None,
-        State::Done { result } => (true, code(result), String::new()),
+        State::Done { result } => {
+            (true, code(result), result["note"].as_str().unwrap_or_default().to_owned())
+        }
         State::Failed { why } => (false, code(&task.progress), why.clone()),
         State::Cancelled => (false, None, String::new()),
     };

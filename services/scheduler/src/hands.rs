@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use service_host::{Failure, deepest};
 use service_mapreduce::{Job, Jobs, Seen, Share};
 use service_recipes::draw;
-use service_work::{Cause, Hand, Orders, Trouble, Turn, time_limit};
+use service_work::{Cause, Hand, Orders, Stream, Trouble, Turn, time_limit};
 use std::time::Duration;
 
 /// How long an answer may take where the schedule does not say.
@@ -60,7 +60,7 @@ impl Hand for Asking {
             tokio::select! {
                 biased;
                 answered = ask(&http, &request, &turn) => answered,
-                () = time_limit(patience) => Err(Trouble::Again(format!("no answer in {patience:?}"))),
+                () = time_limit(patience) => Err(Trouble::Again(format!("timed out: no answer in {patience:?}"))),
                 () = turn.over() => Err(Trouble::Again("it was to end".to_owned())),
             }
         })
@@ -84,15 +84,17 @@ async fn ask(http: &reqwest::Client, request: &Request, turn: &Turn) -> Result<V
     let mut answer = asked.send().await.map_err(failed)?;
     let status = answer.status();
     let mut told = Vec::new();
-    while told.len() < ANSWER_BYTES_MAX
+    while told.len() <= ANSWER_BYTES_MAX
         && let Some(piece) = answer.chunk().await.map_err(failed)?
     {
         told.extend_from_slice(&piece);
     }
-    told.truncate(ANSWER_BYTES_MAX);
     turn.say(&format!("{method} {url}: {status}"));
-    if !told.is_empty() {
-        turn.say(String::from_utf8_lossy(&told).trim_end_matches('\n'));
+    turn.write(Stream::Stdout, &told[..told.len().min(ANSWER_BYTES_MAX)]);
+    if told.len() > ANSWER_BYTES_MAX {
+        let notice =
+            format!("\noutput truncated: only the first {ANSWER_BYTES_MAX} bytes of the answer are kept\n");
+        turn.write(Stream::Stderr, notice.as_bytes());
     }
     turn.progress(json!({ "code": status.as_u16() }));
     match status.is_success() {
@@ -148,21 +150,39 @@ impl Hand for Mapping {
                         // As long as there is time for it: what comes next is to find nothing of it at work.
                         jobs.wait(&id, |_| {}).await?;
                     }
-                    return Err(Trouble::Again("it was to end".to_owned()));
+                    return Err(match turn.order().time_max_ms.filter(|_| turn.cause() == Some(Cause::Late)) {
+                        Some(limit_ms) => job_failure(&turn, failed, format!("took longer than {limit_ms} ms")),
+                        None => Trouble::Again("it was to end".to_owned()),
+                    });
                 }
             };
             match ended.state {
                 service_mapreduce::State::Done => {
-                    Ok(json!({ "code": 0, "job": id, "counters": ended.counters }))
+                    let note = jobs.skipped(&ended).await?.join("; ");
+                    Ok(json!({ "code": 0, "job": id, "counters": ended.counters, "note": note }))
                 }
                 _ => {
                     let why = ended.why.unwrap_or_else(|| ended.state.word().to_owned());
-                    let has_tries = failed + 1 + WAITERS_MAX < turn.order().attempts_max;
-                    Err(if has_tries { Trouble::Again(why) } else { Trouble::Never(why) })
+                    Err(job_failure(&turn, failed, why))
                 }
             }
         })
     }
+}
+
+/// The id of the MapReduce job that an attempt of the task `run` submits.
+pub(crate) fn mapreduce_job_id(run: &str, attempt: u32) -> String {
+    format!("schedule-{:016x}", draw(run.as_bytes(), attempt.into()))
+}
+
+/// Whether the schedule's retries allow another job after `failed` of them.
+fn has_tries(turn: &Turn, failed: u32) -> bool {
+    failed + WAITERS_MAX < turn.order().attempts_max
+}
+
+/// How an attempt ends whose job has failed, after `failed` earlier ones.
+fn job_failure(turn: &Turn, failed: u32, why: String) -> Trouble {
+    if has_tries(turn, failed + 1) { Trouble::Again(why) } else { Trouble::Never(why) }
 }
 
 /// Whether somebody else waits for the job from here on.
@@ -179,7 +199,7 @@ async fn goes_on(turn: &Turn) -> Result<bool, Trouble> {
 /// of them have failed.
 async fn begin(jobs: &Jobs, turn: &Turn) -> Result<(String, u32), Trouble> {
     let run = &turn.order().job;
-    let id = |attempt: u32| format!("schedule-{:016x}", draw(run.as_bytes(), attempt.into()));
+    let id = |attempt: u32| mapreduce_job_id(run, attempt);
     let mut failed = 0;
     for attempt in 1..=turn.attempt() {
         match jobs.look(&id(attempt)).await?.map(|known| known.state) {
@@ -189,6 +209,13 @@ async fn begin(jobs: &Jobs, turn: &Turn) -> Result<(String, u32), Trouble> {
             Some(_) => failed += 1,
             None => {}
         }
+    }
+    // An attempt that timed out may have been dropped before it could say that it was the last.
+    if !has_tries(turn, failed) {
+        let task = Orders::new(turn.client()).one(run, &turn.order().name).await?;
+        return Err(Trouble::Never(
+            task.and_then(|task| task.why).unwrap_or_else(|| "its job failed".to_owned()),
+        ));
     }
     let mut job: Job = read(turn)?;
     job.output.push(run.rsplit('/').next().unwrap_or_default());

@@ -23,6 +23,8 @@
 //!   again only where the schedule has `retries`.
 
 mod clock;
+mod crontab;
+mod definition;
 mod driver;
 mod hands;
 mod model;
@@ -31,14 +33,18 @@ mod peers;
 mod preview;
 mod routes;
 mod schedule;
+mod status;
 mod store;
 mod timeline;
 mod times;
 
+pub use crontab::{CronJob, Crontab, Diagnostic, Format, shell_quote};
+pub use definition::Applied;
 pub use model::{Ended, Ending, Outcome, Run, State};
-pub use page::{outcome, what, when};
+pub use page::{next_time, outcome, what, when};
 pub use preview::{Change, Preview};
 pub use schedule::{Message, Missed, Overlap, Program, Request, Schedule, Target};
+pub use status::{ActiveRun, Phase, RunStatus, Status};
 pub use store::{Known, SPACE, Schedules};
 pub use times::When;
 

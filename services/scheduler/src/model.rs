@@ -7,6 +7,7 @@
 use crate::schedule::{Missed, Overlap, Schedule};
 use crate::times::name;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// A time counts as missed once it is so long past, in ms. Until then a node that takes over from another is only late.
 pub(crate) const LATE_MS: u64 = 60_000;
@@ -162,7 +163,12 @@ impl Run {
             Some(Ending::Replaced) => Outcome::Replaced,
             Some(Ending::Cancelled) => Outcome::Cancelled,
             Some(Ending::Late) => {
-                why = "its deadline has passed".to_owned();
+                why = match (self.is_waiting, attempts) {
+                    (true, _) => "timed out: its deadline passed while it waited for an earlier run",
+                    (false, 0) => "timed out: its deadline passed while it was waiting for a worker",
+                    (false, _) => "timed out: its deadline has passed",
+                }
+                .to_owned();
                 Outcome::Failed
             }
             None => Outcome::Failed,
@@ -233,6 +239,31 @@ impl State {
 }
 
 impl Decided {
+    /// Takes into account which runs of the state `before` no worker has started. A run that is skipped behind one of them says so, and
+    /// [`QUEUE_MAX`] of them make later times be skipped under any rule for overlaps, unless every time is to be made up for.
+    pub(crate) fn with_unstarted(
+        mut self,
+        schedule: &Schedule,
+        before: &State,
+        is_unstarted: impl Fn(&Run) -> bool,
+        now_ms: u64,
+    ) -> Self {
+        if let Some(first) = self.state.runs.first().filter(|run| is_unstarted(run)) {
+            for skipped in self.ended.iter_mut().filter(|ended| ended.outcome == Outcome::Skipped) {
+                skipped.why = format!("{} was still waiting for a worker", first.id);
+            }
+        }
+        let unstarted = self.state.runs.iter().filter(|run| is_unstarted(run)).count();
+        if unstarted >= QUEUE_MAX && schedule.missed != Missed::All {
+            let earlier: BTreeSet<&str> = before.runs.iter().map(|run| &*run.id).collect();
+            for run in self.state.runs.extract_if(.., |run| !earlier.contains(&*run.id)) {
+                let why = format!("{unstarted} runs were still waiting for a worker");
+                self.ended.push(run.left_out(Outcome::Skipped, why, now_ms));
+            }
+        }
+        self
+    }
+
     /// Decides about the times that have come.
     fn pass(&mut self, schedule: &Schedule, times: &impl DueTimes, now_ms: u64) {
         if self.state.is_paused {
@@ -349,7 +380,7 @@ mod tests {
     use crate::times::{Times, When};
     use client::ClusterTime;
     use proptest::prelude::*;
-    use std::collections::{BTreeMap, BTreeSet};
+    use std::collections::BTreeMap;
 
     const MINUTE: u64 = 60_000;
 
@@ -406,6 +437,23 @@ mod tests {
             let third = settle(&schedule, &second.state, 2 * MINUTE, &fates);
             assert!(third.state.runs.iter().all(|run| !run.is_waiting), "{overlap:?}");
             assert_eq!(third.ended[0].outcome, Outcome::Done);
+        }
+    }
+
+    /// Without a worker, skipped runs name that cause, and runs that may overlap do not pile up without bound.
+    #[test]
+    fn runs_without_a_worker_are_bounded() {
+        for (overlap, active, why) in [
+            (Overlap::Skip, 1, "1970-01-01T00:01:00Z was still waiting for a worker"),
+            (Overlap::Allow, QUEUE_MAX, "100 runs were still waiting for a worker"),
+        ] {
+            let (schedule, mut decided) = (schedule(overlap, Missed::Skip), Decided::default());
+            for now_ms in (1..=QUEUE_MAX as u64 + 5).map(|minute| minute * MINUTE) {
+                let before = decided.state;
+                decided = settle(&schedule, &before, now_ms, &BTreeMap::new());
+                decided = decided.with_unstarted(&schedule, &before, |run| before.runs.contains(run), now_ms);
+            }
+            assert_eq!((decided.state.runs.len(), &*decided.ended[0].why), (active, why));
         }
     }
 
@@ -470,7 +518,7 @@ mod tests {
         let ended = settle(&schedule, &late, MINUTE + 31_000, &fates);
         assert_eq!(
             (outcomes(&ended), &*ended.ended[0].why),
-            (vec![Outcome::Failed], "its deadline has passed")
+            (vec![Outcome::Failed], "timed out: its deadline has passed")
         );
         late.runs[0].ending = Some(Ending::Cancelled);
         assert_eq!(outcomes(&settle(&schedule, &late, MINUTE + 31_000, &fates)), [Outcome::Cancelled]);

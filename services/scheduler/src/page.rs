@@ -1,12 +1,16 @@
 //! Schedules in the console.
 
-use crate::model::{Ended, Outcome, Run};
+use crate::crontab::shell_quote;
+use crate::model::{Ended, Outcome};
+use crate::preview::shown;
 use crate::schedule::{Program, Target};
+use crate::status::{ActiveRun, Phase, Status};
 use crate::store::{Known, SPACE, Schedules, job};
-use crate::times::{When, name};
+use crate::times::{Times, When};
 use maud::html;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use service_host::{Failure, Host, Markup, PageRequest};
+use service_work::WORKDIR_VARIABLE;
 
 /// So many times are shown ahead.
 const TIMES: usize = 5;
@@ -14,7 +18,12 @@ const TIMES: usize = 5;
 /// When something is due, in the words in which it was asked.
 pub fn when(when: &When) -> String {
     match when {
-        When::Cron { cron, zone } => format!("{cron} {zone}"),
+        When::Cron { cron, zone } => {
+            // The `+` of the stored form is left out where cron's rule implies it.
+            let typed = cron.replace(" +", " ");
+            let is_implied = When::Cron { cron: typed.clone(), zone: zone.clone() }.normalized() == *when;
+            format!("{} {zone}", if is_implied { &typed } else { cron })
+        }
         When::Every { every_ms } if every_ms % 1_000 == 0 => format!("every {} s", every_ms / 1_000),
         When::Every { every_ms } => format!("every {every_ms} ms"),
         When::At { at } => format!("at {at}"),
@@ -25,7 +34,10 @@ pub fn when(when: &When) -> String {
 /// What is done, in a few words.
 pub fn what(target: &Target) -> String {
     match target {
-        Target::Program(Program { command, .. }) => command.join(" "),
+        Target::Program(Program { command, .. }) => match &command[..] {
+            [shell, option, line] if shell == "/bin/sh" && option == "-c" => line.clone(),
+            words => words.iter().map(|word| shell_quote(word)).collect::<Vec<_>>().join(" "),
+        },
         Target::Request(request) => request.url.clone(),
         Target::Message(message) => format!("message on {}", message.topic),
         Target::MapReduce(job) => format!("MapReduce: {}", job.title()),
@@ -59,12 +71,13 @@ fn deed(path: &str, word: &str) -> Markup {
 pub(crate) async fn page(host: Host, request: PageRequest) -> Result<Markup, Failure> {
     let schedules = Schedules::new(host.client());
     let fresh = match request.query.get("name") {
-        None => list(&schedules.all().await?),
-        Some(asked) => match schedules.get(asked).await? {
-            Some(known) => one(&known, schedules.now_ms().await?, &schedules.ended(asked).await?),
-            None => {
+        None => list(&schedules.statuses().await?),
+        Some(asked) => match schedules.status(asked).await {
+            Ok(status) => one(&status, schedules.now_ms().await?, &schedules.ended(asked).await?),
+            Err(client::Error::NotFound) => {
                 html! { p.soft { "There is no such schedule." } p { a href="/schedule" { "All schedules" } } }
             }
+            Err(error) => return Err(error.into()),
         },
     };
     Ok(html! {
@@ -73,29 +86,33 @@ pub(crate) async fn page(host: Host, request: PageRequest) -> Result<Markup, Fai
     })
 }
 
-fn next(known: &Known) -> String {
-    match known.next_ms {
+/// When a schedule is due next, in its own zone, or why no time is known.
+pub fn next_time(known: &Known) -> String {
+    let times = Times::new(&known.schedule.when, known.state.since_ms).unwrap_or(Times::Never);
+    match (known.next_ms, &known.schedule.when) {
         _ if known.state.is_paused => "paused".to_owned(),
-        Some(next_ms) => name(next_ms),
-        None => String::new(),
+        (Some(next_ms), _) => shown(next_ms, &times),
+        (None, When::After { after }) => format!("after {after}"),
+        (None, _) => "never".to_owned(),
     }
 }
 
-fn list(all: &[Known]) -> Markup {
+fn list(all: &[Status]) -> Markup {
     html! {
         @if all.is_empty() {
             p.soft { "Nothing is scheduled. " code { "flotilla schedule add backup --cron '0 3 * * *' -- ./backup.sh" } " has a worker run a program each night." }
         } @else {
             div.wide tabindex="0" role="region" aria-label="Schedules" {
                 table.rows {
-                    thead { tr { th { "schedule" } th { "when" } th { "what" } th { "next" } th { "under way" } } }
-                    tbody { @for known in all {
+                    thead { tr { th { "schedule" } th { "when" } th { "what" } th { "next" } th { "last result" } th { "under way" } } }
+                    tbody { @for Status { known, active, last, warning } in all {
                         tr {
                             td { a href=(format!("/schedule?name={}", encoded(&known.name))) { (known.name) } }
-                            td { (when(&known.schedule.when)) }
+                            td { (when(&known.schedule.when)) @if let Some(warning) = warning { p.soft { (warning) } } }
                             td { (what(&known.schedule.target)) }
-                            td { (next(known)) }
-                            td { (known.state.runs.len()) }
+                            td { (next_time(known)) }
+                            td { (last.as_ref().map(outcome).unwrap_or_default()) }
+                            td { (active.len()) @if let Some(run) = active.first() { ": " (run.status) } }
                         }
                     } }
                 }
@@ -104,22 +121,32 @@ fn list(all: &[Known]) -> Markup {
     }
 }
 
-fn one(known: &Known, now_ms: u64, ended: &[Ended]) -> Markup {
+fn one(Status { known, active, warning, .. }: &Status, now_ms: u64, ended: &[Ended]) -> Markup {
     let Known { name, schedule, state, .. } = known;
+    let directory = match &schedule.target {
+        Target::Program(program) => program.env.get(WORKDIR_VARIABLE),
+        _ => None,
+    };
     html! {
         h2 { (name) }
         p { a href="/schedule" { "All schedules" } }
         dl.facts {
             div { dt { "when" } dd { (when(&schedule.when)) } }
             div { dt { "what" } dd { (what(&schedule.target)) } }
-            div { dt { "next" } dd { (next(known)) } }
+            @if let Some(directory) = directory { div { dt { "directory" } dd { (directory) } } }
+            div { dt { "next" } dd { (next_time(known)) } }
+            @if let Some(warning) = warning { div { dt { "warning" } dd { (warning) } } }
         }
         div.deeds {
             (deed(&format!("{name}/runs"), "Run now"))
             @if state.is_paused { (deed(&format!("{name}/resume"), "Resume")) } @else { (deed(&format!("{name}/pause"), "Pause")) }
-            details.ask { summary { "Remove" } (deed(&format!("{name}/remove"), "Remove for good")) }
+            details.ask {
+                summary { "Remove" }
+                p.soft { "Runs in progress are cancelled, and the history and logs are deleted." }
+                (deed(&format!("{name}/remove"), "Remove for good"))
+            }
         }
-        @if !state.runs.is_empty() { section { h2 { "Under way" } (under_way(name, &state.runs)) } }
+        @if !active.is_empty() { section { h2 { "Under way" } (under_way(name, active)) } }
         section { h2 { "Next" } (ahead(known, now_ms)) }
         section { h2 { "Ended" } (history(name, ended)) }
     }
@@ -130,12 +157,12 @@ fn log(name: &str, id: &str) -> String {
     format!("/work?job={}&task=run", encoded(&job(name, id)))
 }
 
-fn under_way(name: &str, runs: &[Run]) -> Markup {
+fn under_way(name: &str, runs: &[ActiveRun]) -> Markup {
     html! {
         ul { @for run in runs {
             li {
-                a href=(log(name, &run.id)) { (run.id) }
-                @if run.is_waiting { " waits for its turn" }
+                @if run.phase == Phase::Queued { (run.id) } @else { a href=(log(name, &run.id)) { (run.id) } }
+                " " (run.status)
                 (deed(&format!("{name}/runs/{}/cancel", encoded(&run.id)), "Cancel"))
             }
         } }
@@ -161,7 +188,11 @@ fn history(name: &str, ended: &[Ended]) -> Markup {
             table.rows {
                 thead { tr { th { "run" } th { "outcome" } th { "tries" } } }
                 tbody { @for ended in ended {
-                    tr { td { a href=(log(name, &ended.id)) { (ended.id) } } td { (outcome(ended)) } td { (ended.attempts) } }
+                    tr {
+                        td { @if ended.attempts == 0 { (ended.id) } @else { a href=(log(name, &ended.id)) { (ended.id) } } }
+                        td { (outcome(ended)) }
+                        td { (ended.attempts) }
+                    }
                 } }
             }
         }

@@ -30,7 +30,7 @@ pub struct Change {
     pub times: Vec<String>,
 }
 
-fn shown(ms: u64, times: &Times) -> String {
+pub(crate) fn shown(ms: u64, times: &Times) -> String {
     at(ms, &times.zone()).strftime("%a %Y-%m-%d %H:%M:%S %:z").to_string()
 }
 

@@ -4,15 +4,17 @@ use crate::clock;
 use crate::model::Ended;
 use crate::preview::Preview;
 use crate::schedule::Schedule;
-use crate::store::{Known, Schedules};
+use crate::status::Status;
+use crate::store::Schedules;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use service_host::{Host, Problem, Right, Routes};
-use service_work::Line;
+use service_work::{Line, Stream, output_response};
 
 /// The longest schedule, in bytes.
 const BODY_BYTES_MAX: usize = 128 << 10;
@@ -25,6 +27,19 @@ const TIMES_MAX: usize = 1_000;
 struct Wanted {
     #[serde(default = "count")]
     count: usize,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RemoveQuery {
+    #[serde(default)]
+    force: bool,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OutputQuery {
+    stream: Option<Stream>,
 }
 
 fn count() -> usize {
@@ -44,6 +59,7 @@ pub(crate) fn routes() -> Routes {
         .get("/{name}/runs", Right::Read, runs)
         .post("/{name}/runs", Right::Write, begin)
         .get(&format!("{run}/log"), Right::Read, log)
+        .get(&format!("{run}/output"), Right::Read, output)
         .post(&format!("{run}/cancel"), Right::Write, cancel)
         .post("/{name}/pause", Right::Write, pause)
         .post("/{name}/resume", Right::Write, resume)
@@ -58,12 +74,16 @@ fn unknown(name: &str) -> Problem {
     Problem::not_found(format!("there is no schedule {name}"))
 }
 
+/// Names the schedule in the error that it does not exist.
+fn named<T>(result: Result<T, client::Error>, name: &str) -> Result<T, Problem> {
+    result.map_err(|error| match error {
+        client::Error::NotFound => unknown(name),
+        error => error.into(),
+    })
+}
+
 fn changed(result: Result<(), client::Error>, name: &str) -> Result<StatusCode, Problem> {
-    match result {
-        Ok(()) => Ok(StatusCode::NO_CONTENT),
-        Err(client::Error::NotFound) => Err(unknown(name)),
-        Err(error) => Err(error.into()),
-    }
+    named(result, name).map(|()| StatusCode::NO_CONTENT)
 }
 
 /// `GET /v1/schedule/clock/now`: the agreed wall time. Clients of older releases ask every node for it.
@@ -72,13 +92,13 @@ async fn now(State(host): State<Host>) -> Result<String, Problem> {
 }
 
 /// `GET /v1/schedule`. It has the space of schedules made, where there is none yet.
-async fn all(State(host): State<Host>) -> Result<Json<Vec<Known>>, Problem> {
+async fn all(State(host): State<Host>) -> Result<Json<Vec<Status>>, Problem> {
     host.space().get(crate::store::SCHEDULES).await?;
-    Ok(Json(schedules(&host).all().await?))
+    Ok(Json(schedules(&host).statuses().await?))
 }
 
-async fn get(State(host): State<Host>, Path(name): Path<String>) -> Result<Json<Known>, Problem> {
-    schedules(&host).get(&name).await?.map(Json).ok_or_else(|| unknown(&name))
+async fn get(State(host): State<Host>, Path(name): Path<String>) -> Result<Json<Status>, Problem> {
+    named(schedules(&host).status(&name).await, &name).map(Json)
 }
 
 async fn put(State(host): State<Host>, Path(name): Path<String>, body: Bytes) -> Result<StatusCode, Problem> {
@@ -88,8 +108,12 @@ async fn put(State(host): State<Host>, Path(name): Path<String>, body: Bytes) ->
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn remove(State(host): State<Host>, Path(name): Path<String>) -> Result<StatusCode, Problem> {
-    changed(schedules(&host).remove(&name).await, &name)
+async fn remove(
+    State(host): State<Host>,
+    Path(name): Path<String>,
+    Query(RemoveQuery { force }): Query<RemoveQuery>,
+) -> Result<StatusCode, Problem> {
+    changed(schedules(&host).delete(&name, force).await.map(drop), &name)
 }
 
 async fn next(
@@ -103,7 +127,12 @@ async fn next(
 }
 
 async fn runs(State(host): State<Host>, Path(name): Path<String>) -> Result<Json<Vec<Ended>>, Problem> {
-    Ok(Json(schedules(&host).ended(&name).await?))
+    let schedules = schedules(&host);
+    let ended = schedules.ended(&name).await?;
+    if ended.is_empty() && schedules.get(&name).await?.is_none() {
+        return Err(unknown(&name));
+    }
+    Ok(Json(ended))
 }
 
 async fn begin(State(host): State<Host>, Path(name): Path<String>) -> Result<Json<Value>, Problem> {
@@ -118,14 +147,31 @@ async fn log(
     State(host): State<Host>,
     Path((name, run)): Path<(String, String)>,
 ) -> Result<Json<Vec<Line>>, Problem> {
-    Ok(Json(schedules(&host).log(&name, &run).await?))
+    let schedules = schedules(&host);
+    named(schedules.run_status(&name, Some(&run)).await, &name)?;
+    Ok(Json(schedules.log(&name, &run).await?))
+}
+
+/// `GET /v1/schedule/{name}/runs/{run}/output`: the exact bytes of the last attempt; none if the run has not started.
+async fn output(
+    State(host): State<Host>,
+    Path((name, run)): Path<(String, String)>,
+    Query(OutputQuery { stream }): Query<OutputQuery>,
+) -> Result<Response, Problem> {
+    let schedules = schedules(&host);
+    named(schedules.run_status(&name, Some(&run)).await, &name)?;
+    let output = schedules.output(&name, &run).await?;
+    Ok(output
+        .map_or_else(|| StatusCode::NO_CONTENT.into_response(), |output| output_response(&output, stream)))
 }
 
 async fn cancel(
     State(host): State<Host>,
     Path((name, run)): Path<(String, String)>,
 ) -> Result<StatusCode, Problem> {
-    changed(schedules(&host).cancel(&name, Some(&run)).await, &name)
+    let schedules = schedules(&host);
+    named(schedules.run_status(&name, Some(&run)).await, &name)?;
+    changed(schedules.cancel(&name, Some(&run)).await, &name)
 }
 
 async fn pause(State(host): State<Host>, Path(name): Path<String>) -> Result<StatusCode, Problem> {

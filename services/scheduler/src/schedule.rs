@@ -2,6 +2,8 @@
 
 use crate::times::{Times, When};
 use client::{Code, Error};
+use reqwest::header::{HeaderName, HeaderValue};
+use reqwest::{Method, Url};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use service_work::Sent;
@@ -9,6 +11,9 @@ use std::collections::BTreeMap;
 
 /// The longest name of a schedule, in bytes.
 const NAME_BYTES_MAX: usize = 100;
+
+/// The longest topic that the pubsub service accepts, in bytes.
+const TOPIC_BYTES_MAX: usize = 200;
 
 /// The most that a schedule takes as JSON, in bytes.
 const SCHEDULE_BYTES_MAX: usize = 128 << 10;
@@ -186,20 +191,63 @@ impl Target {
 
     fn check(&self) -> Result<(), String> {
         match self {
-            Self::Program(Program { command, .. }) if command.is_empty() => {
-                Err("the command is empty".to_owned())
-            }
-            Self::Program(_) | Self::MapReduce(_) => Ok(()),
-            Self::Request(Request { url, .. }) => match reqwest::Url::parse(url) {
-                Ok(parsed) if matches!(parsed.scheme(), "http" | "https") && parsed.has_host() => Ok(()),
-                _ => Err(format!("url must begin with http:// or https:// and have a host: {url:?}")),
-            },
-            Self::Message(Message { topic, .. }) if topic.is_empty() => {
-                Err("the message needs a topic".to_owned())
-            }
-            Self::Message(_) => Ok(()),
+            Self::Program(program) => program.check(),
+            Self::MapReduce(job) => job.check().map_err(|error| match error {
+                Error::Rejected { message, .. } => message,
+                error => error.to_string(),
+            }),
+            Self::Request(request) => request.check(),
+            Self::Message(Message { topic, .. }) => check_topic(topic),
         }
     }
+}
+
+impl Program {
+    fn check(&self) -> Result<(), String> {
+        if self.command.first().is_none_or(String::is_empty) {
+            return Err("the command is empty".to_owned());
+        }
+        if self.command.iter().chain(self.env.values()).any(|text| text.contains('\0')) {
+            return Err("the command or a variable contains a NUL byte".to_owned());
+        }
+        if let Some(name) = self.env.keys().find(|name| name.is_empty() || name.contains(['=', '\0'])) {
+            return Err(format!("this is no name for a variable: {name:?}"));
+        }
+        match self.on.as_deref() {
+            Some("") => Err("the worker's name is empty".to_owned()),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Request {
+    fn check(&self) -> Result<(), String> {
+        let Self { url, method, headers, .. } = self;
+        if !Url::parse(url).is_ok_and(|url| matches!(url.scheme(), "http" | "https") && url.has_host()) {
+            return Err(format!("url must begin with http:// or https:// and have a host: {url:?}"));
+        }
+        if let Some(method) = method.as_ref().filter(|method| method.parse::<Method>().is_err()) {
+            return Err(format!("this is no HTTP method: {method:?}"));
+        }
+        let is_bad = |(name, value): &(&String, &String)| {
+            name.parse::<HeaderName>().is_err() || value.parse::<HeaderValue>().is_err()
+        };
+        headers
+            .iter()
+            .find(is_bad)
+            .map_or(Ok(()), |(name, _)| Err(format!("this is no HTTP header: {name:?}")))
+    }
+}
+
+/// Rejects a name on which the pubsub service publishes nothing. A topic need not exist before its first message.
+fn check_topic(topic: &str) -> Result<(), String> {
+    let is_bad = |c: char| c.is_whitespace() || c.is_control() || "{}/".contains(c);
+    let has_bad_word = topic.split('.').any(|word| matches!(word, "" | "*" | ">"));
+    if has_bad_word || topic.contains(is_bad) || topic.len() > TOPIC_BYTES_MAX {
+        let rule = format!("words joined by points, as orders.eu, of at most {TOPIC_BYTES_MAX} bytes");
+        return Err(format!("a topic is {rule} and without wildcards: {topic:?}"));
+    }
+    Ok(())
 }
 
 impl Schedule {
@@ -225,6 +273,10 @@ impl Schedule {
     }
 
     fn checked(&self, name: &str, since_ms: u64) -> Result<Times, String> {
+        // A URL cannot hold these, so the console and HTTP could not look the schedule up.
+        if matches!(name, "." | "..") {
+            return Err(format!("a schedule's name needs more than points: {name:?}"));
+        }
         self.target.check()?;
         match &self.on_failure {
             Some(Target::Program(_) | Target::MapReduce(_)) => {
@@ -256,7 +308,10 @@ impl Schedule {
         }
         let times = Times::new(&self.when, since_ms)?;
         if !matches!(times, Times::Never) && times.next(since_ms).is_none() {
-            return Err("it would never be due".to_owned());
+            return Err(match &self.when {
+                When::At { at } => format!("it would never be due, as its time has passed: {at}"),
+                _ => "it would never be due".to_owned(),
+            });
         }
         Ok(times)
     }
@@ -305,6 +360,19 @@ mod tests {
             (json!({"every_ms": 5000}), json!({"program": {"command": []}}), "empty"),
             (json!({"every_ms": 5000}), json!({"request": {"url": "file:///etc/passwd"}}), "http"),
             (json!({"every_ms": 5000}), json!({"message": {"topic": ""}}), "topic"),
+            (json!({"every_ms": 5000}), json!({"message": {"topic": "a b"}}), "topic"),
+            (json!({"every_ms": 5000}), json!({"message": {"topic": "a.*"}}), "wildcards"),
+            (json!({"every_ms": 5000}), json!({"request": {"url": "http://a", "method": "a b"}}), "method"),
+            (
+                json!({"every_ms": 5000}),
+                json!({"request": {"url": "http://a", "headers": {"a:": ""}}}),
+                "header",
+            ),
+            (
+                json!({"every_ms": 5000}),
+                json!({"mapreduce": {"map": "words", "input": ["a"], "output": "b"}}),
+                "absolute",
+            ),
         ] {
             let why = read(when, target).unwrap().check("backup", 5).map(drop).unwrap_err().to_string();
             assert!(why.contains(word), "{word}: {why}");

@@ -15,12 +15,11 @@ use crate::model::{Decided, DueTimes, Ended, Ending, State};
 use crate::preview::Preview;
 use crate::schedule::{Schedule, check_name, refused};
 use crate::timeline::{Timeline, Timetable};
-use crate::times::{self, Times, When};
+use crate::times::{self, Times};
 use client::{Client, Code, Error, Expect, Operation, Range, Reply, Transaction, Value};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
-use service_host::found_space;
-use service_work::{Fence, Line, Orders, Sent};
+use service_work::{Fence, Line, Orders};
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -34,9 +33,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The tasks of so many runs are forgotten side by side: each takes several commits, one after the other.
 const SIDE_BY_SIDE: usize = 16;
 
-/// So many schedules may follow each other.
-const CHAIN_MAX: usize = 16;
-
 /// The name of a run's task in its job.
 pub(crate) const TASK: &str = "run";
 
@@ -45,6 +41,8 @@ pub(crate) const KNOWN: &str = "known/";
 pub(crate) const SCHEDULES: &str = "known/schedules/";
 pub(crate) const STATES: &str = "known/states/";
 pub(crate) const NODES: &str = "known/nodes/";
+
+pub(crate) const RUNS: &str = "runs/";
 
 const TIMELINES: &str = "timelines/";
 
@@ -56,16 +54,16 @@ pub(crate) fn state_key(name: &str) -> String {
     format!("{STATES}{{{name}}}")
 }
 
-fn timeline_key(name: &str) -> String {
+pub(crate) fn timeline_key(name: &str) -> String {
     format!("{TIMELINES}{{{name}}}")
 }
 
 pub(crate) fn runs_key(name: &str) -> String {
-    format!("runs/{{{name}}}/")
+    format!("{RUNS}{{{name}}}/")
 }
 
 /// Under which name a schedule's files are held.
-fn holder(name: &str) -> String {
+pub(crate) fn holder(name: &str) -> String {
     format!("{SPACE}/{name}")
 }
 
@@ -91,7 +89,7 @@ pub(crate) fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
 /// The schedules of a cluster. Clones are cheap and the same.
 #[derive(Clone, Debug)]
 pub struct Schedules {
-    root: Client,
+    pub(crate) root: Client,
     pub(crate) space: Client,
     pub(crate) orders: Orders,
 }
@@ -154,7 +152,7 @@ impl Found {
 }
 
 /// Adds the conditions that a schedule is as it was `found`, and the writes of its next state.
-fn replacing(
+pub(crate) fn replacing(
     transaction: Transaction,
     name: &str,
     found: Option<&Found>,
@@ -207,73 +205,6 @@ impl Schedules {
         Ok(Some(Found { schedule, schedule_value, state, state_value, timeline, timeline_value }))
     }
 
-    /// Makes a schedule, or changes it: what has not ended goes on, and where it is due at other times, what was due before is not made up for.
-    ///
-    /// # Errors
-    /// [`Error::Rejected`] with the reason where it makes no sense.
-    pub async fn put(&self, name: &str, schedule: &Schedule) -> Result<(), Error> {
-        schedule.check(name, self.now_ms().await?)?;
-        self.found().await?;
-        self.check_chain(name, schedule).await?;
-        let (holder, files) = (holder(name), schedule.target.files());
-        loop {
-            let found = self.find(name).await?;
-            let time = self.root.fresh_time().await?;
-            let now_ms = time.wall_ms();
-            let (state, timeline) = match &found {
-                Some(found) if found.schedule == *schedule => return Ok(()),
-                Some(found) if found.schedule.when == schedule.when => found.adjusted(time.into()),
-                Some(found) => {
-                    let (state, timeline) = found.adjusted(time.into());
-                    (
-                        State { since_ms: now_ms, decided_ms: now_ms, ..state },
-                        timeline.for_other_times(now_ms),
-                    )
-                }
-                None => (State::new(now_ms), Timeline::new(&State::new(now_ms), time)),
-            };
-            // Each time: who has changed the schedule meanwhile has let go of what it does not need.
-            if !files.is_empty() {
-                self.orders.hold(&holder, files).await?;
-            }
-            let before_files = found.as_ref().map_or(&[][..], |found| found.schedule.target.files());
-            let is_replaced = |file: &&Sent| files.iter().all(|other| other.digest != file.digest);
-            let replaced: Vec<&Sent> = before_files.iter().filter(is_replaced).collect();
-            let changed = replacing(self.space.transaction(), name, found.as_ref(), (&state, &timeline));
-            let changed = changed.put(schedule_key(name), text(schedule));
-            if committed(Orders::let_go_of(changed, &holder, &replaced).commit().await).await? {
-                return Ok(());
-            }
-        }
-    }
-
-    /// Refuses a schedule that would follow itself, by way of others.
-    async fn check_chain(&self, name: &str, schedule: &Schedule) -> Result<(), Error> {
-        let mut when = schedule.when.clone();
-        for _ in 0..CHAIN_MAX {
-            let When::After { after } = when else { return Ok(()) };
-            if after == name {
-                return Err(refused(format!("this schedule would follow itself: {name}")));
-            }
-            let Some(before) = self.find(&after).await? else { return Ok(()) };
-            when = before.schedule.when;
-        }
-        Err(refused(format!("more than {CHAIN_MAX} schedules would follow each other: {name}")))
-    }
-
-    /// Has a node make the spaces for schedules and for their runs, where there are none yet.
-    async fn found(&self) -> Result<(), Error> {
-        for space in [SPACE, service_work::SPACE] {
-            match self.root.space(space).get(SCHEDULES).await {
-                Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
-                    found_space(&self.root, space).await?
-                }
-                found => drop(found?),
-            }
-        }
-        Ok(())
-    }
-
     /// One schedule.
     ///
     /// # Errors
@@ -308,7 +239,7 @@ impl Schedules {
         Ok(all)
     }
 
-    async fn list(&self, prefix: &str) -> Result<Vec<client::Record>, Error> {
+    pub(crate) async fn list(&self, prefix: &str) -> Result<Vec<client::Record>, Error> {
         match self.space.scan(Range::prefix(prefix)).collect(usize::MAX).await {
             Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(Vec::new()),
             found => found,
@@ -442,28 +373,6 @@ impl Schedules {
         committed(transaction.commit().await).await
     }
 
-    /// Removes a schedule with all that is known of it. What has begun is called off.
-    ///
-    /// # Errors
-    /// [`Error::NotFound`] where there is no such schedule.
-    pub async fn remove(&self, name: &str) -> Result<(), Error> {
-        check_name(name)?;
-        let state = loop {
-            let found = self.find(name).await?.ok_or(Error::NotFound)?;
-            let unchanged =
-                self.space.transaction().when(state_key(name), Value::unchanged(Some(&found.state_value)));
-            let gone =
-                unchanged.delete(state_key(name)).delete(schedule_key(name)).delete(timeline_key(name));
-            if committed(gone.commit().await).await? {
-                break found.state;
-            }
-        };
-        let begun = state.runs.iter().filter(|run| !run.is_waiting);
-        self.forget_jobs(begun.map(|run| job(name, &run.id)).collect()).await?;
-        self.forget(name, 0).await?;
-        self.orders.let_go(&holder(name)).await
-    }
-
     /// Forgets all but the latest runs that have ended, and as many times that passed without one: a long run outlives many of those.
     pub(crate) async fn forget(&self, name: &str, keep: usize) -> Result<(), Error> {
         let ended = self.history(name).await?;
@@ -490,7 +399,7 @@ impl Schedules {
     }
 
     /// Forgets the tasks of runs, with all that they have said.
-    async fn forget_jobs(&self, jobs: Vec<String>) -> Result<(), Error> {
+    pub(crate) async fn forget_jobs(&self, jobs: Vec<String>) -> Result<(), Error> {
         let forgotten: Vec<_> = jobs.iter().map(|job| self.orders.forget(job)).collect();
         stream::iter(forgotten).buffer_unordered(SIDE_BY_SIDE).try_collect().await
     }

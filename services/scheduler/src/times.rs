@@ -16,6 +16,7 @@ const END_MS: u64 = 221_845_392_000_000;
 /// When a schedule is due.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, deny_unknown_fields)]
+#[serde(expecting = "when must have exactly one of cron (with an optional zone), every_ms, at and after")]
 pub enum When {
     /// At the times that a cron expression means: five fields, or six with seconds first.
     Cron {
@@ -47,13 +48,33 @@ fn utc() -> String {
 }
 
 impl When {
-    /// The first times after that moment, in ms since 1970, at most so many. What comes again and again does so from 1970 on.
+    /// The first times after that moment, in ms since 1970, at most so many, of a schedule that is created with these times. What comes
+    /// again and again does so from 1970 on.
     ///
     /// # Errors
     /// What is wrong, for people.
     pub fn times(&self, after_ms: u64, count: usize) -> Result<Vec<u64>, String> {
-        let times = Times::new(self, 0)?;
+        let times = Times::new(&self.normalized(), 0)?;
         Ok(std::iter::successors(times.next(after_ms), |last| times.next(*last)).take(count).collect())
+    }
+
+    /// The form in which a schedule stores these times.
+    ///
+    /// In cron a day must match both day fields if one of them starts with `*`. The parser does not apply that to `*/2`, but requires
+    /// both where a `+` precedes the day of the week. The stored form spells the rule out, so nodes of every release agree on the
+    /// days, and a schedule that an older release stored keeps its own.
+    #[must_use]
+    pub fn normalized(&self) -> Self {
+        let Self::Cron { cron, zone } = self else { return self.clone() };
+        let fields: Vec<&str> = cron.split_whitespace().collect();
+        let [before @ .., day, month, weekday] = &fields[..] else { return self.clone() };
+        let has_step = [day, weekday].iter().any(|field| field.starts_with("*/"));
+        let has_wildcard =
+            [day, weekday].iter().any(|field| matches!(field.split(',').next(), Some("*" | "?")));
+        if !has_step || has_wildcard || weekday.starts_with('+') {
+            return self.clone();
+        }
+        Self::Cron { cron: format!("{} {day} {month} +{weekday}", before.join(" ")), zone: zone.clone() }
     }
 }
 
@@ -227,6 +248,24 @@ mod tests {
         });
         let expected = cases.map(|(cron, zone, after, expected)| (cron, zone, after, expected.to_owned()));
         assert_eq!(told, expected);
+    }
+
+    /// A day field that starts with `*` makes a new schedule require both day fields; a stored expression keeps its days.
+    #[test]
+    fn day_steps_follow_cron() {
+        let normalized = |cron: &str| match (When::Cron { cron: cron.into(), zone: utc() }).normalized() {
+            When::Cron { cron, .. } => cron,
+            other => panic!("not cron: {other:?}"),
+        };
+        for same in
+            ["0 0 */2 * *", "0 0 * * */2", "0 0 1-31/2 * 1", "0 0 */2 * +1", "*/5 */2 1 */2 1", "@daily"]
+        {
+            assert_eq!(normalized(same), same);
+        }
+        assert_eq!(normalized("30 0 0 13 * */5"), "30 0 0 13 * +*/5");
+        let days = |cron: &str| shown(cron, "UTC", "2027-01-01T12:00:00Z", 2).replace(" 00:00 +00:00", "");
+        assert_eq!(days(&normalized("0 0 */2 * mon")), "01-11, 01-25");
+        assert_eq!(days("0 0 */2 * mon"), "01-03, 01-04");
     }
 
     /// Steps are counted from the beginning, a single moment comes once, and names are in the order of time.

@@ -1,0 +1,210 @@
+//! Reads a crontab as Debian's cron does: jobs, variables and comments. Pure: it sees neither files nor the cluster.
+//!
+//! Every line that is not empty or a comment becomes a job, a variable of later jobs, or a [`Diagnostic`]. A line that cron accepts but
+//! reads differently from how it looks (`fri-mon`, `1#2`) is rejected.
+
+mod command;
+mod fields;
+
+use crate::schedule::{Missed, Overlap, Program, Schedule, Target};
+use crate::times::{Times, When, zone_of};
+use std::collections::BTreeMap;
+
+pub use command::shell_quote;
+
+/// The most jobs in one crontab; Debian's cron has the same limit on lines.
+const JOBS_MAX: usize = 10_000;
+
+/// The most bytes in the variables of one job, each of which has its own copy.
+const VARIABLES_BYTES_MAX: usize = 16 << 10;
+
+const BLANKS: [char; 2] = [' ', '\t'];
+
+/// Whether a user name stands between the time fields and the command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Format {
+    /// As `crontab -l` prints it.
+    User,
+    /// As `/etc/crontab` and the files in `/etc/cron.d`, with a user name.
+    System,
+}
+
+/// What a crontab holds.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Crontab {
+    /// The jobs, in the order of their lines.
+    pub jobs: Vec<CronJob>,
+    /// The lines that cannot be imported.
+    pub rejected: Vec<Diagnostic>,
+    /// The settings that cron acts on and the scheduler does not.
+    pub warnings: Vec<Diagnostic>,
+}
+
+/// One job of a crontab.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct CronJob {
+    /// The number of its line, from 1.
+    pub line: usize,
+    /// The user field of the system format.
+    pub user: Option<String>,
+    /// The command as it is written, with its `%` signs.
+    pub command: String,
+    /// A schedule that runs the command when cron would.
+    pub schedule: Schedule,
+}
+
+/// A message about one line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Diagnostic {
+    /// The number of the line, from 1.
+    pub line: usize,
+    /// The message, for people.
+    pub message: String,
+}
+
+impl Crontab {
+    /// Reads `text`. Times are those of `zone` until a `CRON_TZ` line names another.
+    pub fn parse(text: &str, format: Format, zone: &str) -> Self {
+        let mut parser = Parser { format, zone, variables: BTreeMap::new(), crontab: Self::default() };
+        // CRLF and a lone CR end a line too: cron would pass the CR on to the command.
+        let text = text.replace("\r\n", "\n");
+        for (line, content) in (1..).zip(text.split(['\n', '\r'])) {
+            // Files that were concatenated have byte-order marks in the middle.
+            let content = content.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
+            if let Err(message) = parser.read(line, content) {
+                parser.crontab.rejected.push(Diagnostic { line, message });
+            }
+        }
+        parser.crontab
+    }
+}
+
+struct Parser<'a> {
+    format: Format,
+    zone: &'a str,
+    /// The variables that the lines so far have set.
+    variables: BTreeMap<String, String>,
+    crontab: Crontab,
+}
+
+impl Parser<'_> {
+    fn read(&mut self, line: usize, content: &str) -> Result<(), String> {
+        if content.is_empty() || content.starts_with('#') {
+            return Ok(());
+        }
+        if content.contains('\0') {
+            return Err("the line contains a NUL byte".to_owned());
+        }
+        match assignment(content) {
+            Some((name, value)) => self.set(line, name, value),
+            None => self.add_job(line, content),
+        }
+    }
+
+    fn set(&mut self, line: usize, name: &str, value: &str) -> Result<(), String> {
+        let value =
+            unquoted(value).ok_or_else(|| format!("the quotes in the value of {name} do not match"))?;
+        if let Some(message) = self.warning(name, value) {
+            self.crontab.warnings.push(Diagnostic { line, message });
+        }
+        // Also a wrong zone is kept, so that the jobs below it are rejected and not run at other times.
+        self.variables.insert(name.to_owned(), value.to_owned());
+        if name == "CRON_TZ" { zone_of(self.zone()).map(drop) } else { Ok(()) }
+    }
+
+    fn zone(&self) -> &str {
+        self.variables.get("CRON_TZ").map(String::as_str).filter(|zone| !zone.is_empty()).unwrap_or(self.zone)
+    }
+
+    /// What a variable would do in some cron and does not do here.
+    fn warning(&self, name: &str, value: &str) -> Option<String> {
+        let effect = match name {
+            _ if value.is_empty() => return None,
+            "MAILTO" | "MAILFROM" | "CONTENT_TYPE" | "CONTENT_TRANSFER_ENCODING" => {
+                "flotilla sends no mail; `schedule log` has the output, and --failure-url or --failure-topic reports failures"
+            }
+            "RANDOM_DELAY" | "DELAY" | "START_HOURS_RANGE" | "PERSISTENT" | "BATCH" => {
+                "jobs start at their time, and the variable only reaches their environment"
+            }
+            "TZ" if value != self.zone() => {
+                "as in cron, TZ only reaches the environment; CRON_TZ or --zone sets the zone of the run times"
+            }
+            _ => return None,
+        };
+        Some(format!("{name}={value} is not applied: {effect}"))
+    }
+
+    fn add_job(&mut self, line: usize, content: &str) -> Result<(), String> {
+        if self.crontab.jobs.len() == JOBS_MAX {
+            return Err(format!("the crontab has more than {JOBS_MAX} jobs"));
+        }
+        let (cron, rest) = fields::split(content)?;
+        let (user, command) = match self.format {
+            Format::User => (None, rest),
+            Format::System => user_field(rest).map(|(user, command)| (Some(user.to_owned()), command))?,
+        };
+        let when = When::Cron { cron, zone: self.zone().to_owned() }.normalized();
+        if Times::new(&when, 0)?.next(0).is_none() {
+            return Err("the job would never be due".to_owned());
+        }
+        if self.variables.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
+            > VARIABLES_BYTES_MAX
+        {
+            return Err(format!("the job's variables are longer than {VARIABLES_BYTES_MAX} bytes"));
+        }
+        let shell = self.variables.get("SHELL").map(String::as_str).filter(|shell| !shell.is_empty());
+        let program = Program {
+            command: command::arguments(shell, command)?,
+            env: self.variables.clone(),
+            ..Program::default()
+        };
+        // cron starts a job whether or not its last run has ended, and makes up for nothing.
+        let schedule = Schedule {
+            overlap: Overlap::Allow,
+            missed: Missed::Skip,
+            ..Schedule::new(when, Target::Program(program))
+        };
+        self.crontab.jobs.push(CronJob { line, user, command: command.trim_end().to_owned(), schedule });
+        Ok(())
+    }
+}
+
+/// The first word, and the rest without the blanks before it.
+fn first_word(text: &str) -> (&str, &str) {
+    let (word, rest) = text.split_once(BLANKS).unwrap_or((text, ""));
+    (word, rest.trim_start_matches(BLANKS))
+}
+
+/// The name and the raw value of a line `NAME = VALUE`. A job has several words before any `=`.
+fn assignment(content: &str) -> Option<(&str, &str)> {
+    let (name, value) = content.split_once('=')?;
+    let name = name.trim_end();
+    let is_quoted = name.starts_with(['"', '\'']);
+    let is_name = is_quoted || !name.contains(char::is_whitespace);
+    Some((unquoted(name).filter(|name| is_name && !name.is_empty())?, value.trim()))
+}
+
+/// `text` without a pair of quotes around it; `None` if its opening quote closes anywhere but at the end.
+fn unquoted(text: &str) -> Option<&str> {
+    let Some(quote) = text.chars().next().filter(|first| matches!(first, '"' | '\'')) else {
+        return Some(text);
+    };
+    text[1..].strip_suffix(quote).filter(|inner| !inner.contains(quote))
+}
+
+/// Splits the user name from the command.
+fn user_field(text: &str) -> Result<(&str, &str), String> {
+    let (user, command) = first_word(text);
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
+    if !user.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') || !user.chars().all(is_plain) {
+        return Err(format!("the system format needs a user name after the time fields, not {user:?}"));
+    }
+    Ok((user, command))
+}
+
+#[cfg(test)]
+mod tests;

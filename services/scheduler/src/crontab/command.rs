@@ -1,0 +1,57 @@
+//! The command of a crontab line: cron's `%` signs, and the arguments that run it in a shell.
+
+const DEFAULT_SHELL: &str = "/bin/sh";
+
+/// `text` as one word of a shell's command line.
+pub fn shell_quote(text: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "_-./:,+@%=".contains(c);
+    if !text.is_empty() && text.chars().all(is_plain) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// The program and arguments that do what cron does with `text`.
+pub(super) fn arguments(shell: Option<&str>, text: &str) -> Result<Vec<String>, String> {
+    let (command, input) = split_input(text);
+    match command.chars().next() {
+        None => return Err("the line has no command".to_owned()),
+        Some('*' | '?') => {
+            return Err("a crontab line has five time fields, and this one has more".to_owned());
+        }
+        Some('-') => return Err(format!("job options are not supported: {}", super::first_word(&command).0)),
+        Some(_) => {}
+    }
+    let shell = shell.unwrap_or(DEFAULT_SHELL);
+    if input.is_empty() {
+        return Ok(vec![shell.to_owned(), "-c".to_owned(), command]);
+    }
+    // A worker gives programs no standard input. The pipeline's exit code is the command's.
+    let [input, shell, command] = [&input, shell, &command].map(shell_quote);
+    Ok(vec![DEFAULT_SHELL.to_owned(), "-c".to_owned(), format!("printf %s {input} | {shell} -c {command}")])
+}
+
+/// The command up to the first `%` without a backslash, and its standard input, in which each further such `%` is a line feed.
+fn split_input(text: &str) -> (String, String) {
+    let (mut command, mut input, mut chars) = (String::new(), String::new(), text.chars());
+    while let Some(next) = chars.next().filter(|next| *next != '%') {
+        match (next == '\\').then(|| chars.next()).flatten() {
+            // Debian's cron halves a double backslash in the command, but not in the input.
+            Some(escaped @ ('%' | '\\')) => command.push(escaped),
+            Some(other) => command.extend([next, other]),
+            None => command.push(next),
+        }
+    }
+    let mut chars = chars.peekable();
+    while let Some(next) = chars.next() {
+        input.push(match next {
+            '\\' => chars.next_if_eq(&'%').unwrap_or(next),
+            '%' => '\n',
+            _ => next,
+        });
+    }
+    if !input.is_empty() && !input.ends_with('\n') {
+        input.push('\n');
+    }
+    (command, input)
+}

@@ -1,0 +1,103 @@
+//! The time fields of a crontab line: checked against cron's grammar, and written as an expression that means the same times here.
+
+use super::first_word;
+use std::collections::BTreeSet;
+
+const NICKNAMES: [&str; 7] =
+    ["@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly"];
+
+struct Field {
+    name: &'static str,
+    min: u32,
+    max: u32,
+    /// The names of the values from `min` on.
+    names: &'static [&'static str],
+}
+
+const FIELDS: [Field; 5] = [
+    Field { name: "minute", min: 0, max: 59, names: &[] },
+    Field { name: "hour", min: 0, max: 23, names: &[] },
+    Field { name: "day of the month", min: 1, max: 31, names: &[] },
+    Field {
+        name: "month",
+        min: 1,
+        max: 12,
+        names: &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"],
+    },
+    Field {
+        name: "day of the week",
+        min: 0,
+        max: 7,
+        names: &["sun", "mon", "tue", "wed", "thu", "fri", "sat"],
+    },
+];
+
+/// The cron expression at the start of a line, and the rest of the line.
+pub(super) fn split(line: &str) -> Result<(String, &str), String> {
+    if line.starts_with('@') {
+        let (nickname, rest) = first_word(line);
+        return match nickname {
+            "@reboot" => {
+                Err("@reboot has no meaning in a cluster; start the command from a service unit".to_owned())
+            }
+            _ if NICKNAMES.contains(&nickname) => Ok((nickname.to_owned(), rest)),
+            _ => Err(format!("expected one of {}, not {nickname:?}", NICKNAMES.join(", "))),
+        };
+    }
+    let (mut fields, mut rest) = (Vec::new(), line);
+    for field in &FIELDS {
+        let (text, after) = first_word(rest);
+        if text.is_empty() {
+            return Err(format!("the line ends before the {}", field.name));
+        }
+        let values = field.values(text).map_err(|why| format!("bad {} {text:?}: {why}", field.name))?;
+        fields.push((text.to_owned(), values));
+        rest = after;
+    }
+    // When clocks change, cron treats a job as an interval only if its minute or hour starts with `*`. The scheduler does so for any
+    // step, so a step in a range becomes the list of its values.
+    let clock = &mut fields[..2];
+    if clock.iter().all(|(text, _)| !text.starts_with('*')) {
+        for (text, values) in clock.iter_mut().filter(|(text, _)| text.contains(['/', '*'])) {
+            *text = values.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
+        }
+    }
+    Ok((fields.into_iter().map(|(text, _)| text).collect::<Vec<_>>().join(" "), rest))
+}
+
+impl Field {
+    fn values(&self, text: &str) -> Result<BTreeSet<u32>, String> {
+        let mut values = BTreeSet::new();
+        for item in text.split(',') {
+            let (range, step) =
+                item.split_once('/').map_or((item, None), |(range, step)| (range, Some(step)));
+            let (first, last) = match range.split_once('-') {
+                Some((first, last)) => (self.value(first)?, self.value(last)?),
+                None if range == "*" => (self.min, self.max),
+                None if step.is_some() => return Err("a step needs * or a range before it".to_owned()),
+                None => self.value(range).map(|value| (value, value))?,
+            };
+            if first > last {
+                return Err(format!("cron matches nothing in a range that runs backwards: {range}"));
+            }
+            let step = step.map_or(Some(1), number).filter(|step| *step > 0);
+            let step = step.ok_or("a step is a number from 1 to 255")?;
+            values.extend((first..=last).step_by(step.into()));
+        }
+        Ok(values)
+    }
+
+    fn value(&self, text: &str) -> Result<u32, String> {
+        let named = (self.min..).zip(self.names).find(|(_, name)| name.eq_ignore_ascii_case(text));
+        let value = named.map(|(value, _)| value).or_else(|| number(text).map(u32::from));
+        value.filter(|value| (self.min..=self.max).contains(value)).ok_or_else(|| {
+            let names = self.names.first().map(|name| format!(" or a name like {name}")).unwrap_or_default();
+            format!("expected {} to {}{names}", self.min, self.max)
+        })
+    }
+}
+
+/// Digits alone: `parse` would also take a sign.
+fn number(text: &str) -> Option<u8> {
+    text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
+}

@@ -1,0 +1,220 @@
+//! Creates, changes and removes schedules, and checks the names that they refer to.
+//!
+//! A schedule that follows another writes the keys of its whole chain in the same transaction, so neither a concurrent removal nor a
+//! concurrent change can leave it without a predecessor or close a cycle.
+
+use crate::model::State;
+use crate::schedule::{Schedule, Target, check_name, refused};
+use crate::status::{ActiveRun, Phase};
+use crate::store::{
+    Found, SCHEDULES, SPACE, Schedules, committed, holder, job, name_in, read, replacing, schedule_key,
+    state_key, text, timeline_key,
+};
+use crate::timeline::Timeline;
+use crate::times::When;
+use client::{ClusterTime, Code, Error, Value};
+use service_host::found_space;
+use service_mapreduce::Jobs;
+use service_work::{Orders, Sent};
+
+/// The most schedules that may follow each other.
+const CHAIN_MAX: usize = 16;
+
+/// What [`Schedules::apply`] did.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Applied {
+    /// No schedule had the name.
+    Created,
+    /// The schedule of that name was different.
+    Changed,
+    /// The schedule of that name is identical; nothing was written.
+    Unchanged,
+}
+
+impl Schedules {
+    /// As [`apply`](Self::apply), without its answer.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with the reason if the schedule is invalid.
+    pub async fn put(&self, name: &str, schedule: &Schedule) -> Result<(), Error> {
+        self.apply(name, schedule).await.map(drop)
+    }
+
+    /// Creates or changes a schedule. Runs in progress continue; if the times change, earlier ones are not made up for.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with the reason if the schedule is invalid or refers to something that does not exist.
+    pub async fn apply(&self, name: &str, schedule: &Schedule) -> Result<Applied, Error> {
+        check_name(name)?;
+        let schedule = &Schedule { when: schedule.when.normalized(), ..schedule.clone() };
+        let (holder, files) = (holder(name), schedule.target.files());
+        loop {
+            let found = self.find(name).await?;
+            if found.as_ref().is_some_and(|found| found.schedule == *schedule) {
+                return Ok(Applied::Unchanged);
+            }
+            let time = self.root.fresh_time().await?;
+            // Times that stay may have passed.
+            let has_same_times = found.as_ref().is_some_and(|found| found.schedule.when == schedule.when);
+            schedule.check(name, if has_same_times { 0 } else { time.wall_ms() })?;
+            self.check_inputs(&schedule.target).await?;
+            let predecessors = self.predecessors(name, &schedule.when).await?;
+            if found.is_none() {
+                self.create_spaces().await?;
+            }
+            // Each time: a concurrent change has released the files that it does not need.
+            if !files.is_empty() {
+                self.orders.hold(&holder, files).await?;
+            }
+            let (state, timeline) = next_state(found.as_ref(), has_same_times, time);
+            let mut changed = replacing(self.space.transaction(), name, found.as_ref(), (&state, &timeline));
+            for (key, value) in &predecessors {
+                changed = changed.when(key, Value::unchanged(Some(value))).put(key, &value.bytes);
+            }
+            let before_files = found.as_ref().map_or(&[][..], |found| found.schedule.target.files());
+            let is_replaced = |file: &&Sent| files.iter().all(|other| other.digest != file.digest);
+            let replaced: Vec<&Sent> = before_files.iter().filter(is_replaced).collect();
+            let changed = changed.put(schedule_key(name), text(schedule));
+            if committed(Orders::let_go_of(changed, &holder, &replaced).commit().await).await? {
+                return Ok(if found.is_some() { Applied::Changed } else { Applied::Created });
+            }
+        }
+    }
+
+    /// Checks a schedule as [`apply`](Self::apply) checks a new one, and writes nothing.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn validate(&self, name: &str, schedule: &Schedule) -> Result<(), Error> {
+        let schedule = Schedule { when: schedule.when.normalized(), ..schedule.clone() };
+        schedule.check(name, self.now_ms().await?)?;
+        self.check_inputs(&schedule.target).await?;
+        self.predecessors(name, &schedule.when).await.map(drop)
+    }
+
+    /// The keys and values of the schedules that one with these times follows, directly or not.
+    async fn predecessors(&self, name: &str, when: &When) -> Result<Vec<(String, Value)>, Error> {
+        let (mut chain, mut path, mut when) = (Vec::new(), name.to_owned(), when.clone());
+        while let When::After { after } = when {
+            path = format!("{path} after {after}");
+            if after == name {
+                return Err(refused(format!("this schedule would follow itself: {path}")));
+            }
+            if chain.len() + 1 == CHAIN_MAX {
+                return Err(refused(format!(
+                    "more than {CHAIN_MAX} schedules would follow each other: {name}"
+                )));
+            }
+            check_name(&after)?;
+            let Some(found) = self.find(&after).await? else {
+                return Err(refused(format!("there is no schedule {after} to follow; add it first: {path}")));
+            };
+            chain.push((schedule_key(&after), found.schedule_value));
+            when = found.schedule.when;
+        }
+        Ok(chain)
+    }
+
+    /// Rejects a MapReduce job that reads a space that does not exist, or a job that has no output and will have none.
+    async fn check_inputs(&self, target: &Target) -> Result<(), Error> {
+        let Target::MapReduce(job) = target else { return Ok(()) };
+        for input in &job.input {
+            if let Some(id) = input.strip_prefix("job:") {
+                use service_mapreduce::State::{Done, Running};
+                match Jobs::new(&self.root).look(id).await?.map(|job| job.state) {
+                    Some(Done | Running) => {}
+                    Some(state) => return Err(refused(format!("job {id} has no output: {}", state.word()))),
+                    None => return Err(refused(format!("there is no job {id}"))),
+                }
+            } else if let Some(keys) = input.strip_prefix("space:") {
+                let space = keys.split_once('/').map_or(keys, |(space, _)| space);
+                if !self.has_space(space).await? {
+                    return Err(refused(format!("there is no space {space}")));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn has_space(&self, space: &str) -> Result<bool, Error> {
+        match self.root.space(space).get(SCHEDULES).await {
+            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(false),
+            found => found.map(|_| true),
+        }
+    }
+
+    /// Creates the spaces for schedules and for their runs, unless they exist.
+    async fn create_spaces(&self) -> Result<(), Error> {
+        for space in [SPACE, service_work::SPACE] {
+            if !self.has_space(space).await? {
+                found_space(&self.root, space).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// As [`delete`](Self::delete) without `force`.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn remove(&self, name: &str) -> Result<(), Error> {
+        self.delete(name, false).await.map(drop)
+    }
+
+    /// Removes a schedule with its history and logs, cancels its runs in progress, and returns those as they were.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] if there is no such schedule; without `force`, [`Error::Rejected`] if others follow it.
+    pub async fn delete(&self, name: &str, force: bool) -> Result<Vec<ActiveRun>, Error> {
+        check_name(name)?;
+        // Set once a transaction was sent: if its reply is lost, the schedule is gone and its runs are not.
+        let mut active = None;
+        while let Some(found) = self.find(name).await? {
+            if !force {
+                self.check_followers(name).await?;
+            }
+            active = Some(self.active_runs(name, &found.state, &self.orders.roster().await?).await?);
+            let unchanged = (self.space.transaction())
+                .when(state_key(name), Value::unchanged(Some(&found.state_value)))
+                .when(schedule_key(name), Value::unchanged(Some(&found.schedule_value)));
+            let gone =
+                unchanged.delete(state_key(name)).delete(schedule_key(name)).delete(timeline_key(name));
+            if committed(gone.commit().await).await? {
+                break;
+            }
+        }
+        let active = active.ok_or(Error::NotFound)?;
+        let begun = active.iter().filter(|run| run.phase != Phase::Queued);
+        self.forget_jobs(begun.map(|run| job(name, &run.id)).collect()).await?;
+        self.forget(name, 0).await?;
+        self.orders.let_go(&holder(name)).await?;
+        Ok(active)
+    }
+
+    async fn check_followers(&self, name: &str) -> Result<(), Error> {
+        let follows = |record: &&client::Record| matches!(read(&record.value), Some(Schedule { when: When::After { after }, .. }) if after == name);
+        let all = self.list(SCHEDULES).await?;
+        let followers: Vec<_> =
+            all.iter().filter(follows).filter_map(|one| name_in(&one.key, SCHEDULES)).collect();
+        if followers.is_empty() {
+            return Ok(());
+        }
+        Err(refused(format!(
+            "other schedules run after {name}; remove or change them first, or force it (--force, ?force=true): {}",
+            followers.join(", ")
+        )))
+    }
+}
+
+/// The state and the timeline of a schedule once it is created or changed.
+fn next_state(found: Option<&Found>, has_same_times: bool, time: ClusterTime) -> (State, Timeline) {
+    let now_ms = time.wall_ms();
+    match found.map(|found| found.adjusted(time.into())) {
+        Some(adjusted) if has_same_times => adjusted,
+        Some((state, timeline)) => {
+            (State { since_ms: now_ms, decided_ms: now_ms, ..state }, timeline.for_other_times(now_ms))
+        }
+        None => (State::new(now_ms), Timeline::new(&State::new(now_ms), time)),
+    }
+}

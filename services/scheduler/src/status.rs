@@ -1,0 +1,255 @@
+//! What lists, histories and logs show: the runs in progress, the last result, and why a schedule will not run as it reads.
+//!
+//! All of it is computed on request from the schedule's state and the tasks of its runs. None of it is stored.
+
+use crate::hands::mapreduce_job_id;
+use crate::model::{Ended, Ending, Run, State};
+use crate::schedule::check_name;
+use crate::store::{Known, RUNS, Schedules, TASK, job, read, runs_key};
+use crate::times::When;
+use client::{Code, Error, Range};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde::Serialize;
+use service_mapreduce::Jobs;
+use service_work::{Known as Task, Output, Roster, State as TaskState};
+use std::collections::{HashMap, HashSet};
+
+/// The most schedules, and the most runs of each, whose tasks are read at once.
+const CONCURRENT_READS_MAX: usize = 8;
+
+/// A schedule with what its runs are doing.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Status {
+    /// The schedule.
+    #[serde(flatten)]
+    pub known: Known,
+    /// The runs that have not ended, the oldest first.
+    pub active: Vec<ActiveRun>,
+    /// The run that ended last.
+    pub last: Option<Ended>,
+    /// Why the schedule does not run as it reads.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
+/// A run that has not ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ActiveRun {
+    /// See [`Run::id`].
+    pub id: String,
+    /// How far it is.
+    pub phase: Phase,
+    /// The same for people, with the worker or the reason.
+    pub status: String,
+}
+
+/// How far a run is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Phase {
+    /// It waits for an earlier run of its schedule.
+    Queued,
+    /// It waits for a worker, or for its next attempt.
+    Waiting,
+    /// A worker or a node executes it.
+    Running,
+    /// It is over or being stopped, and about to enter the history.
+    Ending,
+}
+
+/// One run, by which its log is found.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum RunStatus {
+    /// It has not ended.
+    Active(ActiveRun),
+    /// It is in the history.
+    Ended(Ended),
+}
+
+impl RunStatus {
+    /// See [`Run::id`].
+    pub fn id(&self) -> &str {
+        match self {
+            Self::Active(ActiveRun { id, .. }) | Self::Ended(Ended { id, .. }) => id,
+        }
+    }
+}
+
+impl Schedules {
+    /// The status of all schedules, by name.
+    ///
+    /// # Errors
+    /// As any read.
+    pub async fn statuses(&self) -> Result<Vec<Status>, Error> {
+        let all = self.all().await?;
+        let names: HashSet<String> = all.iter().map(|known| known.name.clone()).collect();
+        let (last, roster) = (self.last_results(RUNS).await?, self.orders.roster().await?);
+        let statuses: Vec<_> = (all.into_iter())
+            .map(|known| {
+                let is_orphan =
+                    matches!(&known.schedule.when, When::After { after } if !names.contains(after));
+                let last = last.get(&known.name).cloned();
+                self.assemble(known, last, is_orphan, &roster)
+            })
+            .collect();
+        stream::iter(statuses).buffered(CONCURRENT_READS_MAX).try_collect().await
+    }
+
+    /// The status of one schedule.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] if there is no such schedule.
+    pub async fn status(&self, name: &str) -> Result<Status, Error> {
+        let known = self.get(name).await?.ok_or(Error::NotFound)?;
+        let last = self.last_results(&runs_key(name)).await?.remove(name);
+        let is_orphan = match &known.schedule.when {
+            When::After { after } => self.find(after).await?.is_none(),
+            _ => false,
+        };
+        self.assemble(known, last, is_orphan, &self.orders.roster().await?).await
+    }
+
+    /// The run of that name. Without a name, the latest that has started, or else the latest.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] if there is no such schedule; [`Error::Rejected`] with [`Code::NotFound`] if it has no such run.
+    pub async fn run_status(&self, name: &str, id: Option<&str>) -> Result<RunStatus, Error> {
+        let known = self.get(name).await?.ok_or(Error::NotFound)?;
+        let active = self.active_runs(name, &known.state, &self.orders.roster().await?).await?;
+        // Read second, so that a run that ends meanwhile is not missed.
+        let ended = self.ended(name).await?;
+        let runs =
+            active.into_iter().rev().map(RunStatus::Active).chain(ended.into_iter().map(RunStatus::Ended));
+        let is_left_out = |run: &RunStatus| match run {
+            RunStatus::Active(run) => run.phase == Phase::Queued,
+            RunStatus::Ended(run) => !run.had_turn(),
+        };
+        let run = runs.filter(|run| id.is_none_or(|id| id == run.id())).min_by_key(is_left_out);
+        run.ok_or_else(|| {
+            let message = match id {
+                Some(id) => format!("the schedule {name} has no run {id}"),
+                None => format!("the schedule {name} has not run yet"),
+            };
+            Error::Rejected { code: Code::NotFound, message }
+        })
+    }
+
+    /// The task of a run, which has its output; `None` if the run has none yet, or never had.
+    ///
+    /// # Errors
+    /// As any read.
+    pub async fn task(&self, name: &str, id: &str) -> Result<Option<Task>, Error> {
+        check_name(name)?;
+        self.orders.one(&job(name, id), TASK).await
+    }
+
+    /// The output of a run's last attempt.
+    pub(crate) async fn output(&self, name: &str, id: &str) -> Result<Option<Output>, Error> {
+        let Some(task) = self.task(name, id).await? else { return Ok(None) };
+        self.orders.output(&task, task.attempt).await.map(Some)
+    }
+
+    async fn assemble(
+        &self,
+        known: Known,
+        last: Option<Ended>,
+        is_orphan: bool,
+        roster: &Roster,
+    ) -> Result<Status, Error> {
+        let warning = match &known.schedule.when {
+            When::After { after } if is_orphan => Some(format!("never due: there is no schedule {after}")),
+            when if when.normalized() != *when => Some(
+                "due when either day field matches, as an older release stored it; add it again for cron's rule"
+                    .to_owned(),
+            ),
+            _ => None,
+        };
+        let active = self.active_runs(&known.name, &known.state, roster).await?;
+        Ok(Status { known, active, last, warning })
+    }
+
+    /// The run that ended last, for each schedule with a run under `prefix`.
+    async fn last_results(&self, prefix: &str) -> Result<HashMap<String, Ended>, Error> {
+        let (mut latest, mut pages) = (HashMap::new(), self.space.scan(Range::prefix(prefix)));
+        loop {
+            let page = match pages.next_page().await {
+                Ok(Some(page)) => page,
+                Ok(None) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => break,
+                Err(error) => return Err(error),
+            };
+            for record in &page.records {
+                let Some((name, ended)) = schedule_of(&record.key).zip(read::<Ended>(&record.value)) else {
+                    continue;
+                };
+                // A schedule's runs are in one shard, so revisions order them whatever clocks did. Ties go to the later name.
+                let order = (record.revision, ended.had_turn());
+                if latest.get(name).is_none_or(|(before, _)| order >= *before) {
+                    latest.insert(name.to_owned(), (order, ended));
+                }
+            }
+        }
+        Ok(latest.into_iter().map(|(name, (_, ended))| (name, ended)).collect())
+    }
+
+    pub(crate) async fn active_runs(
+        &self,
+        name: &str,
+        state: &State,
+        roster: &Roster,
+    ) -> Result<Vec<ActiveRun>, Error> {
+        let runs: Vec<_> = state.runs.iter().map(|run| self.active_run(name, run, roster)).collect();
+        stream::iter(runs).buffered(CONCURRENT_READS_MAX).try_collect().await
+    }
+
+    async fn active_run(&self, name: &str, run: &Run, roster: &Roster) -> Result<ActiveRun, Error> {
+        let (phase, status) = match run.ending {
+            _ if run.is_waiting => (Phase::Queued, "waits for an earlier run to end".to_owned()),
+            Some(Ending::Cancelled) => (Phase::Ending, "stopping: cancelled".to_owned()),
+            Some(Ending::Replaced) => (Phase::Ending, "stopping: the next run replaces it".to_owned()),
+            Some(Ending::Late) => (Phase::Ending, "stopping: timed out".to_owned()),
+            None => match self.task(name, &run.id).await? {
+                Some(task) => self.task_status(&task, roster).await?,
+                None => (Phase::Waiting, "waiting for a node to hand it to a worker".to_owned()),
+            },
+        };
+        Ok(ActiveRun { id: run.id.clone(), phase, status })
+    }
+
+    async fn task_status(&self, task: &Task, roster: &Roster) -> Result<(Phase, String), Error> {
+        Ok(match task.state {
+            TaskState::Waiting => (Phase::Waiting, roster.status(task)),
+            TaskState::Running { .. } if task.order.kind == "mapreduce" => {
+                self.job_status(task, roster).await?
+            }
+            TaskState::Running { .. } => (Phase::Running, roster.status(task)),
+            // The outcome shows only once the history has it, so that a script that waits for it finds it there.
+            _ => (Phase::Ending, "ending".to_owned()),
+        })
+    }
+
+    /// The task of a MapReduce run only waits for the job, so the job's own tasks say whether anything runs.
+    async fn job_status(&self, waiter: &Task, roster: &Roster) -> Result<(Phase, String), Error> {
+        for attempt in (1..=waiter.attempt).rev() {
+            let id = mapreduce_job_id(&waiter.order.job, attempt);
+            let tasks = Jobs::new(&self.root).tasks(&id).await?;
+            let is_running = tasks.iter().any(|task| matches!(task.state, TaskState::Running { .. }));
+            match tasks.iter().find(|task| task.state == TaskState::Waiting) {
+                Some(task) if !is_running => return Ok((Phase::Waiting, roster.status(task))),
+                _ if !tasks.is_empty() => {
+                    return Ok((Phase::Running, format!("running as MapReduce job {id}")));
+                }
+                _ => {}
+            }
+        }
+        Ok((Phase::Waiting, "waiting for its MapReduce job to start".to_owned()))
+    }
+}
+
+/// The schedule's name in the key of a run.
+fn schedule_of(key: &[u8]) -> Option<&str> {
+    Some(str::from_utf8(key).ok()?.strip_prefix(RUNS)?.strip_prefix('{')?.split_once('}')?.0)
+}
