@@ -1,5 +1,8 @@
 //! Schedules over real nodes: what is due is done once, whichever nodes die at that moment.
 
+#[path = "schedule/commands.rs"]
+mod commands;
+
 use client::{Client, Range};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
