@@ -76,13 +76,44 @@ impl Log {
 fn parse(filter: &str, default: &str) -> Result<EnvFilter, Error> {
     let refuse = |why: String| Error::Usage(format!("log filter \"{filter}\" makes no sense: it {why}"));
     let known = canonical(filter).map_err(refuse)?;
-    let known = if known.is_empty() { default } else { &known };
+    let known = if known.is_empty() { default.to_owned() } else { filter::with_quiet_libraries(&known) };
     EnvFilter::try_new(known).map_err(|error| refuse(format!("cannot be read: {error}")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A bare level holds for our own crates; a library logs below warnings, and openraft at all, only where it is named.
+    #[test]
+    fn a_level_keeps_libraries_quiet() {
+        let logged = |filter: &str| {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let log = tracing_subscriber::fmt().with_env_filter(parse(filter, NODE_FILTER).unwrap());
+            let log = log.with_writer(Arc::new(file.reopen().unwrap())).finish();
+            tracing::subscriber::with_default(log, || {
+                tracing::info!(target: "service_web::sites", "<own>");
+                tracing::debug!(target: "raftstore::host", "<detail>");
+                tracing::info!(target: "rustls::client", "<library>");
+                tracing::warn!(target: "sled::tree", "<warning>");
+                tracing::error!(target: "openraft::core", "<dump>");
+            });
+            let text = std::fs::read_to_string(file.path()).unwrap();
+            let events = ["own", "detail", "library", "warning", "dump"].into_iter();
+            events.filter(|event| text.contains(&format!("<{event}>"))).collect::<Vec<_>>().join(" ")
+        };
+        for (filter, events) in [
+            ("", "own warning"),
+            ("info", "own warning"),
+            ("debug", "own detail warning"),
+            ("warn", "warning"),
+            ("error", ""),
+            ("info,raft=debug", "own detail warning"),
+            ("info,openraft=info,rustls=info", "own library warning dump"),
+        ] {
+            assert_eq!(logged(filter), events, "{filter}");
+        }
+    }
 
     /// The built-in filters are well formed, and written as people may write them.
     #[test]

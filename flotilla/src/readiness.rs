@@ -20,17 +20,27 @@ const LOADING_WAIT_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct Readiness {
     /// What is missing beside the replicas; `None` for good once nothing is.
     missing: Mutex<Option<String>>,
+    /// Why the replicas were not ready when their peers were last probed.
+    explanation: Mutex<Option<String>>,
 }
 
 impl Readiness {
     pub(crate) fn new() -> Self {
-        Self { missing: Mutex::new(Some("services have not started yet".to_owned())) }
+        Self {
+            missing: Mutex::new(Some("services have not started yet".to_owned())),
+            explanation: Mutex::default(),
+        }
     }
 
     /// Adds the conditions of this module to the readiness of the node's `replicas`.
     pub(crate) fn check(&self, replicas: Result<(), String>) -> Result<(), String> {
-        replicas?;
+        replicas.map_err(|missing| lock(&self.explanation).clone().unwrap_or(missing))?;
         lock(&self.missing).clone().map_or(Ok(()), Err)
+    }
+
+    /// Sets the text that stands in for the replicas' own reason while they are not ready.
+    pub(crate) fn explain(&self, explanation: Option<String>) {
+        *lock(&self.explanation) = explanation;
     }
 
     /// Notes what is `missing` beside the replicas; returns whether nothing is, now or before.

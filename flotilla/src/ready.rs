@@ -6,6 +6,7 @@ use crate::cause::{self, Cause};
 use crate::credentials;
 use crate::error::Error;
 use crate::terminal::say;
+use futures_util::future::join_all;
 use reqwest::StatusCode;
 use serde_json::Value;
 use std::process::ExitCode;
@@ -18,6 +19,9 @@ const PACE: Duration = Duration::from_millis(100);
 
 /// The longest time for one answer: a node that died before it answered is asked again.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// How the reason of a node that answers 503 begins.
+const NOT_READY: &str = "is not ready: ";
 
 /// Waits until every one of the given nodes is ready.
 ///
@@ -40,11 +44,7 @@ pub(crate) struct ReadyArgs {
 /// Runs the command.
 pub(crate) async fn run(args: ReadyArgs) -> Result<ExitCode, Error> {
     let until = Instant::now() + args.timeout;
-    let http = credentials::own()
-        .http()
-        .timeout(ANSWER_TIME_MAX)
-        .build()
-        .map_err(|error| Error::Failed(format!("cannot make HTTP requests: {error}")))?;
+    let http = http_client()?;
     let nodes = parse_nodes(args.nodes.as_deref().unwrap_or(NODES_DEFAULT))?;
     let mut waiting = JoinSet::new();
     for node in &nodes {
@@ -57,6 +57,27 @@ pub(crate) async fn run(args: ReadyArgs) -> Result<ExitCode, Error> {
     }
     say(&format!("ready: {}\n", nodes.join(" ")))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Those of `nodes` that answer that they are not ready, each with its reason. `/readyz` answers where nothing else does: before
+/// the cluster has formed, no token is known.
+pub(crate) async fn unready(nodes: impl IntoIterator<Item = String>) -> Result<Vec<(String, String)>, Error> {
+    let http = &http_client()?;
+    let reasons = nodes.into_iter().map(|node| async move {
+        let why = ask(http, &node).await.err()?.why.strip_prefix(NOT_READY)?.to_owned();
+        Some((node, why))
+    });
+    Ok(join_all(reasons).await.into_iter().flatten().collect())
+}
+
+/// Why the first of `nodes` that answers is not ready, to replace a command's "no node answered".
+pub(crate) async fn first_unready(nodes: impl IntoIterator<Item = String>) -> Result<Option<String>, Error> {
+    Ok(unready(nodes).await?.first().map(|(node, why)| format!("{node} {NOT_READY}{why}")))
+}
+
+fn http_client() -> Result<reqwest::Client, Error> {
+    let built = credentials::own().http().timeout(ANSWER_TIME_MAX).build();
+    built.map_err(|error| Error::Failed(format!("cannot make HTTP requests: {error}")))
 }
 
 /// Asks until the node is ready.
@@ -95,7 +116,7 @@ async fn ask(http: &reqwest::Client, node: &str) -> Result<(), Cause> {
         StatusCode::SERVICE_UNAVAILABLE => {
             let body = response.text().await.map_err(unanswered)?;
             let problem: Value = serde_json::from_str(&body).unwrap_or_default();
-            Err(format!("is not ready: {}", problem["detail"].as_str().unwrap_or(body.trim())).into())
+            Err(format!("{NOT_READY}{}", problem["detail"].as_str().unwrap_or(body.trim())).into())
         }
         other => match Cause::https_required(other, &response.bytes().await.map_err(unanswered)?) {
             Some(cause) => Err(Cause { why: format!("did not answer: {cause}"), ..cause }),

@@ -4,9 +4,11 @@
 use crate::descriptors::ApiNetwork;
 use crate::error::Error;
 use crate::exporting::Exporting;
+use crate::peer_check::PeerCheck;
 use crate::readiness::{Readiness, StartupWaits};
 use crate::secured;
 use crate::services::{self, Surroundings};
+use crate::waiting;
 use access::Authenticator;
 use futures_util::FutureExt;
 use kvserver::service::{MetricKind, MoreMetrics};
@@ -22,6 +24,7 @@ use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tls::Tls;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -30,9 +33,6 @@ const FAILED_STOP_DEADLINE: Duration = Duration::from_secs(2);
 
 /// How long services may take to stop before their node does, where it has so long itself.
 const SERVICES_STOP_DEADLINE: Duration = Duration::from_secs(1);
-
-/// After how long without leaders a node says in its log what it waits for.
-const READY_NOTICE: Duration = Duration::from_secs(10);
 
 /// How often a node that starts checks whether it is ready.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -75,6 +75,8 @@ pub(crate) struct Running {
     exporting: Exporting,
     authenticator: Arc<Authenticator>,
     readiness: Arc<Readiness>,
+    peer_check: PeerCheck,
+    tls: Arc<Tls>,
 }
 
 impl Deref for Running {
@@ -139,8 +141,10 @@ pub(crate) async fn start(
     let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
     let NodeConfig { cluster, http_listen, peer_listen, .. } = &config;
     tracing::info!(%node, cluster, data = %data.display(), clients = http_listen, nodes = peer_listen, "node starts");
+    let peer_check = PeerCheck { config: config.clone(), network: parts.network.clone() };
+    let measured_tls = tls.clone();
     let metrics: MoreMetrics = Box::new(move |into| {
-        secured::metrics(&tls, into);
+        secured::metrics(&measured_tls, into);
         let help = "By how much the node's clock is at least ahead of most nodes', in seconds; negative if it is behind.";
         into.single("flotilla_clock_skew_seconds", MetricKind::Gauge, help, clock_skew.ms() as f64 / 1e3);
     });
@@ -159,7 +163,7 @@ pub(crate) async fn start(
         Node::start_with_readiness(config, parts, Arc::new(move |replicas| checked.check(replicas))).await;
     let node = started.map_err(|error| start_failure(node, error, &data, advice))?;
     let services = services.await.expect("a node that has started has asked for its services");
-    Ok(Running { node, services, exporting, authenticator, readiness })
+    Ok(Running { node, services, exporting, authenticator, readiness, peer_check, tls })
 }
 
 /// Why `node`, whose directory is `data`, did not start; `advice` is for an address that is taken.
@@ -203,6 +207,7 @@ pub(crate) async fn until_stopped(
     let failure = tokio::select! {
         failure = node.failure() => Some(failure),
         never = announce(&node) => match never {},
+        never = waiting::report(&node, &node.readiness, &node.peer_check, &node.tls) => match never {},
         // A sender that is gone asks for the same.
         _ = stop.wait_for(|stop| *stop) => None,
     };
@@ -227,21 +232,15 @@ pub(crate) async fn until_stopped(
     })
 }
 
-/// Logs once when the node becomes ready, and now and then what it waits for until then.
+/// Starts the services once the replicas serve, and logs when the node becomes ready.
 async fn announce(node: &Running) -> Infallible {
     let id = node.node();
-    let mut starting = std::pin::pin!(async {
-        // Not `Node::ready`: a replica that waits to be added keeps no endpoint closed.
-        while node.replica_readiness().is_err() {
-            sleep(READY_POLL_INTERVAL).await;
-        }
-        node.open_endpoints().await;
-    });
-    while timeout(READY_NOTICE, &mut starting).await.is_err() {
-        if let Err(missing) = node.readiness.check(node.replica_readiness()) {
-            tracing::warn!(node = %id, %missing, "node is not ready yet");
-        }
+    // Not `Node::ready`: a replica that waits to be added keeps no endpoint closed.
+    while node.replica_readiness().is_err() {
+        sleep(READY_POLL_INTERVAL).await;
     }
+    node.readiness.explain(None);
+    node.open_endpoints().await;
     tracing::info!(node = %id, "node is ready");
     let loading = node.services.loading();
     if node.reaches(Level::SPACES).now_or_never().is_some() && !loading.is_empty() {

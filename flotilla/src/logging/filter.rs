@@ -44,6 +44,39 @@ const OWN_MODULES: [&str; 10] = [
 const OTHER_MODULES: [&str; 12] =
     ["sled", "hyper", "hyper_util", "reqwest", "tokio", "axum", "tower", "h2", "mio", "tonic", "want", "log"];
 
+/// What the names of all our crates begin with.
+const OWN_PREFIXES: [&str; 10] = [
+    "flotilla",
+    "kvserver",
+    "raftstore",
+    "shardctrler",
+    "service",
+    "access",
+    "proto",
+    "tls",
+    "traces",
+    "bench",
+];
+
+/// A [`canonical`] filter whose bare level holds for our crates alone. Libraries log at most warnings, and openraft nothing, unless
+/// the filter names them.
+pub(super) fn with_quiet_libraries(filter: &str) -> String {
+    let (levels, named): (Vec<&str>, Vec<&str>) =
+        split(filter).into_iter().partition(|part| level(part).is_ok());
+    let Some(&own_level) = levels.last() else { return filter.to_owned() };
+    // Of two directives the one with the longer name wins, which must not be one of these.
+    let is_named = |module: &str| {
+        let mut names = named.iter().filter_map(|part| part.split('=').next());
+        names.any(|name| module.starts_with(name))
+    };
+    let library_level = if matches!(own_level, "off" | "error") { own_level } else { "warn" };
+    let defaults = OWN_PREFIXES.map(|module| (module, own_level)).into_iter().chain([("openraft", "off")]);
+    let defaults =
+        defaults.filter(|(module, _)| !is_named(module)).map(|(module, level)| format!("{module}={level}"));
+    let named = named.iter().map(|part| (*part).to_owned());
+    [library_level.to_owned()].into_iter().chain(defaults).chain(named).collect::<Vec<_>>().join(",")
+}
+
 /// `text` in the filter's own notation: a level, or levels by module with commas. Empty where nothing is said.
 ///
 /// # Errors

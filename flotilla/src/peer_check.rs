@@ -1,0 +1,264 @@
+//! Finds out which nodes a node waits for, and the likely mistakes in their configuration. It greets each peer address as the node
+//! would, over the node's own TLS settings, and changes nothing. A waiting node and `doctor --machine` share it.
+
+use futures_util::future::join_all;
+use kvserver::{NodeConfig, configured_members};
+use proto::NodeId;
+use raftstore::{GreetError, Network, Probe};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The most addresses that one check probes beside the node's own.
+const PEERS_MAX: usize = 64;
+
+/// What the description of a node that has never known its cluster begins with.
+pub(crate) const NOT_FORMED: &str = "the cluster has not formed";
+
+/// What stands before each mistake in a description.
+pub(crate) const LIKELY_MISTAKE: &str = "likely mistake";
+
+/// The node on whose behalf the peers are probed.
+pub(crate) struct PeerCheck {
+    pub(crate) config: NodeConfig,
+    pub(crate) network: Arc<dyn Network>,
+}
+
+/// The circumstances of one check.
+#[derive(Clone, Copy)]
+pub(crate) struct Situation {
+    /// Whether the node listens, and so should answer at its own address.
+    pub(crate) is_running: bool,
+    /// Whether it connects to other nodes with TLS.
+    pub(crate) uses_tls: bool,
+}
+
+/// What answered at one peer address.
+#[derive(Debug)]
+pub(crate) struct Observation {
+    /// The node that should be there; `None` for a seed of `join`.
+    pub(crate) expected: Option<NodeId>,
+    pub(crate) address: String,
+    pub(crate) answer: Result<NodeId, GreetError>,
+    /// The ids in its `members`, as long as it has not formed a cluster.
+    pub(crate) members: Option<Vec<NodeId>>,
+}
+
+/// The result of one check.
+#[derive(Debug, Default)]
+pub(crate) struct Diagnosis {
+    /// The nodes that were not reached, each with address and reason.
+    pub(crate) absent: Vec<String>,
+    /// Each with what to do.
+    pub(crate) mistakes: Vec<String>,
+}
+
+impl PeerCheck {
+    /// Probes the node's own address and the others': `peers` if it knows its cluster, otherwise those of `members` or `join`.
+    pub(crate) async fn observe(&self, peers: Option<BTreeMap<NodeId, String>>) -> Vec<Observation> {
+        let NodeConfig { cluster, node, members, join, transport, .. } = &self.config;
+        let own = join.as_ref().map(|join| &join.address).or(members.get(node)).map(|own| own.peer.clone());
+        let others: Vec<(Option<NodeId>, String)> = match (peers, join) {
+            (Some(peers), _) => peers.into_iter().map(|(id, address)| (Some(id), address)).collect(),
+            (None, Some(join)) => join
+                .seeds
+                .iter()
+                .filter(|seed| Some(*seed) != own.as_ref())
+                .map(|seed| (None, seed.clone()))
+                .collect(),
+            (None, None) => {
+                let others = members.iter().filter(|(id, _)| *id != node);
+                others.map(|(id, address)| (Some(*id), address.peer.clone())).collect()
+            }
+        };
+        let probe = Probe::new(cluster, self.network.clone(), transport.clone());
+        let targets = own.map(|own| (Some(*node), own)).into_iter().chain(others.into_iter().take(PEERS_MAX));
+        let observations =
+            join_all(targets.map(|(expected, address)| observe(&probe, expected, address))).await;
+        probe.shutdown().await;
+        observations
+    }
+
+    /// What `observations` mean.
+    pub(crate) fn diagnose(&self, observations: &[Observation], situation: Situation) -> Diagnosis {
+        let mut diagnosis = Diagnosis::default();
+        for observation in observations {
+            if observation.expected == Some(self.config.node) {
+                diagnosis.mistakes.extend(self.own_mistake(observation, situation));
+            } else {
+                diagnosis.absent.extend(absence(observation));
+                diagnosis.mistakes.extend(self.peer_mistake(observation, situation));
+            }
+        }
+        diagnosis
+    }
+
+    /// What is wrong with the address at which others look for this node.
+    fn own_mistake(
+        &self,
+        Observation { address, answer, .. }: &Observation,
+        situation: Situation,
+    ) -> Option<String> {
+        let NodeConfig { node, peer_listen, .. } = &self.config;
+        let setting = if self.config.join.is_some() { "peer_advertise" } else { "members" };
+        let lacks = format!("{setting} does not have this node's address: it has {node} at {address}");
+        match answer {
+            Ok(found) if found != node => {
+                Some(format!("{lacks}, but {found} answers there; correct node or {setting}"))
+            }
+            Ok(_) if !situation.is_running => Some(format!(
+                "the same node id twice: another {node} already runs at {address}; give each node its own id in node"
+            )),
+            Err(GreetError::ForClients) => Some(http_port(address)),
+            Err(error) if situation.is_running => {
+                Some(tls_mistake(address, error, situation).unwrap_or_else(|| {
+                    format!(
+                        "{lacks}, but the node listens on {peer_listen} and is not reached there ({error})"
+                    )
+                }))
+            }
+            Ok(_) | Err(_) => None,
+        }
+    }
+
+    fn peer_mistake(&self, observation: &Observation, situation: Situation) -> Option<String> {
+        let (NodeConfig { node, members, peer_listen, .. }, address) = (&self.config, &observation.address);
+        match (&observation.answer, observation.expected) {
+            (Ok(found), Some(expected)) if *found != expected => {
+                let mistake =
+                    if members.contains_key(found) { "the same node id twice" } else { "a wrong node id" };
+                Some(format!(
+                    "{mistake}: the node at {address} calls itself {found}, but {expected} should be there; set node = {} on it, \
+                     or correct members",
+                    expected.0
+                ))
+            }
+            (Ok(found), None) if found == node => Some(format!(
+                "the same node id twice: the seed at {address} is {node}, too; give this node another id in node"
+            )),
+            (Ok(found), _) => {
+                let theirs = observation.members.as_ref().filter(|_| !members.is_empty())?;
+                (!members.keys().eq(theirs)).then(|| {
+                    let (theirs, ours) = (ids(theirs.iter()), ids(members.keys()));
+                    format!("members differ: {found} has {theirs}, and {node} has {ours}; use the same members on every node")
+                })
+            }
+            (Err(_), Some(expected)) if address == peer_listen && !situation.is_running => Some(format!(
+                "the same node id twice: this node is {node}, but listens on {address}, which members has for {expected}; set \
+                 node = {}",
+                expected.0
+            )),
+            (Err(GreetError::ForClients), _) => Some(http_port(address)),
+            (Err(GreetError::Refused(why)), _) => {
+                Some(format!("the node at {address} refuses this one: {why}"))
+            }
+            (Err(error), _) => tls_mistake(address, error, situation),
+        }
+    }
+}
+
+impl Diagnosis {
+    /// `state`, followed by the nodes that are waited for and the mistakes.
+    pub(crate) fn describe(&self, state: &str) -> String {
+        let mut text = state.to_owned();
+        if !self.absent.is_empty() {
+            text += &format!("; waiting for {}", self.absent.join(", "));
+        }
+        self.mistakes.iter().fold(text, |text, mistake| format!("{text}; {LIKELY_MISTAKE}: {mistake}"))
+    }
+}
+
+async fn observe(probe: &Probe, expected: Option<NodeId>, address: String) -> Observation {
+    let answer = probe.who_is(&address).await;
+    let members = match answer {
+        // A probe has one connection for each id, which must lead to this address.
+        Ok(found) if Some(found) == expected => configured_members(probe, found, &address).await,
+        Ok(_) | Err(_) => None,
+    };
+    Observation { expected, address, answer, members }
+}
+
+/// The node and why it was not reached; `None` if it was.
+fn absence(Observation { expected, address, answer, .. }: &Observation) -> Option<String> {
+    let why = match answer {
+        Ok(found) if expected.is_none_or(|expected| expected == *found) => return None,
+        Ok(found) => format!("{found} answers there"),
+        Err(error) => error.to_string(),
+    };
+    let name = expected.map_or_else(|| "the seed".to_owned(), |id| id.to_string());
+    Some(format!("{name} at {address} ({why})"))
+}
+
+fn http_port(address: &str) -> String {
+    format!("{address} is an HTTP port: nodes reach each other at peer_listen, which is port 7201 by default")
+}
+
+/// What a failed greeting says about TLS. The transport keeps only the text of such errors.
+fn tls_mistake(address: &str, error: &GreetError, situation: Situation) -> Option<String> {
+    let why = error.to_string();
+    let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| why.contains(phrase));
+    if !situation.uses_tls {
+        return mentions(&["ended before it was welcome", "reset by peer"]).then(|| {
+            format!("TLS on one side only: {address} closes connections without TLS; set the same tls.mode on every node")
+        });
+    }
+    if mentions(&["does not encrypt", "handshake eof"]) {
+        return Some(format!(
+            "TLS on one side only: {address} does not answer with TLS; set the same tls.mode on every node"
+        ));
+    }
+    mentions(&["certificate"]).then(|| {
+        format!(
+            "a certificate is refused between this node and {address}: each must be valid, name its node's host, and be signed by \
+             the CA in tls.authority, the same on every node"
+        )
+    })
+}
+
+fn ids<'a>(nodes: impl Iterator<Item = &'a NodeId>) -> String {
+    nodes.map(NodeId::to_string).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use raftstore::{Address, SimulatedNetwork};
+
+    /// What n1 of three nodes makes of `answer` at the address of `expected`.
+    fn describe(expected: u64, answer: Result<u64, GreetError>, members: &[u64], is_running: bool) -> String {
+        let address = |id| Address { peer: format!("h{id}:1"), http: format!("h{id}:2") };
+        let config =
+            NodeConfig::founder("c", NodeId(1), (1..=3).map(|id| (NodeId(id), address(id))).collect());
+        let check = PeerCheck { config, network: SimulatedNetwork::new().host("h1") };
+        let observation = Observation {
+            expected: Some(NodeId(expected)),
+            address: address(expected).peer,
+            answer: answer.map(NodeId),
+            members: (!members.is_empty()).then(|| members.iter().copied().map(NodeId).collect()),
+        };
+        check.diagnose(&[observation], Situation { is_running, uses_tls: false }).describe("")
+    }
+
+    /// A node that is merely down is waited for and is no mistake; each mistake is named with its address.
+    #[test]
+    fn mistakes_are_told_from_absence() {
+        let down = || Err(GreetError::Unreached("refused".into()));
+        assert_eq!(describe(2, down(), &[], true), "; waiting for n2 at h2:1 (refused)");
+        for well in [
+            describe(2, Ok(2), &[1, 2, 3], true),
+            describe(1, Ok(1), &[], true),
+            describe(1, down(), &[], false),
+        ] {
+            assert_eq!(well, "");
+        }
+        for (text, mistake) in [
+            (describe(3, Ok(2), &[], true), "the same node id twice: the node at h3:1 calls itself n2"),
+            (describe(1, Ok(1), &[], false), "the same node id twice: another n1 already runs at h1:1"),
+            (describe(1, down(), &[], true), "members does not have this node's address: it has n1 at h1:1"),
+            (describe(1, Ok(2), &[], false), "members does not have this node's address"),
+            (describe(2, Ok(2), &[1, 2], true), "members differ: n2 has n1, n2, and n1 has n1, n2, n3"),
+            (describe(2, Err(GreetError::ForClients), &[], true), "h2:1 is an HTTP port"),
+        ] {
+            assert!(text.contains(&format!("{LIKELY_MISTAKE}: {mistake}")), "{text}");
+        }
+    }
+}

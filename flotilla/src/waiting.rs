@@ -1,0 +1,102 @@
+//! Reports what a node that is not ready waits for: at `/readyz` all the time, and in the log once a minute.
+
+use crate::peer_check::{Diagnosis, NOT_FORMED, PeerCheck, Situation};
+use crate::readiness::Readiness;
+use kvserver::Node;
+use std::convert::Infallible;
+use std::time::Duration;
+use tls::Tls;
+use tokio::time::{Instant, sleep};
+
+/// How often readiness is checked, and while it lacks, how often the peers are probed.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A node that was not ready for so long says so; elections and ordinary starts take less.
+const FIRST_REPORT_DELAY: Duration = Duration::from_secs(5);
+
+/// How often it says so again.
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The most mistakes that are reported ahead of the interval, for one wait.
+const EARLY_MISTAKES_MAX: usize = 16;
+
+/// Runs as long as the node does.
+pub(crate) async fn report(node: &Node, readiness: &Readiness, check: &PeerCheck, tls: &Tls) -> Infallible {
+    if node.peers().is_none() {
+        readiness.explain(Some(format!("{NOT_FORMED} yet")));
+    }
+    let mut schedule = ReportSchedule::default();
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let mut diagnosis = Diagnosis::default();
+        if node.replica_readiness().is_err() {
+            let situation = Situation { is_running: true, uses_tls: tls.mode().connects_securely() };
+            diagnosis = check.diagnose(&check.observe(node.peers()).await, situation);
+        }
+        // Read again: the probes took their time.
+        let explanation = node.replica_readiness().err().map(|missing| match node.peers() {
+            Some(_) => diagnosis.describe(&missing),
+            None if diagnosis.absent.is_empty() => diagnosis.describe(&format!(
+                "{NOT_FORMED}: all members answer here, and the one with the lowest id must reach all of its own; see its log"
+            )),
+            None => diagnosis.describe(NOT_FORMED),
+        });
+        readiness.explain(explanation);
+        match readiness.check(node.replica_readiness()) {
+            Ok(()) => schedule = ReportSchedule::default(),
+            Err(missing) if schedule.is_due(&diagnosis.mistakes) => {
+                tracing::warn!(node = %node.node(), "node is not ready: {missing}");
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+/// When one wait is logged.
+#[derive(Default)]
+struct ReportSchedule {
+    began: Option<Instant>,
+    reported: Option<Instant>,
+    mistakes: Vec<String>,
+}
+
+impl ReportSchedule {
+    /// Whether to log now: after the first delay, once an interval, and when a mistake shows for the first time.
+    fn is_due(&mut self, mistakes: &[String]) -> bool {
+        if self.began.get_or_insert_with(Instant::now).elapsed() + CHECK_INTERVAL < FIRST_REPORT_DELAY {
+            return false;
+        }
+        let known = self.mistakes.len();
+        for mistake in mistakes {
+            if self.mistakes.len() < EARLY_MISTAKES_MAX && !self.mistakes.contains(mistake) {
+                self.mistakes.push(mistake.clone());
+            }
+        }
+        let is_due =
+            self.mistakes.len() > known || self.reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL);
+        if is_due {
+            self.reported = Some(Instant::now());
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A wait is logged after a few seconds, then once a minute, and in between only for a new mistake.
+    #[tokio::test(start_paused = true)]
+    async fn a_wait_is_logged_once_a_minute() {
+        let (began, mut schedule, mut logged) = (Instant::now(), ReportSchedule::default(), Vec::new());
+        while began.elapsed().as_secs() < 170 {
+            sleep(CHECK_INTERVAL).await;
+            let seconds = began.elapsed().as_secs();
+            let mistakes = Vec::from_iter((seconds >= 100).then(|| "wrong id".to_owned()));
+            if schedule.is_due(&mistakes) {
+                logged.push(seconds);
+            }
+        }
+        assert_eq!(logged, [6, 66, 100, 160]);
+    }
+}
