@@ -1,5 +1,8 @@
 //! Tasks over real nodes and real workers: what holds when workers die, sleep, and programs misbehave.
 
+#[path = "work/commands.rs"]
+mod commands;
+
 use client::{Client, Error};
 use serde_json::{Value, json};
 use service_work::{Fence, Order, Orders, State};
@@ -18,6 +21,11 @@ struct Site {
 impl Site {
     async fn start() -> Self {
         Self::with(&[]).await
+    }
+
+    async fn single() -> Self {
+        let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+        Self { cluster, folder: tempfile::tempdir().expect("a directory") }
     }
 
     async fn with(settings: &[&str]) -> Self {
@@ -228,10 +236,8 @@ async fn what_is_too_long_is_told() {
     let _worker = site.worker("one");
     site.hand_in("a", "talks", "seq -f '%0100.0f' 1 9999", json!({})).await;
     site.at("a", "talks", "done").await;
-    assert_eq!(
-        site.log("a", "talks").await.last().map(|line| line.trim_start_matches('0').to_owned()),
-        Some("9999".into())
-    );
+    let expected: Vec<String> = (1..=9999).map(|number| format!("{number:0100}")).collect();
+    assert!(site.log("a", "talks").await == expected);
     // Its name is in the order, in what the attempt failed of, and in why the task did.
     let command = ["/".to_owned() + &"x".repeat(22_000)];
     site.hand_in("a", "long", "", json!({"what": {"command": command}, "attempts_max": 1})).await;

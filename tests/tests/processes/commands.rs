@@ -165,7 +165,7 @@ async fn control_characters_are_escaped() {
 
     for words in [
         &["schedule", &nodes][..],
-        &["work", &nodes, "run", "fails", "--", "sh", "-c", &format!("cat {file}; exit 1")],
+        &["work", &nodes, "run", "fails", "--", TEXT],
         &["balancer", &nodes, "set", TEXT],
     ] {
         let (shown, piped) = (on_terminal(words).await, run(words).await);
@@ -184,6 +184,19 @@ async fn control_characters_are_escaped() {
         (&["kv", &nodes, "scan", "--output", "json"], &json),
         (&["kv", &nodes, "export", "-", "--format", "jsonl"], &json),
         (&["work", &nodes, "run", "prints", "--", "cat", &file], TEXT),
+        (
+            &[
+                "work",
+                &nodes,
+                "run",
+                "fails",
+                "--",
+                "sh",
+                "-c",
+                &format!("cat {file}; cat {file} >&2; exit 1"),
+            ],
+            TEXT,
+        ),
         (&["mapreduce", "hadoop", "--root", &scratch("hdfs"), "fs", "-cat", &file], TEXT),
     ] {
         let (shown, piped) = (on_terminal(words).await, stdout(&run(words).await));
