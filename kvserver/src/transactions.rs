@@ -16,6 +16,7 @@ pub(crate) mod coordinator;
 pub(crate) mod driver;
 mod leases;
 mod numbers;
+mod optimistic;
 mod plan;
 mod sequences;
 mod snapshot;

@@ -17,6 +17,7 @@ mod address;
 mod batch;
 mod codec;
 mod controller;
+mod empty_body;
 mod error;
 mod headers;
 mod ids;
@@ -25,6 +26,7 @@ mod level;
 mod lifecycle;
 mod limits;
 mod operation;
+mod optimistic;
 mod shard;
 mod space;
 mod standing;
@@ -40,6 +42,7 @@ pub use controller::{
     ControllerError, ControllerReply, GroupState, GroupView, Incarnation, MembersReport, MoveState, MoveView,
     NewGroups, NodeSpec, NodeState, NodeView, PlannedMove, SetbackView, ShardMap, ShardRun, UPGRADE_FIRST,
 };
+pub use empty_body::{EMPTY_BODY_BYTES_MAX, is_empty_body};
 pub use error::{Code, Error, Outcome};
 pub use headers::PROGRAM_HEADER;
 pub use ids::{ClientId, Epoch, GroupId, LeaseId, NodeId, Revision, Sequence, ShardId, SpaceId, Version};
@@ -50,6 +53,10 @@ pub use lifecycle::{
 };
 pub use limits::Limits;
 pub use operation::{Answer, Command, Expect, Operation, Record, Reply, Stamp, Write};
+pub use optimistic::{
+    ExtendedReply, RangeCondition, RangeDigest, SCANNED_KEYS_MAX, SequenceClaim, SequencePosition,
+    TransactionExtension, numbered_key,
+};
 pub use shard::{
     SHARDS_DEFAULT, SHARDS_MAX, ShardSet, hashed_part, keys_of_shards, shard_of, shard_of_prefix,
 };

@@ -14,21 +14,17 @@ use crate::http::needs::Needs;
 use crate::http::problem::Problem;
 use crate::http::route::{Endpoint, Route};
 use crate::http::target::Query;
-use crate::machine::bounds::KEY_BYTES_MAX;
 use crate::service::{
-    KeyAction, KeyFound, KeyPlace, KeyTest, TRANSACTION_ACTIONS_MAX, Transacted, Transaction,
+    ExtendedTransaction, KeyAction, KeyFound, KeyPlace, KeyTest, TRANSACTION_ACTIONS_MAX, Transacted,
+    Transaction,
 };
 use crate::whole::{Whole, whole_or_null};
 use bytes::Bytes;
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
-use proto::{
-    Code, DEFAULT_SPACE, Expect, LEASE_TTL_MS_MAX, LeaseId, Limits, Outcome, Revision, Right, Stay, Version,
-};
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use proto::{Code, DEFAULT_SPACE, Expect, LeaseId, Outcome, Revision, Right, Stay, Version};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
 use std::borrow::Cow;
-use std::ops::RangeInclusive;
 
 pub(super) const ROUTES: &[Route] = &[
     Route {
@@ -54,22 +50,18 @@ pub(super) const ROUTES: &[Route] = &[
 const TRANSACT: About = About {
     id: "transact",
     summary: "Carry out a transaction",
-    details: "Where all conditions hold, `then` is carried out, else `else`; all of it at one moment, or nothing. Deadlines come \
-              from the query for JSON and from the message for a binary transaction, which takes no query.",
+    details: "Where all conditions hold, `then` is carried out, else `else`; all of it at one moment, or nothing. The Rust client \
+              sends `application/vnd.flotilla.batch` instead of JSON, with the deadline in the message and no query.",
     takes: &[TIMEOUT, IF_LEASE],
-    body: Some(Body {
-        is_required: true,
-        contents: &[Content::taken::<Asking<'static>>(), Content::bytes(BINARY_TYPE)],
-    }),
-    answers: &[Status::new(200, "It was carried out.", &[])
-        .with(&[Content::given::<Told<'static>>(), Content::bytes(BINARY_TYPE)])],
+    body: Some(Body { is_required: true, contents: &[Content::taken::<Asking<'static>>()] }),
+    answers: &[Status::new(200, "It was carried out.", &[]).with(&[Content::given::<Told<'static>>()])],
     refuses: &[OF_WORK, OF_BODIES, &[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]],
 };
 
 const TRANSACT_IN_SPACE: About =
     About { id: "transactInSpace", takes: &[SPACE, TIMEOUT, IF_LEASE], ..TRANSACT };
 
-/// The JSON body. A `space` is that of the path where none is named. With `b64`, key and value are base64.
+/// A transaction. A `space` is that of the path where none is named. With `b64`, key and value are base64.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Transaction")]
@@ -90,9 +82,9 @@ struct Asking<'a> {
     otherwise: Vec<Object<ActionJson<'a>>>,
 }
 
-/// What must hold of a key: that it exists or not, has a value, or is at a version, 0 where it must not exist. With `revision`,
-/// as an earlier answer told them, no other value that the key ever had is taken for that one.
-#[derive(Deserialize)]
+/// What must hold of a key: exactly one of `exists`, `value` and `version`, which is 0 if the key must not exist. With `revision`
+/// beside `version`, both from an earlier response, a key that was deleted and created again does not match.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct ConditionJson<'a> {
     #[serde(borrow)]
@@ -110,8 +102,9 @@ struct ConditionJson<'a> {
     b64: bool,
 }
 
-/// One thing to do. What is read is what was there before.
-#[derive(Deserialize)]
+/// One thing to do. `put` requires `value`, and may have `lease` or `ttl` in milliseconds. `get` reads what was there before the
+/// transaction.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct ActionJson<'a> {
     op: Kind,
@@ -129,84 +122,13 @@ struct ActionJson<'a> {
     b64: bool,
 }
 
-#[derive(Clone, Copy, Debug, Deserialize)]
+#[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 enum Kind {
     Get,
     Put,
     Delete,
-}
-
-impl JsonSchema for ConditionJson<'_> {
-    fn schema_name() -> Cow<'static, str> {
-        "Condition".into()
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        let tests = |b64| {
-            let value = json::schema(0..=Limits::default().value_bytes_max, b64);
-            let tests = [
-                vec![("exists", json!({"type": "boolean"}))],
-                vec![("value", value)],
-                vec![
-                    ("version", json::whole(0..=u64::MAX)),
-                    ("revision", or_null(json::whole(0..=u64::MAX))),
-                ],
-            ];
-            let all = &["exists", "value", "version", "revision"];
-            tests.map(|of| about_key(1..=KEY_BYTES_MAX, b64, all, of))
-        };
-        let of_both: Vec<Value> = [false, true].into_iter().flat_map(tests).collect();
-        json_schema!({"oneOf": of_both})
-    }
-}
-
-impl JsonSchema for ActionJson<'_> {
-    fn schema_name() -> Cow<'static, str> {
-        "Action".into()
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        let limits = Limits::default();
-        let actions = |b64| {
-            let put = || {
-                let value = json::schema(0..=limits.value_bytes_max, b64);
-                vec![("op", json!({"const": "put"})), ("value", value)]
-            };
-            let ttl = json::whole(1..=LEASE_TTL_MS_MAX);
-            let actions = [
-                (KEY_BYTES_MAX, vec![("op", json!({"enum": ["get", "delete"]}))]),
-                (limits.key_bytes_max, [put(), vec![("lease", or_null(json::whole(0..=u64::MAX)))]].concat()),
-                (limits.key_bytes_max, [put(), vec![("ttl", ttl)]].concat()),
-            ];
-            let all = &["op", "value", "lease", "ttl"];
-            actions.map(|(key_bytes_max, of)| about_key(1..=key_bytes_max, b64, all, of))
-        };
-        let of_both: Vec<Value> = [false, true].into_iter().flat_map(actions).collect();
-        json_schema!({"oneOf": of_both})
-    }
-}
-
-/// The schema of an object about a key that has the members `of`, some of which may be null; whatever else there is of `all`
-/// can only be.
-fn about_key(key_bytes: RangeInclusive<usize>, b64: bool, all: &[&str], of: Vec<(&str, Value)>) -> Value {
-    let is_needed =
-        |(name, schema): &(&str, Value)| (schema.get("anyOf").is_none()).then(|| name.to_string());
-    let needed = of.iter().filter_map(is_needed).chain(["key".into()]).chain(b64.then(|| "b64".into()));
-    let needed: Vec<String> = needed.collect();
-    let others = all.iter().map(|name| (*name, json!({"type": "null"})));
-    let common = [
-        ("key", json::schema(key_bytes, b64)),
-        ("space", or_null((SPACE.schema)())),
-        ("b64", json!({"const": b64})),
-    ];
-    let members = others.chain(common).chain(of).map(|(name, schema)| (name.to_owned(), schema));
-    let members: Map<String, Value> = members.collect();
-    json!({"type": "object", "required": needed, "properties": members, "additionalProperties": false})
-}
-
-fn or_null(schema: Value) -> Value {
-    json!({"anyOf": [schema, {"type": "null"}]})
 }
 
 /// The JSON answer.
@@ -240,9 +162,23 @@ async fn binary(asked: Asked<'_>) -> Result<Response, Problem> {
     let front = asked.front;
     let limits = front.body_limits(binary_bytes_max(&front.limits), Code::BatchTooLarge);
     let (message, _held) = asked.body.read(limits).await?;
-    let transaction = Transaction::read(&message, front.config.timeout_ms_max)?;
+    let transaction = match Transaction::read(&message, front.config.timeout_ms_max) {
+        Ok(transaction) => transaction,
+        Err(error) => {
+            let extended = ExtendedTransaction::read(&message, front.config.timeout_ms_max).ok_or(error)?;
+            return commit_extended(&asked, extended).await;
+        }
+    };
     let transacted = carried_out(&asked, transaction).await?;
     front.counted_body(BINARY_TYPE, transacted.message(), Outcome::Unknown)
+}
+
+async fn commit_extended(asked: &Asked<'_>, mut extended: ExtendedTransaction) -> Result<Response, Problem> {
+    extended.transaction.leases.extend(calls::demanded_lease(&asked.head.headers)?);
+    let (deadline, space) = (extended.transaction.deadline, asked.space().unwrap_or(DEFAULT_SPACE));
+    let committing = asked.front.keys(&asked.caller).transact_extended(space, extended);
+    let reply = in_time(deadline, committing, Outcome::Unknown).await?;
+    asked.front.counted_body(BINARY_TYPE, proto::encode(&reply), Outcome::Unknown)
 }
 
 async fn from_json(asked: Asked<'_>) -> Result<Response, Problem> {

@@ -6,11 +6,15 @@
 use super::KvMachine;
 use super::leases;
 use super::locks::{Hold, held_by};
-use super::records::{ATTACHED, Bond, lease_key, place_in, place_of};
+use super::ranges::KeyRange;
+use super::records::{ATTACHED, Bond, Due, lease_key, place_in, place_of};
 use proto::{LeaseId, LeaseWord, Operation, Part, ShardId, SpaceId, Step, Write};
 
 /// The most keys of a lease that are looked at: it may have any number.
 const LEASE_KEYS_MAX: usize = 64;
+
+/// The most expired keys of a shard that are compared with a range, the earliest first.
+const DUE_KEYS_MAX: usize = 64;
 
 /// A key that transactions can lock: a caller's, or one that stands for a lease or a sequence.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,7 +90,12 @@ impl KvMachine {
         let has_ended = |lease| leases::expires_ms(shard, lease).is_some_and(|at_ms| at_ms <= now_ms);
         let has_gone =
             |place| matches!(leases::bond(shard, place), Some(Bond::Until(at_ms)) if at_ms <= now_ms);
+        let has_gone_in = |range: KeyRange<'_>| {
+            let mut due = shard.derived.due(now_ms).take(DUE_KEYS_MAX);
+            due.any(|due| matches!(due, Due::Key(space, key) if range.contains(*space, key)))
+        };
         part.ties.iter().any(|tie| has_ended(tie.lease))
+            || part.guards.iter().filter_map(KeyRange::of_guard).any(has_gone_in)
             || (shard.derived.has_bonds()
                 && part.guards.iter().any(|guard| has_gone((guard.space, guard.key))))
     }

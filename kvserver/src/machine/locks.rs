@@ -2,10 +2,11 @@
 //!
 //! Owns no transactions: everything here is derived from the records of those that have prepared, and kept up as they come
 //! and go. A key whose value a transaction relies on may be read by all and relied on by others; one that it changes is its
-//! own until it has ended.
+//! own until it has ended. A [range](super::ranges) that it relies on is a shared lock on all its keys, also on those that do not exist.
 
+use super::ranges::{KeyRange, RANGE};
 use super::records::{ATTACHED, lease_key, place_of, prepared_part, sequence_key};
-use proto::{Part, SpaceId, Stay};
+use proto::{Guard, Part, SpaceId, Stay};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -60,13 +61,35 @@ impl Locks {
 
     /// How a key is held.
     pub(super) fn of(&self, space: SpaceId, key: &[u8]) -> Hold {
-        self.keys.get(&space).and_then(|keys| keys.get(key)).copied().unwrap_or_default()
+        let mut hold = self.keys.get(&space).and_then(|keys| keys.get(key)).copied().unwrap_or_default();
+        for (guard_key, of_range) in self.held_from(SpaceId::SYSTEM, &[RANGE]) {
+            let Some(range) = KeyRange::of(SpaceId::SYSTEM, guard_key) else { break };
+            if range.contains(space, key) {
+                hold.readers += of_range.readers;
+            }
+        }
+        hold
+    }
+
+    /// The held keys of a space in order, from `start` on.
+    fn held_from(&self, space: SpaceId, start: &[u8]) -> impl Iterator<Item = (&[u8], &Hold)> {
+        let from = (Bound::Included(start), Bound::Unbounded);
+        let keys = self.keys.get(&space).map(|keys| keys.range::<[u8], _>(from));
+        keys.into_iter().flatten().map(|(key, hold)| (&**key, hold))
+    }
+
+    /// Whether a key is about to change that a guard relies on.
+    fn changes_guarded(&self, guard: &Guard<'_>) -> bool {
+        let Some(range) = KeyRange::of_guard(guard) else {
+            return self.of(guard.space, guard.key).writers > 0;
+        };
+        let keys = self.held_from(range.space, range.lower_bound());
+        keys.take_while(|(key, _)| range.contains(range.space, key)).any(|(_, hold)| hold.writers > 0)
     }
 
     /// Whether a key is about to change that begins so.
     pub(super) fn changes_under(&self, space: SpaceId, prefix: &[u8]) -> bool {
-        let from = (Bound::Included(prefix), Bound::Unbounded);
-        let keys = self.keys.get(&space).into_iter().flat_map(|keys| keys.range::<[u8], _>(from));
+        let keys = self.held_from(space, prefix);
         keys.take_while(|(key, _)| key.starts_with(prefix)).any(|(_, hold)| hold.writers > 0)
     }
 
@@ -74,7 +97,7 @@ impl Locks {
     pub(super) fn hinder(&self, part: &Part<'_>) -> bool {
         let of_sequence = |tally| self.of(SpaceId::SYSTEM, &sequence_key(tally));
         self.count > 0
-            && (part.guards.iter().any(|guard| self.of(guard.space, guard.key).writers > 0)
+            && (part.guards.iter().any(|guard| self.changes_guarded(guard))
                 || part.effects.iter().any(|effect| self.of(effect.space, effect.key) != Hold::default())
                 || part.tallies.iter().any(|tally| of_sequence(tally) != Hold::default()))
     }

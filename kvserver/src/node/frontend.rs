@@ -697,6 +697,13 @@ impl Frontend {
         let serving =
             expected(&map, &self.router.host).filter_map(|group| match self.router.replicas.get(group) {
                 Some(replica) if replica.has_vote() => replica.missing(self.router.touch_max),
+                // A first member's replica is open a moment before it is given its group's members.
+                Some(replica)
+                    if replica.group.status().members.is_empty()
+                        && has_vote(&map, group, &self.router.host) =>
+                {
+                    Some(format!("replica of {group} has no members yet"))
+                }
                 None if has_vote(&map, group, &self.router.host) => {
                     Some(format!("replica of {group} is not open yet"))
                 }

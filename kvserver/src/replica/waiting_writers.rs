@@ -11,7 +11,7 @@
 //!   each of which has heard of another one first, would go on for ever.
 //! - A plain write keeps all out that came later: it holds nothing itself.
 
-use crate::machine::LockKey;
+use crate::machine::{KeyRange, LockKey};
 use proto::{Operation, Stamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -121,6 +121,13 @@ impl WaitingWriters {
         };
         let mut locks = locks;
         locks.any(|(key, is_exclusive)| {
+            if let Some(range) = KeyRange::of(key.space, &key.key) {
+                let first = LockKey { shard: key.shard, space: range.space, key: range.lower_bound().into() };
+                let is_inside =
+                    |other: &LockKey| other.shard == key.shard && range.contains(other.space, &other.key);
+                let inside = queue.keys.range(first..).take_while(|(other, _)| is_inside(other));
+                return inside.flat_map(|(_, writers)| writers).any(is_earlier);
+            }
             let mut waiting = queue.keys.get(&key).into_iter().flatten();
             waiting
                 .any(|other| is_earlier(other) && (!is_exclusive || matches!(other, WriterId::Plain { .. })))

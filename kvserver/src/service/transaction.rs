@@ -158,7 +158,7 @@ impl<S> KeyAction<S> {
 }
 
 impl<S> KeyPlace<S> {
-    fn within<T>(self, space: &impl Fn(S) -> T) -> KeyPlace<T> {
+    pub(super) fn within<T>(self, space: &impl Fn(S) -> T) -> KeyPlace<T> {
         KeyPlace { space: space(self.space), key: self.key }
     }
 }
@@ -190,12 +190,13 @@ impl Transaction {
     pub fn read(message: &Bytes, time_ms_max: u64) -> Result<Self, proto::Error> {
         let request: TransactionRequest<'_> = proto::decode(message)
             .map_err(|error| proto::Error::new(Code::BadRequest, format!("transaction is none: {error}")))?;
-        let time = Duration::from_millis(u64::from(request.deadline_ms).min(time_ms_max));
-        Ok(Self::sharing(message, &request, Instant::now() + time))
+        Ok(Self::sharing(message, &request, time_ms_max))
     }
 
     /// The transaction that `request` asks for, which borrows from `message`.
-    fn sharing(message: &Bytes, request: &TransactionRequest<'_>, deadline: Instant) -> Self {
+    pub(super) fn sharing(message: &Bytes, request: &TransactionRequest<'_>, time_ms_max: u64) -> Self {
+        let deadline =
+            Instant::now() + Duration::from_millis(u64::from(request.deadline_ms).min(time_ms_max));
         let place = |place: &Place<'_>| KeyPlace {
             space: place.space.map(str::to_owned),
             key: message.slice_ref(place.key),

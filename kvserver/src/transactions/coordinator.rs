@@ -33,7 +33,7 @@ use tokio::time::Instant;
 /// How long a shard may take to prepare: the others hold their keys meanwhile.
 const PREPARE_TIME: Duration = Duration::from_secs(1);
 
-/// The same where the parts together exceed one log entry.
+/// The same where the parts together exceed one log entry, or every shard has a part.
 const BULK_PREPARE_TIME: Duration = Duration::from_millis(BULK_PREPARE_MS);
 
 /// After so many vain attempts a transaction that only reads holds its keys while it does.
@@ -394,7 +394,8 @@ impl Run {
         // A bulk transaction that is too large for one log entry prepares each shard in an entry of its own.
         let fits_one_entry =
             self.class == SizeClass::Ordinary || plan.encoded_bytes() <= shards.router.limits.batch_bytes_max;
-        let transaction = if fits_one_entry { draw() } else { TransactionId(draw().0 | BULK_ID_BITS) };
+        let is_quick = fits_one_entry && !plan.is_gated;
+        let transaction = if is_quick { draw() } else { TransactionId(draw().0 | BULK_ID_BITS) };
         if !others.is_empty()
             && fits_one_entry
             && shards.are_together(others.iter().copied().chain([decider]))
@@ -407,10 +408,17 @@ impl Run {
             }
         }
         if !others.is_empty() {
-            let time = if fits_one_entry { PREPARE_TIME } else { BULK_PREPARE_TIME };
+            let time = if is_quick { PREPARE_TIME } else { BULK_PREPARE_TIME };
             let until = self.transaction.deadline.min(Instant::now() + time);
-            let prepare = parts.iter().map(|(at, part)| part.prepare(shards, *at, transaction, decider));
-            let answers = shards.ask(prepare.collect(), until, request_id).await;
+            let mut prepares = parts.iter().map(|(at, part)| part.prepare(shards, *at, transaction, decider));
+            let mut answers = Vec::new();
+            if plan.is_gated {
+                answers = shards.ask(prepares.by_ref().take(1).collect(), until, request_id).await;
+            }
+            if answers.iter().all(Result::is_ok) {
+                answers.extend(shards.ask(prepares.collect(), until, request_id).await);
+            }
+            let asked = &others[..answers.len()];
             let answers: Vec<Result<Standing, Error>> =
                 answers.into_iter().map(|answer| Ok(standing(answer)?.0)).collect();
             let overtaken = answers.iter().find_map(|answer| match answer {
@@ -419,7 +427,7 @@ impl Run {
             });
             let refused = answers.into_iter().find_map(Result::err);
             if overtaken.is_some() || refused.is_some() {
-                shards.conclude(transaction, &others, None).await;
+                shards.conclude(transaction, asked, None).await;
             }
             if let Some(last) = overtaken {
                 return Ok(Committed::Overtaken(last));

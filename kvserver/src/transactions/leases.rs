@@ -108,7 +108,7 @@ impl Run {
         let changes = vec![(place, value, stay)];
         self.has_room(&changes, &seen).await.map_err(Setback::Final)?;
         let leases = terms.demands.into_iter().collect();
-        let plan = Plan { guards: vec![guard], changes, leases, number: None };
+        let plan = Plan { guards: vec![guard], changes, leases, ..Plan::default() };
         match self.commit(&plan, Some(shard)).await? {
             Committed::Yes(revision, rest) => {
                 let reply = match length {

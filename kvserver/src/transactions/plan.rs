@@ -19,8 +19,13 @@ pub(super) struct Plan {
     pub(super) changes: Vec<Change>,
     /// Leases that must be alive.
     pub(super) leases: Vec<LeaseId>,
-    /// The number that it takes of a sequence: its prefix, the last one before, and this one.
-    pub(super) number: Option<(Key, u64, u64)>,
+    /// The numbers that it takes of sequences: the prefix, the last one before, and this one.
+    pub(super) numbers: Vec<(Key, u64, u64)>,
+    /// Range guards, each with the shard that checks it.
+    pub(super) ranges: Vec<(ShardId, Key, Expect)>,
+    /// Whether it locks a range in every shard of several groups. Two such plans that prepare at the same time keep aborting each
+    /// other, so each first takes an exclusive lock in the lowest shard, the gate.
+    pub(super) is_gated: bool,
 }
 
 /// A shard's part of a plan.
@@ -29,7 +34,7 @@ pub(super) struct ShardPlan {
     guards: Vec<(Key, Expect)>,
     changes: Vec<Change>,
     ties: BTreeSet<Tie>,
-    number: Option<(Key, u64, u64)>,
+    numbers: Vec<(Key, u64, u64)>,
 }
 
 /// The changes that actions make.
@@ -43,6 +48,16 @@ pub(super) fn changes(actions: &[KeyAction<SpaceId>]) -> Vec<Change> {
 }
 
 impl Plan {
+    /// Whether it concerns no shard.
+    pub(super) fn is_empty(&self) -> bool {
+        let Self { guards, changes, leases, numbers, ranges, .. } = self;
+        guards.is_empty()
+            && changes.is_empty()
+            && leases.is_empty()
+            && numbers.is_empty()
+            && ranges.is_empty()
+    }
+
     /// About how many bytes its guards and changes take in a log entry.
     pub(super) fn encoded_bytes(&self) -> usize {
         const GUARD_BYTES: usize = 12;
@@ -68,8 +83,16 @@ impl Plan {
                 parts.entry(lease.shard()).or_default().ties.insert(Tie { lease, home: Some(home) });
             }
         }
-        if let Some(number) = &self.number {
-            parts.entry(shard(&number.0)).or_default().number = Some(number.clone());
+        for number in &self.numbers {
+            parts.entry(shard(&number.0)).or_default().numbers.push(number.clone());
+        }
+        for (at, place, expect) in &self.ranges {
+            parts.entry(*at).or_default().guards.push((place.clone(), *expect));
+        }
+        if self.is_gated {
+            // A tally from 0 to 0 locks its sequence and changes nothing. No caller has a sequence in this space.
+            let gate = Key { space: SpaceId::SYSTEM, key: Bytes::new() };
+            parts.entry(ShardId(0)).or_default().numbers.push((gate, 0, 0));
         }
         for &lease in &self.leases {
             parts.entry(lease.shard()).or_default().ties.insert(Tie { lease, home: None });
@@ -89,7 +112,7 @@ impl ShardPlan {
             value: value.as_deref(),
             stay: *stay,
         });
-        let tallies = self.number.iter().map(|(sequence, last, next)| Tally {
+        let tallies = self.numbers.iter().map(|(sequence, last, next)| Tally {
             space: sequence.space,
             prefix: &sequence.key,
             last: *last,

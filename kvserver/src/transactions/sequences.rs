@@ -8,9 +8,9 @@ use super::backoff::Backoff;
 use super::coordinator::{Committed, Coordinator, Rest, Run};
 use super::plan::{Key, Plan};
 use crate::routing::settlement::settle_in;
-use crate::service::{Call, KeyNumbered, LeaseTerms, Operation, Reply, SEQUENCE_NUMBER_MAX};
+use crate::service::{Call, KeyNumbered, LeaseTerms, Operation, Record, Reply, SEQUENCE_NUMBER_MAX};
 use bytes::Bytes;
-use proto::{Code, Consistency, Error, Expect, SpaceId};
+use proto::{Code, Consistency, Error, Expect, SequencePosition, SpaceId};
 use std::collections::BTreeMap;
 use tokio::time::{Instant, timeout_at};
 
@@ -23,7 +23,7 @@ const PAGE: u32 = 1_000;
 const PAGE_BYTES: u32 = 256 << 10;
 
 fn numbered(prefix: &Bytes, number: u64) -> Bytes {
-    [&prefix[..], format!("{number:0DIGITS$}").as_bytes()].concat().into()
+    proto::numbered_key(prefix, number).into()
 }
 
 /// The number that a key has behind the prefix; what follows it belongs to what was written there.
@@ -80,7 +80,7 @@ impl Coordinator {
         )?;
         let mut last = run.last_taken(&sequence).await?;
         while last > 0 {
-            let plan = Plan { number: Some((sequence.clone(), last, 0)), ..Plan::default() };
+            let plan = Plan { numbers: vec![(sequence.clone(), last, 0)], ..Plan::default() };
             match run.commit_patiently(&plan).await? {
                 Committed::Overtaken(at) => last = at,
                 Committed::Yes(..) | Committed::No => break,
@@ -102,9 +102,7 @@ impl Coordinator {
         request_id: u128,
     ) -> Result<u64, Error> {
         let (run, sequence) = (self.run(deadline, request_id), Key { space, key: prefix });
-        let longest = Key { space, key: numbered(&sequence.key, number) };
-        let put = proto::Operation::Put { key: &longest.key, value: &[], expect: Expect::Any };
-        run.admit_operation(&longest, &put)?;
+        run.admit_sequence(&sequence)?;
         let mut last = run.last_taken(&sequence).await?;
         loop {
             // The first number goes by the keys that are there. Nearly always none is beyond.
@@ -112,7 +110,7 @@ impl Coordinator {
             if next == last {
                 return Ok(last);
             }
-            let plan = Plan { number: Some((sequence.clone(), last, next)), ..Plan::default() };
+            let plan = Plan { numbers: vec![(sequence.clone(), last, next)], ..Plan::default() };
             match run.commit_patiently(&plan).await? {
                 Committed::Overtaken(at) => last = at,
                 Committed::Yes(..) | Committed::No => return Ok(next),
@@ -122,6 +120,23 @@ impl Coordinator {
 }
 
 impl Run {
+    /// Refuses a sequence whose keys could not be written.
+    pub(super) fn admit_sequence(&self, sequence: &Key) -> Result<(), Error> {
+        if sequence.key.is_empty() {
+            return Err(Error::new(Code::BadRequest, "prefix is empty"));
+        }
+        let key = numbered(&sequence.key, 0);
+        self.admit_operation(sequence, &proto::Operation::Put { key: &key, value: &[], expect: Expect::Any })
+    }
+
+    /// The last number of a sequence, and the one that a write would take now.
+    pub(super) async fn position(&self, sequence: &Key) -> Result<SequencePosition, Error> {
+        self.admit_sequence(sequence)?;
+        let last = self.last_taken(sequence).await?;
+        let next = self.free_from(sequence, self.next_after(sequence, last).await?).await?;
+        Ok(SequencePosition { last, next })
+    }
+
     /// Writes a value under the next number; `last` is the last one that the shard of the prefix was known to remember.
     async fn take_number(
         &self,
@@ -149,7 +164,8 @@ impl Run {
                 guards: vec![(place.clone(), Expect::Absent)],
                 changes,
                 leases: terms.demands.into_iter().collect(),
-                number: Some((sequence.clone(), *last, number)),
+                numbers: vec![(sequence.clone(), *last, number)],
+                ..Plan::default()
             };
             match self.commit(&plan, Some(home)).await {
                 Ok(Committed::Yes(revision, rest)) => {
@@ -170,7 +186,7 @@ impl Run {
     /// The last number that was taken, as the shard of the prefix remembers it; 0 for none.
     async fn last_taken(&self, sequence: &Key) -> Result<u64, Error> {
         // No sequence is at this number: it is told how far it is.
-        let plan = Plan { number: Some((sequence.clone(), u64::MAX, 0)), ..Plan::default() };
+        let plan = Plan { numbers: vec![(sequence.clone(), u64::MAX, 0)], ..Plan::default() };
         match self.commit_patiently(&plan).await? {
             Committed::Overtaken(last) => Ok(last),
             Committed::Yes(..) | Committed::No => {
@@ -246,7 +262,17 @@ impl Run {
         (start, after): (Bytes, Option<Bytes>),
         limit: u32,
     ) -> Result<(Vec<Bytes>, bool), Error> {
-        let Key { space, key: prefix } = sequence;
+        let (records, more) = self.scan_page(sequence, (start, after), limit).await?;
+        Ok((records.into_iter().map(|record| record.key).collect(), more))
+    }
+
+    /// One linearizable page of the keys under a prefix, from one key on or after another; whether there are more.
+    pub(super) async fn scan_page(
+        &self,
+        Key { space, key: prefix }: &Key,
+        (start, after): (Bytes, Option<Bytes>),
+        limit: u32,
+    ) -> Result<(Vec<Record>, bool), Error> {
         let router = &self.shards.router;
         let bytes_max = PAGE_BYTES;
         let scan = Operation::Scan { prefix: prefix.clone(), after, start, limit, bytes_max };
@@ -260,9 +286,7 @@ impl Run {
         };
         let (answers, _) = settle_in(*space, &**router, &self.shards.stamps, router.shards, &call).await;
         match answers.into_iter().next().expect("there is an answer for each question")? {
-            Reply::Page { records, more } => {
-                Ok((records.into_iter().map(|record| record.key).collect(), more))
-            }
+            Reply::Page { records, more } => Ok((records, more)),
             other => unreachable!("a scan is answered with a page, not {other:?}"),
         }
     }

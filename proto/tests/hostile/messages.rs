@@ -26,6 +26,7 @@ pub fn read(bytes: &[u8]) {
     as_each!(BatchRequest<'_>, BatchReply<'_>, Command<'_>, Answer<'_>, LifecycleAnswer);
     as_each!(ControllerCommand, ControllerAnswer, ClusterMap, Spaces);
     as_each!(TransactionRequest<'_>, TransactionReply<'_>, Step<'_>);
+    as_each!((TransactionRequest<'_>, proto::TransactionExtension<'_>), proto::ExtendedReply);
 }
 
 /// Messages as they are sent, of every shape that has a length in it.

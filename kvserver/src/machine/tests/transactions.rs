@@ -1,9 +1,9 @@
 //! Transactions in one shard: a part is carried out whole or not at all, its keys are held until the shard hears, and none of it
 //! is forgotten on the way to another replica or group.
 
-use super::super::{BULK_ID_BITS, BULK_PREPARE_MS, Errand};
+use super::super::{BULK_ID_BITS, BULK_PREPARE_MS, Errand, KeyRange};
 use super::*;
-use proto::{Effect, Guard, Part, Standing, Stay, Step, Tally, Word};
+use proto::{Effect, Guard, Part, RangeDigest, Standing, Stay, Step, Tally, Word};
 use std::collections::BTreeSet;
 
 const ID: TransactionId = TransactionId(7);
@@ -120,6 +120,49 @@ fn prepared_keys_are_held() {
     assert_eq!(refused(&rig.write(put(b"read", b"x"))).code, Code::Contended, "another relies on it");
     assert_eq!(rig.say(Word::Finish { committed: true }), Ok(Standing::Committed), "said again");
     assert_eq!(rig.value(b"written"), Some(&b"3"[..]));
+}
+
+/// The keys from `r/b` to `r/m`.
+const RANGE: KeyRange<'static> =
+    KeyRange { space: DEFAULT, prefix: b"r/", start: b"r/b", last: Some(b"r/m") };
+
+/// A shard with `r/c` in [`RANGE`], and the guard's key and expectation after a scan of it.
+fn scanned() -> (Rig, Vec<u8>, Expect) {
+    let (mut rig, mut digest) = (Rig::new(), RangeDigest::default());
+    rig.write(put(b"r/c", b"1"));
+    digest.add(b"r/c", Revision(1));
+    (rig, RANGE.guard_key(), KeyRange::expect(digest))
+}
+
+/// A range guard fails after an insert, an update or a delete within its bounds, and after no other write.
+#[test]
+fn a_range_guard_notices_every_change_in_its_range() {
+    let inside = [put(b"r/b", b""), put(b"r/m", b""), put(b"r/c", b"1"), delete(b"r/c")];
+    let outside = [put(b"r/a", b""), put(b"r/m\0", b""), put(b"s", b"")];
+    let writes = inside.into_iter().map(|write| (write, false)).chain(outside.map(|write| (write, true)));
+    for (write, holds) in writes {
+        let (mut rig, key, expect) = scanned();
+        rig.write(write.clone());
+        let guarded = part(&[Guard { space: SpaceId::SYSTEM, key: &key, expect }], &[set(b"x", b"1")]);
+        assert_eq!(rig.commit(ID, guarded, &[]).is_ok(), holds, "{write:?}");
+        assert_eq!(rig.value(b"x").is_some(), holds, "{write:?}");
+    }
+}
+
+/// A prepared range guard keeps writers out of its range, also in a copy of the machine, and a prepared write keeps the guard out.
+#[test]
+fn a_prepared_range_is_locked() {
+    let (mut rig, key, expect) = scanned();
+    let guarded = || part(&[Guard { space: SpaceId::SYSTEM, key: &key, expect }], &[]);
+    assert_eq!(rig.prepare(ID, guarded()), Ok(Standing::Prepared));
+    let mut rig = Rig::over(loaded(&pieces(&mut rig.machine, 1 << 20)));
+    assert_eq!(refused(&rig.write(put(b"r/d", b""))).code, Code::Contended);
+    assert_eq!(rig.commit(TransactionId(8), part(&[], &[set(b"r/d", b"")]), &[]), Err(Code::Contended));
+    assert_eq!(rig.commit(TransactionId(8), guarded(), &[]), Ok(Standing::Committed), "the lock is shared");
+    written(&rig.write(put(b"r/n", b"")));
+    rig.say(Word::Finish { committed: true }).unwrap();
+    assert_eq!(rig.prepare(TransactionId(9), part(&[], &[set(b"r/d", b"")])), Ok(Standing::Prepared));
+    assert_eq!(rig.commit(TransactionId(10), guarded(), &[]), Err(Code::Contended));
 }
 
 /// One that is called off leaves nothing behind.

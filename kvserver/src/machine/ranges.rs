@@ -1,0 +1,88 @@
+//! Range guards: a transaction's condition that the keys of a range in one shard are as a scan found them.
+//!
+//! A range guard is a [`Guard`] on a key of [`SpaceId::SYSTEM`] that no shard stores. The key encodes the range; its expected version and
+//! revision are the two numbers of a [`RangeDigest`]. A prepared transaction locks that key like any guard's, which
+//! [`locks`](super::locks) treats as a shared lock on the whole range. Only clusters at [`Level::RANGES`](proto::Level::RANGES) log one:
+//! an earlier build would look the key up.
+
+use super::keys::Keys;
+use proto::{Expect, Guard, RangeDigest, Revision, SpaceId, Version};
+use std::ops::Bound;
+
+/// The first byte of a range guard's key; no kind of [record](super::records) has it.
+pub(super) const RANGE: u8 = b'r';
+
+/// The keys of a space that start with `prefix`, from `start` to `last`, both inclusive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct KeyRange<'a> {
+    pub(crate) space: SpaceId,
+    pub(crate) prefix: &'a [u8],
+    pub(crate) start: &'a [u8],
+    pub(crate) last: Option<&'a [u8]>,
+}
+
+impl<'a> KeyRange<'a> {
+    /// The key of the guard on this range.
+    pub(crate) fn guard_key(&self) -> Vec<u8> {
+        let mut key = vec![RANGE];
+        proto::encode_into(&(self.space, self.prefix, self.start, self.last), &mut key);
+        key
+    }
+
+    /// What the guard expects of a shard in which a scan found `digest`.
+    pub(crate) fn expect(digest: RangeDigest) -> Expect {
+        Expect::Exactly { version: Version(digest.keys), revision: Revision(digest.sum) }
+    }
+
+    /// The range that a guarded or locked key stands for, if any.
+    pub(crate) fn of(space: SpaceId, key: &'a [u8]) -> Option<Self> {
+        let encoded = key.strip_prefix(&[RANGE]).filter(|_| space == SpaceId::SYSTEM)?;
+        let (space, prefix, start, last) = proto::decode(encoded).ok()?;
+        Some(Self { space, prefix, start, last })
+    }
+
+    pub(super) fn of_guard(guard: &Guard<'a>) -> Option<Self> {
+        Self::of(guard.space, guard.key)
+    }
+
+    /// No key of the range is below this one, and the range is contiguous from it on.
+    pub(crate) fn lower_bound(&self) -> &'a [u8] {
+        self.prefix.max(self.start)
+    }
+
+    pub(crate) fn contains(&self, space: SpaceId, key: &[u8]) -> bool {
+        space == self.space
+            && key.starts_with(self.prefix)
+            && key >= self.start
+            && self.last.is_none_or(|last| key <= last)
+    }
+
+    /// Whether the range is as `expect` says in `keys`, a shard's keys of the range's space. Walks one key more than expected at most.
+    pub(super) fn is_unchanged(&self, keys: Option<&Keys>, expect: Expect) -> bool {
+        let Expect::Exactly { version: Version(count), .. } = expect else { return false };
+        let from = (Bound::Included(self.lower_bound()), Bound::Unbounded);
+        let mut digest = RangeDigest::default();
+        for (key, entry) in keys.into_iter().flat_map(|keys| keys.entries().range::<[u8], _>(from)) {
+            if digest.keys > count || !self.contains(self.space, key) {
+                break;
+            }
+            digest.add(key, entry.modified);
+        }
+        Self::expect(digest) == expect
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A guard's key keeps its bytes, and only the system's space has such keys.
+    #[test]
+    fn golden_guard_key() {
+        let range = KeyRange { space: SpaceId(2), prefix: b"p", start: b"pa", last: Some(b"pz") };
+        let key = range.guard_key();
+        assert_eq!(key, b"r\x01\x02\x01p\x02pa\x01\x02pz");
+        assert_eq!(KeyRange::of(SpaceId::SYSTEM, &key), Some(range));
+        assert_eq!(KeyRange::of(SpaceId::DEFAULT, &key), None);
+    }
+}

@@ -1,0 +1,190 @@
+//! Commits a transaction that relies on scans and sequences. The client has done the reading, so the shards judge every condition: a
+//! range becomes a guard in each shard that may hold its keys, and a claim a tally in the shard of its prefix.
+
+use super::backoff::Backoff;
+use super::coordinator::{Committed, Coordinator, Rest, Run, Setback, SizeClass, check};
+use super::plan::{Key, Plan, changes};
+use crate::machine::KeyRange;
+use crate::service::{
+    ExtendedTransaction, KeyAction, KeyTest, NumberClaim, SEQUENCE_NUMBER_MAX, ScannedRange,
+    TRANSACTION_ACTIONS_MAX, Transaction,
+};
+use bytes::Bytes;
+use proto::{Code, Error, Expect, ExtendedReply, RangeDigest, SCANNED_KEYS_MAX, ShardId, SpaceId};
+use std::collections::BTreeMap;
+
+/// What a range guard takes in a log entry beside its key, with its shard's part, rounded up.
+const RANGE_GUARD_BYTES: usize = 32;
+
+impl Coordinator {
+    /// # Errors
+    /// See [`Service::transact_extended`](crate::Service::transact_extended).
+    pub(crate) async fn commit_extended(
+        &self,
+        extended: ExtendedTransaction<SpaceId>,
+    ) -> Result<ExtendedReply, Error> {
+        check(&extended.transaction, SizeClass::Ordinary)?;
+        check_extension(&extended)?;
+        let ExtendedTransaction { transaction, ranges, claims, sequences } = extended;
+        let mut run = self.run(transaction.deadline, transaction.request_id);
+        run.transaction = transaction;
+        run.admit()?;
+        let plan = run.plan_of(&ranges, claims)?;
+        self.see_through(async move {
+            let mut positions = Vec::new();
+            for sequence in &sequences {
+                positions.push(run.position(sequence).await?);
+            }
+            let (held, rest) = run.commit_plan(&plan, &ranges).await?;
+            Ok((ExtendedReply { held, positions }, rest))
+        })
+        .await
+    }
+}
+
+fn check_extension(extended: &ExtendedTransaction<SpaceId>) -> Result<(), Error> {
+    let ExtendedTransaction { transaction, ranges, claims, sequences } = extended;
+    let Transaction { then, otherwise, .. } = transaction;
+    if !otherwise.is_empty() || then.iter().any(|action| matches!(action, KeyAction::Get(_))) {
+        return Err(Error::new(
+            Code::BadRequest,
+            "a transaction with scans or sequences has no get and no else",
+        ));
+    }
+    let count = ranges.len() + claims.len() + sequences.len();
+    if count > TRANSACTION_ACTIONS_MAX {
+        let why = format!("transaction has {count} scans and sequences, limit is {TRANSACTION_ACTIONS_MAX}");
+        return Err(Error::new(Code::BatchTooLarge, why));
+    }
+    let digests = ranges.iter().flat_map(|range| &range.digests);
+    let keys = digests.fold(0, |keys: u64, (_, digest)| keys.saturating_add(digest.keys));
+    if keys > SCANNED_KEYS_MAX {
+        let why = format!("transaction has scanned {keys} keys, limit is {SCANNED_KEYS_MAX}");
+        return Err(Error::new(Code::BatchTooLarge, why));
+    }
+    if let Some(claim) =
+        claims.iter().find(|claim| claim.taken <= claim.last || claim.taken > SEQUENCE_NUMBER_MAX)
+    {
+        let NumberClaim { last, taken, .. } = claim;
+        let why =
+            format!("a sequence's number must be above {last} and at most {SEQUENCE_NUMBER_MAX}: {taken}");
+        return Err(Error::new(Code::BadRequest, why));
+    }
+    Ok(())
+}
+
+impl Run {
+    fn plan_of(
+        &self,
+        ranges: &[ScannedRange<SpaceId>],
+        claims: Vec<NumberClaim<SpaceId>>,
+    ) -> Result<Plan, Error> {
+        let Transaction { conditions, then, leases, .. } = &self.transaction;
+        let guards = conditions.iter().map(|(place, test)| match test {
+            KeyTest::Is(expect) => Ok((place.clone(), *expect)),
+            KeyTest::Holds(_) => {
+                Err(Error::new(Code::BadRequest, "a transaction with scans or sequences compares no values"))
+            }
+        });
+        claims.iter().try_for_each(|claim| self.admit_sequence(&claim.prefix))?;
+        let mut plan = Plan {
+            guards: guards.collect::<Result<_, _>>()?,
+            changes: changes(then),
+            leases: leases.clone(),
+            numbers: claims.into_iter().map(|claim| (claim.prefix, claim.last, claim.taken)).collect(),
+            ..Plan::default()
+        };
+        let mut bytes = plan.encoded_bytes();
+        for range in ranges {
+            let scan = proto::Operation::Scan {
+                prefix: &range.prefix.key,
+                after: None,
+                start: &[],
+                limit: 1,
+                bytes_max: 1,
+            };
+            self.admit_operation(&range.prefix, &scan)?;
+            let guards = range_guards(range, self.shards.router.shards);
+            bytes += guards.iter().map(|(_, place, _)| place.key.len() + RANGE_GUARD_BYTES).sum::<usize>();
+            let bytes_max = self.shards.router.limits.batch_bytes_max;
+            if bytes > bytes_max {
+                let why = format!(
+                    "transaction has more than {bytes_max} bytes with its scans, each of which counts once for every shard: \
+                     scan fewer ranges, or keep a range in one shard by braces in its prefix"
+                );
+                return Err(Error::new(Code::BatchTooLarge, why));
+            }
+            plan.ranges.extend(guards);
+        }
+        let shards = self.shards.router.shards;
+        let is_everywhere =
+            |range: &ScannedRange<SpaceId>| proto::shard_of_prefix(&range.prefix.key, shards).is_none();
+        plan.is_gated =
+            ranges.iter().any(is_everywhere) && !self.shards.are_together((0..shards).map(ShardId));
+        Ok(plan)
+    }
+
+    /// Whether the plan's conditions held, so that it took effect.
+    async fn commit_plan(
+        &self,
+        plan: &Plan,
+        ranges: &[ScannedRange<SpaceId>],
+    ) -> Result<(bool, Rest), Error> {
+        if plan.is_empty() {
+            return Ok((true, None));
+        }
+        let mut backoff = Backoff::until(self.transaction.deadline);
+        loop {
+            // Preparing every shard costs far more than a scan, and holds the gate.
+            for range in ranges.iter().filter(|_| plan.is_gated) {
+                if self.has_changed(range).await? {
+                    return Ok((false, None));
+                }
+            }
+            match self.commit_within_quota(plan).await {
+                Ok(Committed::Yes(_, rest)) => return Ok((true, rest)),
+                Ok(Committed::No | Committed::Overtaken(_)) => return Ok((false, None)),
+                Err(setback) => setback.wait_out(&mut backoff).await?,
+            }
+        }
+    }
+
+    /// Whether a new scan of a range differs from the client's. Only the shards can say that it is unchanged at the commit.
+    async fn has_changed(&self, range: &ScannedRange<SpaceId>) -> Result<bool, Error> {
+        let expected: BTreeMap<_, _> = range.digests.iter().copied().collect();
+        let (mut found, mut after) = (BTreeMap::<ShardId, RangeDigest>::new(), None);
+        // One key more than expected shows an insert.
+        let mut left = expected.values().map(|digest| digest.keys).sum::<u64>() + 1;
+        while left > 0 {
+            let limit = u32::try_from(left).unwrap_or(u32::MAX);
+            let (records, more) = self.scan_page(&range.prefix, (range.start.clone(), after), limit).await?;
+            let is_inside = |key: &Bytes| range.last.as_ref().is_none_or(|last| key <= last);
+            for record in records.iter().take_while(|record| is_inside(&record.key)) {
+                let shard = proto::shard_of(&record.key, self.shards.router.shards);
+                found.entry(shard).or_default().add(&record.key, record.revision);
+            }
+            after = records.last().map(|record| record.key.clone()).filter(|key| more && is_inside(key));
+            left = if after.is_some() { left.saturating_sub(records.len() as u64) } else { 0 };
+        }
+        Ok(found != expected)
+    }
+
+    async fn commit_within_quota(&self, plan: &Plan) -> Result<Committed, Setback> {
+        let places = plan.changes.iter().map(|(place, ..)| place);
+        let seen = self.read(&places.filter(|place| self.is_limited(place)).cloned().collect()).await?;
+        self.has_room(&plan.changes, &seen).await.map_err(Setback::Final)?;
+        self.commit(plan, None).await
+    }
+}
+
+/// A guard for each shard that may hold a key of the range.
+fn range_guards(range: &ScannedRange<SpaceId>, shards: u32) -> Vec<(ShardId, Key, Expect)> {
+    let ScannedRange { prefix, start, last, digests } = range;
+    let key = KeyRange { space: prefix.space, prefix: &prefix.key, start, last: last.as_deref() }.guard_key();
+    let place = Key { space: SpaceId::SYSTEM, key: Bytes::from(key) };
+    let digests: BTreeMap<_, _> = digests.iter().copied().collect();
+    let concerned = proto::shard_of_prefix(&prefix.key, shards).map_or(0..shards, |only| only.0..only.0 + 1);
+    let guard =
+        |shard| (shard, place.clone(), KeyRange::expect(digests.get(&shard).copied().unwrap_or_default()));
+    concerned.map(ShardId).map(guard).collect()
+}

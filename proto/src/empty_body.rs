@@ -1,0 +1,14 @@
+//! The only bodies that an HTTP route accepts if it reads none. The store's routes and the services' share this rule.
+
+/// The longest body that counts as empty, in bytes.
+pub const EMPTY_BODY_BYTES_MAX: usize = 64;
+
+/// Whether `body` says nothing: it is blank, or the `{}` that generated clients send with a `POST`.
+pub fn is_empty_body(body: &[u8]) -> bool {
+    body.len() <= EMPTY_BODY_BYTES_MAX
+        && match body.trim_ascii() {
+            [] => true,
+            [b'{', inner @ .., b'}'] => inner.trim_ascii().is_empty(),
+            _ => false,
+        }
+}
