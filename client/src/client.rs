@@ -4,25 +4,21 @@
 use crate::call::{Core, Terms};
 use crate::cluster::Cluster;
 use crate::directory::Directory;
+use crate::draft::{self, Draft, OnError};
 use crate::following::Following;
-use crate::health::FailureDetector;
-use crate::http::Http;
 use crate::lane::Shared;
 use crate::lease::{self, Lease, LeaseTtl};
 use crate::operation::{Deleted, Operation, Reply, Value, Written, owned};
-use crate::random::Random;
 use crate::scan::{Page, Range, Scan, last};
 use crate::sequence::{Numbered, put_next, raise};
 use crate::space::Space;
-use crate::transaction::{Draft, Transaction};
-use crate::transport::Transport;
+use crate::transaction::Transaction;
 use crate::watch::{Watch, Watched};
-use crate::{Config, Credentials, DEADLINE_MAX, Error, TimeSource};
+use crate::{Credentials, DEADLINE_MAX, Error, TimeSource};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::{Consistency, Expect, LeaseId, Version};
-use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use traces::Context as TraceContext;
 
@@ -33,102 +29,10 @@ pub struct Client {
     terms: Terms,
 }
 
-/// Collects a [`Config`] and components, then connects.
-#[derive(Debug, Default)]
-pub struct Builder {
-    config: Config,
-    transport: Option<Arc<dyn Transport>>,
-}
-
-impl Builder {
-    /// Replaces the whole configuration.
-    #[must_use]
-    pub fn config(mut self, config: Config) -> Self {
-        self.config = config;
-        self
-    }
-
-    /// Adds nodes to ask first, as `host:port` or `http://host:port`.
-    #[must_use]
-    pub fn seeds<S: Into<String>>(mut self, seeds: impl IntoIterator<Item = S>) -> Self {
-        self.config.seeds.extend(seeds.into_iter().map(Into::into));
-        self
-    }
-
-    /// See [`Config::deadline`].
-    #[must_use]
-    pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.config.deadline = deadline;
-        self
-    }
-
-    /// See [`Config::consistency`].
-    #[must_use]
-    pub fn consistency(mut self, consistency: Consistency) -> Self {
-        self.config.consistency = consistency;
-        self
-    }
-
-    /// Replaces HTTP by another way to reach nodes: a simulated network, say.
-    #[must_use]
-    pub fn transport(mut self, transport: Arc<dyn Transport>) -> Self {
-        self.transport = Some(transport);
-        self
-    }
-
-    /// Connects: asks the seeds for the cluster until one answers, within the deadline of one call; once, where all
-    /// refuse the connection and [`Config::awaits_seeds`] is false.
-    ///
-    /// # Errors
-    /// [`Error::Config`] where a setting is wrong, [`Error::Unavailable`] where no seed answered.
-    pub async fn connect(self) -> Result<Client, Error> {
-        let shared = self.shared()?;
-        let directory = Directory::connect(shared.clone()).await?;
-        Ok(Client::new(shared, directory))
-    }
-
-    /// Makes a client at once, which takes `cluster` for its first view and asks nodes for later ones only: for a program
-    /// that knows a node well, such as the node's own.
-    ///
-    /// # Errors
-    /// [`Error::Config`] where a setting is wrong, or `cluster` is none that a node would describe.
-    pub fn start(self, cluster: Cluster) -> Result<Client, Error> {
-        let shared = self.shared()?;
-        let directory = Directory::start(shared.clone(), cluster)?;
-        Ok(Client::new(shared, directory))
-    }
-
-    fn shared(self) -> Result<Arc<Shared>, Error> {
-        let Self { config, transport } = self;
-        config.validate()?;
-        let transport = match transport {
-            Some(transport) => transport,
-            None => Arc::new(Http::new(&config)?),
-        };
-        let random = Random::new(config.seed);
-        let (limits, epoch) = (Mutex::default(), AtomicU64::default());
-        let detector = FailureDetector::new(transport.clone(), &config);
-        Ok(Arc::new(Shared { config, limits, epoch, transport, random, detector }))
-    }
-}
-
 /// Dropping the future of any call ends the call. A write that was sent by then may take effect once all the
 /// same.
 impl Client {
-    /// Connects with the defaults.
-    ///
-    /// # Errors
-    /// As [`Builder::connect`].
-    pub async fn connect<S: Into<String>>(seeds: impl IntoIterator<Item = S>) -> Result<Self, Error> {
-        Self::builder().seeds(seeds).connect().await
-    }
-
-    /// Starts with the default configuration.
-    pub fn builder() -> Builder {
-        Builder::default()
-    }
-
-    fn new(shared: Arc<Shared>, directory: Directory) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, directory: Directory) -> Self {
         let (consistency, deadline) = (shared.config.consistency, shared.config.deadline);
         let (following, trace, time_source) = (None, None, None);
         let terms = Terms { space: Space::default(), consistency, following, deadline, trace, time_source };
@@ -405,33 +309,48 @@ impl Client {
         Transaction::new(self.core.clone(), self.terms.clone())
     }
 
-    /// Does `work`, which reads and writes through the draft that it is given, as if nobody else did anything meanwhile: all of
-    /// it takes effect at one moment, or nothing. Where others have changed what it read, it is done again from the
-    /// beginning, so it must do nothing beside.
+    /// Runs `work` as one serializable transaction. If it returns `Ok`, all that it wrote to its [`Draft`] takes effect at one
+    /// moment. If it returns `Err`, nothing does.
+    ///
+    /// `work` runs again if another client changed what it read, so it must have no other effects. That holds for an `Err`, too: the
+    /// caller never gets an error that rests on inconsistent reads.
     ///
     /// ```no_run
-    /// # async fn example(client: flotilla_client::Client) -> Result<(), flotilla_client::Error> {
-    /// let number = |value: Option<bytes::Bytes>| -> i64 {
-    ///     value.and_then(|value| std::str::from_utf8(&value).ok()?.parse().ok()).unwrap_or(0)
-    /// };
-    /// client.transact(|t| async move {
-    ///     let (mine, yours) = (number(t.get("mine").await?), number(t.get("yours").await?));
-    ///     t.put("mine", (mine - 5).to_string());
-    ///     t.put("yours", (yours + 5).to_string());
+    /// # async fn example(client: flotilla_client::Client) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    /// client.try_transact(async |t| {
+    ///     t.put("orders/7", "ticket");
+    ///     if t.get("tickets/7").await?.is_none() {
+    ///         return Err("sold out".into());
+    ///     }
+    ///     t.delete("tickets/7");
     ///     Ok(())
-    /// }).await?;
-    /// # Ok(())
+    /// }).await
     /// # }
     /// ```
     ///
     /// # Errors
-    /// Those of `work`, after which nothing has changed, and those of [`Transaction::commit`].
+    /// Those of `work`; those of the draft's conditions; [`Error::Unavailable`] where conflicts last until the deadline; and those of
+    /// [`Transaction::commit`].
+    pub async fn try_transact<T, E, W, F>(&self, work: W) -> Result<T, E>
+    where
+        W: FnMut(Draft) -> F,
+        F: Future<Output = Result<T, E>>,
+        E: From<Error>,
+    {
+        draft::run(&self.core, &self.terms, OnError::ValidateReads, work).await
+    }
+
+    /// Like [`try_transact`](Self::try_transact) with [`Error`] as the error type, but returns an error of `work` without validating its
+    /// reads. Any `Ok` commits, also `Ok(Err(…))`: use `try_transact` to abort with an error of your own.
+    ///
+    /// # Errors
+    /// As [`try_transact`](Self::try_transact).
     pub async fn transact<T, W, F>(&self, work: W) -> Result<T, Error>
     where
         W: Fn(Draft) -> F,
         F: Future<Output = Result<T, Error>>,
     {
-        Draft::run(&self.core, &self.terms, work).await
+        draft::run(&self.core, &self.terms, OnError::Return, work).await
     }
 
     /// A lease that ends after `ttl` unless it is kept alive. Keys can be attached to it, see

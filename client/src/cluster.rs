@@ -100,6 +100,9 @@ impl Cluster {
         if wire.nodes.is_empty() || wire.nodes.len().max(wire.groups.len()) > MEMBERS_MAX {
             return Err(format!("number of nodes or groups is out of bounds: {}", wire.nodes.len()));
         }
+        if wire.epoch == 0 && wire.shard_groups.is_empty() {
+            return Err("the cluster has not formed, or the node has not reached it yet".to_owned());
+        }
         let mut nodes = Vec::with_capacity(wire.nodes.len());
         for node in wire.nodes {
             nodes.push(Node { id: NodeId(node.id), http: address(&node.http)? });

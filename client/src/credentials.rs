@@ -1,12 +1,15 @@
 //! By what nodes know a client.
 
 use crate::Error;
-use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
-use rustls::ClientConfig;
+use hyper::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use std::fmt;
 use std::path::Path;
-use std::sync::Arc;
-use tls::Tls;
+#[cfg(feature = "tls")]
+use {rustls::ClientConfig, std::sync::Arc, tls::Tls};
+
+/// Why a build without TLS refuses an authority or an `https` address.
+pub(crate) const NO_TLS: &str =
+    "flotilla-client was built without its feature \"tls\": enable it in Cargo.toml";
 
 /// What a client shows to every node that it asks. By default nothing.
 #[derive(Clone, Default)]
@@ -24,8 +27,10 @@ enum Encryption {
     #[default]
     Off,
     /// Whom to trust is said once.
+    #[cfg(feature = "tls")]
     Trusting(Arc<ClientConfig>),
     /// As the node does that this client is part of, from one moment to the next.
+    #[cfg(feature = "tls")]
     OfNode(Arc<Tls>),
 }
 
@@ -49,13 +54,24 @@ impl Credentials {
     ///
     /// # Errors
     /// [`Error::Config`] where the file names none.
+    #[cfg(feature = "tls")]
     pub fn with_authority(self, file: &Path) -> Result<Self, Error> {
         let refused = |error: tls::Error| Error::Config { field: "authority", reason: error.to_string() };
         let config = tls::trusting(file).map_err(refused)?;
         Ok(Self { encryption: Encryption::Trusting(Arc::new(config)), ..self })
     }
 
+    /// Would encrypt, with the feature `tls`.
+    ///
+    /// # Errors
+    /// Always [`Error::Config`] in this build.
+    #[cfg(not(feature = "tls"))]
+    pub fn with_authority(self, _file: &Path) -> Result<Self, Error> {
+        Err(Error::Config { field: "authority", reason: NO_TLS.to_owned() })
+    }
+
     /// Encrypts as a node does.
+    #[cfg(feature = "tls")]
     #[must_use]
     pub fn with_tls(self, tls: Arc<Tls>) -> Self {
         Self { encryption: Encryption::OfNode(tls), ..self }
@@ -68,17 +84,23 @@ impl Credentials {
         Self { is_node: true, ..self }
     }
 
-    /// Makes clients of HTTP that show them with each request, and so are for nodes alone: they follow nobody elsewhere and
-    /// use no proxy.
-    pub fn http(&self) -> reqwest::ClientBuilder {
+    /// The headers that every request carries.
+    pub(crate) fn headers(&self) -> HeaderMap {
         let mut headers = HeaderMap::new();
         let program = HeaderValue::from_static(if self.is_node { "node" } else { "1" });
         headers.insert(HeaderName::from_static(proto::PROGRAM_HEADER), program);
         if let Some(token) = &self.token {
             headers.insert(AUTHORIZATION, token.clone());
         }
+        headers
+    }
+
+    /// Makes clients of HTTP that show them with each request, and so are for nodes alone: they follow nobody elsewhere and
+    /// use no proxy.
+    #[cfg(feature = "tls")]
+    pub fn http(&self) -> reqwest::ClientBuilder {
         let builder = reqwest::Client::builder()
-            .default_headers(headers)
+            .default_headers(self.headers())
             .redirect(reqwest::redirect::Policy::none())
             .no_proxy();
         match &self.encryption {
@@ -97,7 +119,9 @@ impl Credentials {
     pub fn encrypts(&self) -> bool {
         match &self.encryption {
             Encryption::Off => false,
+            #[cfg(feature = "tls")]
             Encryption::Trusting(_) => true,
+            #[cfg(feature = "tls")]
             Encryption::OfNode(tls) => tls.mode().connects_securely(),
         }
     }
@@ -117,7 +141,9 @@ mod tests {
     #[test]
     fn tokens_are_not_shown() {
         let credentials = Credentials::default().with_token("fl_a_0123").expect("a token");
-        assert!(!format!("{credentials:?} {:?}", credentials.http()).contains("0123"));
+        assert!(!format!("{credentials:?} {:?}", credentials.headers()).contains("0123"));
+        #[cfg(feature = "tls")]
+        assert!(!format!("{:?}", credentials.http()).contains("0123"));
         for bad in ["", "0123\n", "a 0123", "0123ä"] {
             let error = Credentials::default().with_token(bad).expect_err(bad);
             assert!(!error.to_string().contains("0123"), "{error}");

@@ -7,6 +7,7 @@
 //! nothing new, and not by all clients of a cluster at once.
 
 use crate::cluster::{Cluster, Group, address};
+use crate::credentials::NO_TLS;
 use crate::fault::Fault;
 use crate::health::Wait;
 use crate::lane::{Lane, Shared};
@@ -631,7 +632,8 @@ fn unanswered(attempts: u32, lanes: &[Arc<Lane>], reasons: &[Silence]) -> Error 
         _ => None,
     });
     match wrong {
-        Some(field) => Error::Config { field, reason: last },
+        Some(field) if cfg!(feature = "tls") => Error::Config { field, reason: last },
+        Some(field) => Error::Config { field, reason: format!("{last}; {NO_TLS}") },
         None => Error::Unavailable { attempts, last },
     }
 }
@@ -652,8 +654,9 @@ fn seeds(shared: &Arc<Shared>) -> Result<Vec<Arc<Lane>>, Error> {
     let refused = |reason| Error::Config { field: "seeds", reason };
     for seed in &shared.config.seeds {
         if seed.trim().starts_with("https://") && !shared.config.credentials.encrypts() {
-            let why = format!("{seed} is to be asked by TLS: credentials name the authority that it takes");
-            return Err(refused(why));
+            let advice = "pass the file of the cluster's certificate authority to Builder::authority";
+            let advice = if cfg!(feature = "tls") { advice } else { NO_TLS };
+            return Err(refused(format!("{seed} needs TLS; {advice}")));
         }
         let address = address(seed).map_err(refused)?;
         if !seeds.iter().any(|lane| lane.address() == address) {

@@ -14,6 +14,7 @@ use crate::fault::Fault;
 use crate::following::{self, Seen};
 use crate::health::{FailureDetector, NodeHealth, Wait};
 use crate::operation::{Answered, Kind, Operation};
+use crate::principal::Principal;
 use crate::random::Random;
 use crate::space::Space;
 use crate::sync::lock;
@@ -87,6 +88,8 @@ pub(crate) struct Attempt {
     pub(crate) seen: Option<Seen>,
     /// What it is a part of.
     trace: Option<TraceContext>,
+    /// For writes to an audited space. A batch has one for all its attempts.
+    principal: Option<Principal>,
     pub(crate) deadline: Instant,
     state: AtomicU8,
 }
@@ -104,7 +107,8 @@ impl Attempt {
         deadline: Instant,
     ) -> Self {
         let state = AtomicU8::new(WAITING);
-        Self { operation, space, stamp, consistency, seen: None, trace: None, deadline, state }
+        let principal = stamp.and_then(|_| Principal::current()).filter(|of| of.is_audited_in(space.name()));
+        Self { operation, space, stamp, consistency, seen: None, trace: None, principal, deadline, state }
     }
 
     /// The same, for a replica that has `seen` so much.
@@ -378,7 +382,8 @@ impl Lane {
         let wait = self.wait_for_post(&body, Duration::ZERO);
         let (address, body, timeout) = (&self.address, Some(body), timeout + ANSWER_GRACE);
         let request = Request { address, path: &path, body, request_id, timeout };
-        match self.exchange(request, trace_of(&batch), wait, when_slow).await {
+        let principal = batch.first().and_then(|waiting| waiting.attempt.principal.clone());
+        match Principal::scope(principal, self.exchange(request, trace_of(&batch), wait, when_slow)).await {
             Ok(response) if response.status == 200 => self.answer(batch, &response, request_id),
             Ok(response) => {
                 let fault = Fault::of_refusal(&response);
@@ -430,7 +435,8 @@ impl Lane {
     fn refuse(&self, batch: Vec<Waiting>, fault: Fault, request_id: u128) {
         let message = format!("{}: {}", self.address, fault.message);
         let mut fault = Fault { request_id: Some(request_id), message, ..fault };
-        if fault.oversize && batch.len() > 1 {
+        // A node refuses a whole batch for one forbidden key. Smaller batches bring the refusal to the call that named it.
+        if (fault.oversize || fault.code == Code::Forbidden) && batch.len() > 1 {
             lock(&self.state).items_max = (batch.len() / 2).max(1);
             fault.retryable = true;
         }
@@ -585,6 +591,7 @@ impl Batch {
         // A replica may have to come to what some have seen first: nothing else waits for that.
         let elsewhere = |first: &Waiting| {
             (&first.attempt.space, first.attempt.seen.is_some()) != (&attempt.space, attempt.seen.is_some())
+                || first.attempt.principal != attempt.principal
         };
         self.items.first().is_none_or(|first| !elsewhere(first) && !mixed && !full)
     }

@@ -1,19 +1,20 @@
-//! The Rust client of flotilla: the only door to the cluster.
+// Only rustdoc reads the page, so that the crate also builds without the repository around it, as after `cargo vendor`.
+#![cfg_attr(doc, doc = include_str!("../../docs/rust-client.md"))]
 //!
-//! # The problem
+//! # How the client works
 //! A cluster of many Raft groups loses messages, changes leaders and restarts nodes, and an application wants
 //! to say `put` and hear the truth: done, not done, or, rarely and honestly, *unknown*. This crate turns a
 //! call into as many attempts as it takes within a deadline, such that the write takes effect **once**
 //! however many of them arrive.
 //!
-//! # Vocabulary
+//! ## Vocabulary
 //! A **call** is what the application waits for; an **attempt** is one copy of it sent to one node. Attempts
 //! travel in **batches** on a **lane**, one for each node. A write carries a **stamp**: its place in the
 //! client's **session** with the key's shard. All attempts of a call carry the same stamp, so the cluster
 //! recognises them. A call whose attempts may have taken effect without an answer is **unsettled**; an answer
 //! under the same stamp settles it, and a call that ends unsettled fails with [`Outcome::Unknown`].
 //!
-//! # How a call flows
+//! ## How a call flows
 //! ```text
 //!   put ──▶ session ──────▶ directory ──────▶ lane to n2 ────────▶ transport ──▶ node
 //!           draws a stamp   which node leads  gathers behind the   HTTP, or a
@@ -28,70 +29,36 @@
 //! are as many or it takes long: a lone call leaves at once, and a crowd shares few messages. Whatever waits
 //! behind a batch that gets no answer is handed back unsent and goes to another node.
 //!
-//! # Example
-//! ```no_run
-//! use flotilla_client::{Client, Error, Outcome, Range, Version};
-//!
-//! # async fn example() -> Result<(), Error> {
-//! let client = Client::connect(["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"]).await?;
-//!
-//! client.put("notes/today", "write the chapter").await?;
-//! if let Some(value) = client.get("notes/today").await? {
-//!     println!("{:?} at version {}", value.bytes, value.version);
-//! }
-//!
-//! // Only if the key does not exist yet, which version 0 says.
-//! match client.compare_and_set("jobs/7/owner", Version(0), "me").await {
-//!     Ok(_) => println!("mine"),
-//!     Err(Error::VersionMismatch { .. }) => println!("taken"),
-//!     Err(error) if error.outcome() == Outcome::Unknown => println!("read it to find out: {error}"),
-//!     Err(error) => return Err(error),
-//! }
-//!
-//! let mut notes = client.scan(Range::prefix("notes/"));
-//! while let Some(page) = notes.next_page().await? {
-//!     for record in page.records {
-//!         println!("{:?}", record.key);
-//!     }
-//! }
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! # Nodes that hang
+//! ## Nodes that hang
 //! A request that waits for 250 ms without a sign of life from its node has the node probed. If the node ignores the probe for
 //! 750 ms while another node answers, the request moves on, and all calls avoid that node until a probe finds it ready. Watches
 //! and subscriptions leave after 2 s. A write that cannot be repeated, such as a transaction, goes only to a node that has just
 //! answered, and ends as [`Outcome::Unknown`] after 2 s of silence. These times grow with [`Config::connect_timeout`].
 //!
-//! # Spaces
+//! ## Spaces
 //! Keys live in spaces, each with limits and permissions of its own; those of a client as it connects are in
 //! `default`. [`Client::space`] gives a client for another, which `flotilla space add` or `POST /v1/spaces` has
 //! created. The same key in two spaces is two keys.
 //!
-//! # Changes
+//! ## Changes
 //! [`Client::watch`] tells of keys as they change, in order, without a gap and none twice, across nodes that die and shards
 //! that move. Its token lets another program go on from there.
 //!
-//! # Reads from any replica
+//! ## Reads from any replica
 //! [`Client::following`] gives a client whose reads any replica answers, once it has what this client has written. Its
 //! [token](Client::token) lets another program see the same.
 //!
-//! # Transactions
-//! [`Client::transact`] reads and writes any keys as if nobody else did anything meanwhile; [`Client::transaction`] says in one
-//! message what must hold and what is to be done then.
-//!
-//! # Traces
+//! ## Traces
 //! [`Client::with_trace`] gives a client whose requests are a part of the program's own trace.
 //!
-//! # Leases
+//! ## Leases
 //! [`Client::lease`] grants a claim that ends by itself unless it is kept alive. Keys that are attached to it go with it, and a
 //! write that demands it takes effect only while it is alive.
 //!
-//! # Time
+//! ## Time
 //! [`Client::time`] reads the cluster's clock, which is the same for all nodes and clients whatever their wall clocks say.
 //!
-//! # What exactly once rests on
+//! ## What exactly once rests on
 //! - The server keeps a session's answers while it lives. A session lives an hour beyond its last write, but only
 //!   ten minutes where the server must make room for others: calls end within [`DEADLINE_MAX`], and a session
 //!   unused for [`IDLE_MAX`] is not continued.
@@ -103,12 +70,13 @@
 //! - A sequence is closed when its call has ended or was dropped, because no attempt follows.
 //! - A node that answers "no effect" for a write keeps its word.
 //!
-//! # What is missing
+//! ## What is missing
 //! - A machine that sleeps for minutes in the middle of a call stops the clock that deadlines follow, so the first
 //!   writes of a session could be repeated after a server under pressure forgot it.
 //! - A scan over several pages is no snapshot, and the lag of a stale read is not reported.
 //! - Hundreds of nodes: choosing among them is linear.
 
+mod builder;
 mod call;
 mod client;
 mod clock;
@@ -116,49 +84,71 @@ mod cluster;
 mod config;
 mod credentials;
 mod directory;
+mod draft;
 mod error;
 mod fault;
+mod fence;
 mod following;
 mod health;
+#[cfg(feature = "tls")]
 mod http;
+mod http_message;
 mod lane;
 mod lease;
 mod message;
 mod misfit;
 mod names;
 mod operation;
+#[cfg(any(test, not(feature = "tls")))]
+mod plain_http;
 mod post;
+mod principal;
 mod random;
+pub mod recipes;
 mod scan;
+mod seeds;
 mod sequence;
 mod session;
 mod space;
 mod sync;
 mod time;
+#[cfg(feature = "tls")]
+mod tls_diagnosis;
 mod topics;
 mod transaction;
 mod transport;
 mod watch;
 
-pub use client::{Builder, Client};
+pub use builder::Builder;
+pub use bytes::Bytes;
+pub use client::Client;
 pub use cluster::{Cluster, Group, Node};
 pub use config::{ATTEMPT_TIMEOUT_MAX, Config, DEADLINE_MAX};
 pub use credentials::Credentials;
+pub use draft::{Draft, DraftScan, KeyValue, NumberedKey};
 pub use error::Error;
+pub use fence::Fence;
+#[cfg(feature = "tls")]
 pub use http::Http;
 pub use lease::{Lease, LeaseTtl};
 pub use misfit::Misfit;
 pub use operation::{Deleted, Operation, Record, Reply, Value, Written};
+#[cfg(not(feature = "tls"))]
+pub use plain_http::Http;
+pub use principal::Principal;
 pub use proto::{
-    Code, Consistency, Expect, GroupId, LeaseId, Limits, NodeId, Outcome, Revision, ShardId, Version,
+    Code, Consistency, Expect, GroupId, LeaseId, Limits, NodeId, Outcome, Revision, SCANNED_KEYS_MAX,
+    ShardId, Version,
 };
+pub use recipes::{Election, Held, Holder, Lock};
 pub use scan::{PAGE_BYTES, PAGE_RECORDS, Page, Range, Scan};
+pub use seeds::IntoSeeds;
 pub use sequence::Numbered;
 pub use session::{IDLE_MAX, WINDOW};
 pub use time::{ClusterTime, TimeSource};
 pub use topics::{Delivery, Message, Published, Subscription};
 pub use traces::{Context as TraceContext, NoContext};
-pub use transaction::{Draft, Transacted, Transaction};
+pub use transaction::{Transacted, Transaction};
 pub use transport::{
     BATCH_CONTENT_TYPE, EPOCH_HEADER, FORWARDED_HEADER, Listening, REQUEST_ID_HEADER, Request, Response,
     Transport, TransportError,

@@ -1,16 +1,10 @@
-//! One side encrypts and the other does not, or does not trust it: all that shows of that is a connection that breaks off, so here it is
-//! found out what broke it.
-
-use crate::Credentials;
-use rustls::{CertificateError, Error as TlsError};
-use std::error::Error;
-use std::io;
+//! The ways in which a client and a node can disagree about TLS.
 
 /// What keeps a client and a node apart until somebody changes how one of them connects.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Misfit {
     /// The client does not encrypt.
-    #[error("it takes encrypted connections alone")]
+    #[error("it takes encrypted connections alone (https)")]
     Encrypted,
     /// The client does.
     #[error("it does not encrypt")]
@@ -24,6 +18,15 @@ pub enum Misfit {
 }
 
 impl Misfit {
+    /// [`Encrypted`](Self::Encrypted) if the response is the 400 with which a TLS port rejects plain HTTP.
+    pub fn of_response(status: u16, body: &[u8]) -> Option<Self> {
+        if status != 400 {
+            return None;
+        }
+        let problem: serde_json::Value = serde_json::from_slice(body).ok()?;
+        (problem["code"] == "https_required").then_some(Self::Encrypted)
+    }
+
     /// What is to be changed: the `authority` that the client trusts, its `encryption`, or the node's `certificate`.
     pub fn setting(&self) -> &'static str {
         match self {
@@ -32,57 +35,4 @@ impl Misfit {
             Self::Certificate(_) => "certificate",
         }
     }
-}
-
-impl Credentials {
-    /// What keeps this client and the node at `address` apart, where a request that `http` sent there first has failed by `error`.
-    /// `None` where it is something else. Where no answer came to a plain request, the node is asked whether it encrypts.
-    pub async fn misfit(
-        &self,
-        http: &reqwest::Client,
-        address: &str,
-        error: &reqwest::Error,
-    ) -> Option<Misfit> {
-        if self.encrypts() {
-            return of_handshake(tls_error(error)?);
-        }
-        if error.is_connect() || error.is_timeout() || error.is_builder() {
-            return None;
-        }
-        // Nothing is sent there: this client trusts nobody, and says so once it has seen a certificate.
-        let refused = http.get(format!("https://{address}/healthz")).send().await.err()?;
-        matches!(tls_error(&refused)?, TlsError::General(_) | TlsError::InvalidCertificate(_))
-            .then_some(Misfit::Encrypted)
-    }
-}
-
-fn of_handshake(error: &TlsError) -> Option<Misfit> {
-    use CertificateError as Of;
-    Some(match error {
-        TlsError::InvalidMessage(_) => Misfit::Plain,
-        TlsError::InvalidCertificate(Of::UnknownIssuer | Of::BadSignature) => Misfit::Untrusted,
-        TlsError::InvalidCertificate(Of::Expired | Of::ExpiredContext { .. }) => {
-            Misfit::Certificate("it has expired".to_owned())
-        }
-        TlsError::InvalidCertificate(why) => Misfit::Certificate(why.to_string()),
-        _ => return None,
-    })
-}
-
-/// What TLS had to say on the way to `error`.
-fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a TlsError> {
-    let mut at = Some(error);
-    while let Some(error) = at {
-        // An error of input and output is not the source of what is wrapped in it.
-        let wrapped = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        let found = wrapped.and_then(|inner| inner.downcast_ref()).or_else(|| error.downcast_ref());
-        if found.is_some() {
-            return found;
-        }
-        at = match wrapped {
-            Some(inner) => Some(inner),
-            None => error.source(),
-        };
-    }
-    None
 }

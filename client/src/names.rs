@@ -5,7 +5,6 @@
 //! is none: a dead name server costs the nodes that were never reached, and no others.
 
 use crate::sync::lock;
-use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -49,7 +48,7 @@ impl Names {
         Self { known: Arc::default(), look_up: Arc::new(look_up) }
     }
 
-    async fn find(self, name: String) -> Found {
+    pub(crate) async fn find(self, name: String) -> Found {
         let (before, mut under_way) = self.begin(&name);
         let found = async move {
             match under_way.wait_for(Option::is_some).await {
@@ -88,13 +87,6 @@ impl Names {
             tell.send_replace(Some(found));
         }));
         (known.addresses.clone(), told)
-    }
-}
-
-impl Resolve for Names {
-    fn resolve(&self, name: Name) -> Resolving {
-        let finding = self.clone().find(name.as_str().to_owned());
-        Box::pin(async move { Ok(Box::new(finding.await?.into_iter()) as Addrs) })
     }
 }
 

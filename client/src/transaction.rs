@@ -2,19 +2,17 @@
 //! is there: one that was sent and not answered is never sent again.
 
 use crate::call::{Core, Terms};
-use crate::operation::{Operation, Reply, owned};
+use crate::fence::Fence;
+use crate::operation::owned;
 use crate::post::{Twice, senseless};
 use crate::space::Space;
-use crate::sync::lock;
 use crate::{Error, Value};
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use proto::{
-    Action, Condition, Consistency, Expect, LEASE_TTL_MS_MAX, LeaseId, Place, Stay, Test, TransactionReply,
-    TransactionRequest,
+    Action, Code, Condition, Expect, ExtendedReply, LEASE_TTL_MS_MAX, LeaseId, Place, Stay, Test,
+    TransactionExtension, TransactionReply, TransactionRequest,
 };
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -36,7 +34,7 @@ pub struct Transaction {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Key(Space, Bytes);
+pub(crate) struct Key(pub(crate) Space, pub(crate) Bytes);
 
 #[derive(Clone, Debug)]
 enum Wanted {
@@ -45,7 +43,7 @@ enum Wanted {
 }
 
 #[derive(Clone, Debug)]
-enum Doing {
+pub(crate) enum Doing {
     Get(Key),
     Put(Key, Bytes, Stay),
     Delete(Key),
@@ -77,8 +75,18 @@ impl Transaction {
     }
 
     /// `expect` must hold of a key.
-    pub fn when(mut self, key: impl AsRef<[u8]>, expect: Expect) -> Self {
-        self.conditions.push((self.key(key), Wanted::Is(expect)));
+    pub fn when(self, key: impl AsRef<[u8]>, expect: Expect) -> Self {
+        let key = self.key(key);
+        self.when_key(key, expect)
+    }
+
+    /// The holder of `fence` must still have its lock.
+    pub fn when_held(self, fence: &Fence) -> Self {
+        self.when_key(Key(fence.space.clone(), owned(&fence.key)), fence.expect())
+    }
+
+    pub(crate) fn when_key(mut self, key: Key, expect: Expect) -> Self {
+        self.conditions.push((key, Wanted::Is(expect)));
         self
     }
 
@@ -93,7 +101,7 @@ impl Transaction {
         Self { turned: true, ..self }
     }
 
-    fn with(mut self, doing: Doing) -> Self {
+    pub(crate) fn with(mut self, doing: Doing) -> Self {
         if self.turned { &mut self.otherwise } else { &mut self.then }.push(doing);
         self
     }
@@ -125,8 +133,7 @@ impl Transaction {
     /// The key is removed after `ttl`, unless it is written again before.
     pub fn put_for(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Self {
         let key = self.key(key);
-        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).clamp(1, LEASE_TTL_MS_MAX);
-        self.with(Doing::Put(key, owned(value), Stay::For(ttl_ms)))
+        self.with(Doing::Put(key, owned(value), stay_for(ttl)))
     }
 
     /// Nothing is done, and the transaction fails with [`Code::LeaseEnded`](crate::Code), unless this lease is alive.
@@ -144,7 +151,31 @@ impl Transaction {
         self.send(deadline).await
     }
 
-    async fn send(&self, deadline: Instant) -> Result<Transacted, Error> {
+    pub(crate) async fn send(&self, deadline: Instant) -> Result<Transacted, Error> {
+        let answer = self.post(|request| proto::encode(&request), deadline).await?;
+        let transacted = transacted(&answer).map_err(senseless)?;
+        self.follow_writes(transacted.held);
+        Ok(transacted)
+    }
+
+    /// Sends it with ranges and sequences. It must have no reads and no `otherwise`.
+    pub(crate) async fn send_extended(
+        &self,
+        extension: &TransactionExtension<'_>,
+        deadline: Instant,
+    ) -> Result<ExtendedReply, Error> {
+        let answer = self.post(|request| proto::encode(&(request, extension)), deadline).await;
+        let reply: ExtendedReply =
+            proto::decode(&answer.map_err(explain_earlier_build)?).map_err(senseless)?;
+        self.follow_writes(reply.held);
+        Ok(reply)
+    }
+
+    async fn post(
+        &self,
+        encode: impl Fn(TransactionRequest<'_>) -> Vec<u8>,
+        deadline: Instant,
+    ) -> Result<Bytes, Error> {
         let places = self.conditions.iter().map(|(key, _)| key);
         let places = places.chain(self.then.iter().chain(&self.otherwise).map(Doing::key));
         places.map(|Key(space, _)| space).chain([&self.terms.space]).try_for_each(Space::check)?;
@@ -153,15 +184,17 @@ impl Transaction {
         let twice = if changes { Twice::Harmful } else { Twice::Harmless(patience) };
         let request_id = self.core.shared.random.request_id();
         let path = self.terms.space.transaction_path();
-        let message = |time| (path.clone(), Bytes::from(proto::encode(&self.request(time, request_id))));
-        let answer = self.core.post_anywhere(message, deadline, twice, self.terms.trace()).await?;
-        let transacted = transacted(&answer).map_err(senseless)?;
+        let message = |time| (path.clone(), Bytes::from(encode(self.request(time, request_id))));
+        self.core.post_anywhere(message, deadline, twice, self.terms.trace()).await
+    }
+
+    /// Lets a following client read what the transaction wrote.
+    fn follow_writes(&self, held: bool) {
         if let Some(following) = &self.terms.following {
-            let done = if transacted.held { &self.then } else { &self.otherwise };
+            let done = if held { &self.then } else { &self.otherwise };
             let written = done.iter().filter(|doing| !matches!(doing, Doing::Get(_))).map(Doing::key);
             following.transacted(written.map(|Key(_, key)| self.core.shard_of(key)));
         }
-        Ok(transacted)
     }
 
     fn request(&self, left: Duration, request_id: u128) -> TransactionRequest<'_> {
@@ -195,7 +228,7 @@ fn transacted(body: &[u8]) -> Result<Transacted, String> {
 }
 
 impl Key {
-    fn wire(&self) -> Place<'_> {
+    pub(crate) fn wire(&self) -> Place<'_> {
         Place { space: Some(self.0.name()), key: &self.1 }
     }
 }
@@ -216,121 +249,18 @@ impl Doing {
     }
 }
 
-/// A transaction in the making, see [`Client::transact`](crate::Client::transact): what it reads is there at once, what it writes takes effect at its
-/// end. Clones are the same draft.
-#[derive(Clone, Debug)]
-pub struct Draft {
-    core: Arc<Core>,
-    terms: Terms,
-    written: Arc<Mutex<Written>>,
+/// A TTL within the bounds that nodes accept.
+pub(crate) fn stay_for(ttl: Duration) -> Stay {
+    Stay::For(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).clamp(1, LEASE_TTL_MS_MAX))
 }
 
-#[derive(Debug, Default)]
-struct Written {
-    /// What each key was when it was first read.
-    read: BTreeMap<Key, Option<Value>>,
-    changes: BTreeMap<Key, Option<Bytes>>,
-}
-
-impl Written {
-    /// What a key is, where that is known already.
-    fn known(&self, key: &Key) -> Option<Option<Bytes>> {
-        let read = || self.read.get(key).map(|value| value.as_ref().map(|value| value.bytes.clone()));
-        self.changes.get(key).cloned().or_else(read)
-    }
-}
-
-impl Draft {
-    fn new(core: &Arc<Core>, terms: &Terms) -> Self {
-        let terms = Terms { consistency: Consistency::Linearizable, ..terms.clone() };
-        Self { core: core.clone(), terms, written: Arc::default() }
-    }
-
-    /// The same draft with its keys in the space of that name.
-    #[must_use]
-    pub fn space(&self, name: impl AsRef<str>) -> Self {
-        let terms = Terms { space: Space::named(name.as_ref()), ..self.terms.clone() };
-        Self { terms, ..self.clone() }
-    }
-
-    fn key(&self, key: impl AsRef<[u8]>) -> Key {
-        Key(self.terms.space.clone(), owned(key))
-    }
-
-    /// The value of `key` as this transaction sees it: what it has written itself, or what is there; always the same.
-    ///
-    /// # Errors
-    /// As [`Client::get`](crate::Client::get): give them back.
-    pub fn get(&self, key: impl AsRef<[u8]>) -> BoxFuture<'static, Result<Option<Bytes>, Error>> {
-        let (draft, key) = (self.clone(), self.key(key));
-        Box::pin(async move {
-            if let Some(known) = lock(&draft.written).known(&key) {
-                return Ok(known);
-            }
-            let terms = Terms { following: None, ..draft.terms.clone() };
-            let found = match draft.core.reply(Operation::get(&key.1), &terms).await? {
-                Reply::Value(found) => found,
-                other => unreachable!("an answer of another kind is a fault of its attempt: {other:?}"),
-            };
-            // Where it was read twice at the same time, the first to be answered holds.
-            let mut written = lock(&draft.written);
-            let first = written.read.entry(key).or_insert(found);
-            Ok(first.as_ref().map(|value| value.bytes.clone()))
-        })
-    }
-
-    /// Sets `key` at the end of the transaction.
-    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        lock(&self.written).changes.insert(self.key(key), Some(owned(value)));
-    }
-
-    /// Removes `key` at the end of the transaction, where it exists.
-    pub fn delete(&self, key: impl AsRef<[u8]>) {
-        lock(&self.written).changes.insert(self.key(key), None);
-    }
-
-    /// Makes its changes, if everything that it has read is still so; whether it was.
-    async fn commit(&self, deadline: Instant) -> Result<bool, Error> {
-        let mut transaction = Transaction::new(self.core.clone(), self.terms.clone());
-        {
-            let written = lock(&self.written);
-            // One value that was read is what was there at some moment.
-            if written.changes.is_empty() && written.read.len() < 2 {
-                return Ok(true);
-            }
-            let conditions = written
-                .read
-                .iter()
-                .map(|(key, value)| (key.clone(), Wanted::Is(Value::unchanged(value.as_ref()))));
-            transaction.conditions = conditions.collect();
-            let changes = written.changes.iter().map(|(key, value)| match value {
-                Some(value) => Doing::Put(key.clone(), value.clone(), Stay::Forever),
-                None => Doing::Delete(key.clone()),
-            });
-            transaction.then = changes.collect();
+/// Explains how a node refuses a message whose extension its build does not know.
+fn explain_earlier_build(error: Error) -> Error {
+    match error {
+        Error::Rejected { code: code @ Code::BadRequest, message } if message.ends_with("stray bytes") => {
+            let why = "a node's build has no scans or sequences in transactions: upgrade all nodes, then run `flotilla upgrade finish`";
+            Error::rejected(code, why)
         }
-        transaction.send(deadline).await.map(|transacted| transacted.held)
-    }
-
-    pub(crate) async fn run<T, W, F>(core: &Arc<Core>, terms: &Terms, work: W) -> Result<T, Error>
-    where
-        W: Fn(Self) -> F,
-        F: Future<Output = Result<T, Error>>,
-    {
-        let deadline = terms.until();
-        let mut attempts = 0;
-        loop {
-            let draft = Self::new(core, terms);
-            let done = work(draft.clone()).await?;
-            if draft.commit(deadline).await? {
-                return Ok(done);
-            }
-            attempts += 1;
-            if Instant::now() >= deadline {
-                let last = "others have changed what it read, each time".to_owned();
-                return Err(Error::Unavailable { attempts, last });
-            }
-            core.pause(attempts, deadline).await;
-        }
+        other => other,
     }
 }

@@ -1,7 +1,7 @@
 //! What is held at present, for people who want to know what a program waits for.
 
-use crate::{Holder, fresh};
-use client::{Client, Error, Range, Record};
+use super::{Holder, fresh};
+use crate::{Client, Error, Range, Record};
 
 /// What begins the keys of each kind, and what the kind is called.
 const KINDS: [(&str, &str); 4] = [

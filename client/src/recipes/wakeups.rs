@@ -2,7 +2,7 @@
 //!
 //! The watch only shortens the wait. If a node refuses it (too many watches) or hangs with it, the interval still ends.
 
-use client::{Client, Error, Watch, Watched};
+use crate::{Client, Error, Watch, Watched};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use std::time::Duration;
@@ -13,7 +13,7 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Why a waiter woke up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wakeup {
+pub(super) enum Wakeup {
     /// The watched keys may have changed.
     Change,
     /// The interval has passed.
@@ -21,7 +21,7 @@ pub(crate) enum Wakeup {
 }
 
 /// See the module. The watch starts with the first call of [`next`](Self::next).
-pub(crate) struct Wakeups {
+pub(super) struct Wakeups {
     /// Owns the request in flight, so that the end of an interval does not cancel it.
     changes: BoxStream<'static, ()>,
     interval: Duration,
@@ -29,7 +29,7 @@ pub(crate) struct Wakeups {
 
 impl Wakeups {
     /// Wakes when the watch has started, since the keys may have changed before that, and after each change.
-    pub(crate) fn watching(client: &Client, watched: Watched, interval: Duration) -> Self {
+    pub(super) fn watching(client: &Client, watched: Watched, interval: Duration) -> Self {
         let changes = stream::unfold((client.clone(), watched, None), async |(client, watched, watch)| {
             let watch = advance(&client, &watched, watch).await;
             Some(((), (client, watched, watch)))
@@ -38,11 +38,11 @@ impl Wakeups {
     }
 
     /// Wakes at the interval only, and needs no watch.
-    pub(crate) fn polling(interval: Duration) -> Self {
+    pub(super) fn polling(interval: Duration) -> Self {
         Self { changes: stream::pending().boxed(), interval }
     }
 
-    pub(crate) async fn next(&mut self) -> Wakeup {
+    pub(super) async fn next(&mut self) -> Wakeup {
         match timeout(self.interval, self.changes.next()).await {
             Ok(_) => Wakeup::Change,
             Err(_) => Wakeup::Interval,
@@ -51,7 +51,7 @@ impl Wakeups {
 }
 
 /// Tries again and again, whenever something has changed under `prefix`, until `attempt` comes to something.
-pub(crate) async fn until_some<'a, T>(
+pub(super) async fn until_some<'a, T>(
     client: &Client,
     prefix: &str,
     patience: Duration,

@@ -1,9 +1,9 @@
 //! Items that come out in the order in which they went in.
 
-use crate::held::{Aim, try_acquire};
-use crate::wakeups::until_some;
-use crate::{Held, TTL_DEFAULT, fresh, whoami};
-use client::{Client, Error, Expect, Range, Record, Scan};
+use super::held::{Aim, try_acquire};
+use super::wakeups::until_some;
+use super::{Held, TTL_DEFAULT, fresh, whoami};
+use crate::{Client, Error, Expect, Range, Record, Scan};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -1,12 +1,20 @@
 //! One leader at a time, whom all can see.
 
-use crate::{Held, Holder, Lock};
-use client::{Client, Error};
+use super::{Held, Holder, Lock};
+use crate::{Client, Error, Fence};
 use std::time::Duration;
 
 /// An election: a lock whose holder says who it is.
 #[derive(Clone, Debug)]
 pub struct Election(Lock);
+
+impl Client {
+    /// The election of that name, in which this process stands as `candidate`. Its keys start with `elections/{name}/` in this
+    /// client's space.
+    pub fn election(&self, name: impl AsRef<str>, candidate: impl AsRef<str>) -> Election {
+        Election::new(self, name.as_ref(), candidate.as_ref())
+    }
+}
 
 impl Election {
     /// The election of that name, in which this process stands as `candidate`.
@@ -26,6 +34,11 @@ impl Election {
     /// As [`Client::get`].
     pub async fn leader(&self) -> Result<Option<Holder>, Error> {
         self.0.holder().await
+    }
+
+    /// The fence of the leader with this [token](Held::token), for a process that got the number from the leader.
+    pub fn fence(&self, token: u64) -> Fence {
+        self.0.fence(token)
     }
 
     /// Waits until this process leads.

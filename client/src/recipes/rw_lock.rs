@@ -1,9 +1,9 @@
 //! One writer, or any number of readers.
 
-use crate::held::{Aim, acquire};
-use crate::wakeups::until_some;
-use crate::{Held, Lock, TTL_DEFAULT, fresh, whoami};
-use client::{Client, Error, Expect, Range};
+use super::held::{Aim, acquire};
+use super::wakeups::until_some;
+use super::{Held, Lock, TTL_DEFAULT, fresh, whoami};
+use crate::{Client, Error, Expect, Range};
 use std::time::Duration;
 
 /// A lock that readers share. A writer that waits keeps new readers out, so that it has its turn.

@@ -1,9 +1,9 @@
 //! One holder at a time.
 
-use crate::held::{Aim, acquire_with, try_acquire};
-use crate::wait_queue::WaitQueue;
-use crate::{Held, Holder, TTL_DEFAULT, fresh, whoami};
-use client::{Client, Error, LeaseId, Revision};
+use super::held::{Aim, acquire_with, try_acquire};
+use super::wait_queue::WaitQueue;
+use super::{Held, Holder, TTL_DEFAULT, fresh, whoami};
+use crate::{Client, Error, Fence, LeaseId, Revision};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
 
@@ -18,6 +18,13 @@ pub struct Lock {
     name: String,
 }
 
+impl Client {
+    /// The lock of that name. Its keys start with `locks/{name}/` in this client's space.
+    pub fn lock(&self, name: impl AsRef<str>) -> Lock {
+        Lock::new(self, name.as_ref())
+    }
+}
+
 impl Lock {
     /// The lock of that name.
     pub fn new(client: &Client, name: &str) -> Self {
@@ -25,7 +32,7 @@ impl Lock {
     }
 
     /// One whose keys begin otherwise, and whose holder calls itself so.
-    pub(crate) fn under(client: &Client, prefix: String, name: String) -> Self {
+    pub(super) fn under(client: &Client, prefix: String, name: String) -> Self {
         Self { client: fresh(client), prefix, ttl: TTL_DEFAULT, name }
     }
 
@@ -35,7 +42,7 @@ impl Lock {
         Self { ttl, ..self }
     }
 
-    pub(crate) fn key(&self) -> String {
+    pub(super) fn key(&self) -> String {
         format!("{}holder", self.prefix)
     }
 
@@ -45,6 +52,11 @@ impl Lock {
     /// As [`Client::get`].
     pub async fn holder(&self) -> Result<Option<Holder>, Error> {
         Ok(self.client.get(self.key()).await?.as_ref().and_then(Holder::of))
+    }
+
+    /// The fence of the holder with this [token](Held::token), for a process that got the number from the holder.
+    pub fn fence(&self, token: u64) -> Fence {
+        Fence { space: self.client.parts().1.space.clone(), key: self.key(), token }
     }
 
     /// Takes it, if it is free.

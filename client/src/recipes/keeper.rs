@@ -1,6 +1,6 @@
 //! A lease, and the task that keeps it alive as long as somebody wants it.
 
-use client::{Client, Error, Lease, LeaseId, Revision};
+use crate::{Client, Error, Lease, LeaseId, Revision};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
@@ -15,7 +15,7 @@ const RENEWAL: u32 = 3;
 const WARNING: u32 = 4;
 
 /// The pause after a question that was not answered.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// What the task says of the lease.
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +46,7 @@ type Ended = oneshot::Sender<Result<(), Error>>;
 
 /// See the [module](self). Dropped, it ends its lease, soon and in the background.
 #[derive(Debug)]
-pub(crate) struct Keeper {
+pub(super) struct Keeper {
     lease: LeaseId,
     outlook: watch::Receiver<Outlook>,
     rests: Rests,
@@ -55,7 +55,7 @@ pub(crate) struct Keeper {
 
 impl Keeper {
     /// A lease near a key.
-    pub(crate) async fn begin(client: &Client, key: &str, ttl: Duration) -> Result<Self, Error> {
+    pub(super) async fn begin(client: &Client, key: &str, ttl: Duration) -> Result<Self, Error> {
         let lease = client.lease_near(key, ttl).await?;
         let (tell, outlook) = watch::channel(Outlook::of(&lease));
         let (end, ended) = oneshot::channel();
@@ -64,17 +64,17 @@ impl Keeper {
         Ok(Self { lease: id, outlook, rests, end })
     }
 
-    pub(crate) fn lease(&self) -> LeaseId {
+    pub(super) fn lease(&self) -> LeaseId {
         self.lease
     }
 
     /// The lease is lost, too, once `key` is no longer what it was at that revision.
-    pub(crate) fn rest(&self, key: String, revision: Revision) {
+    pub(super) fn rest(&self, key: String, revision: Revision) {
         self.rests.get_or_init(|| (key, revision));
     }
 
     /// Resolves when the lease has ended, or will in a moment.
-    pub(crate) async fn lost(&mut self) {
+    pub(super) async fn lost(&mut self) {
         let mut outlook = self.outlook.clone();
         let mut announced = pin!(outlook.wait_for(|outlook| outlook.lost));
         // An error says that the task is gone, and nothing keeps the lease alive.
@@ -86,16 +86,16 @@ impl Keeper {
         .await;
     }
 
-    pub(crate) fn is_lost(&self) -> bool {
+    pub(super) fn is_lost(&self) -> bool {
         self.outlook.borrow().is_lost()
     }
 
-    pub(crate) fn until(&self) -> Instant {
+    pub(super) fn until(&self) -> Instant {
         self.outlook.borrow().until
     }
 
     /// Ends the lease.
-    pub(crate) async fn end(self) -> Result<(), Error> {
+    pub(super) async fn end(self) -> Result<(), Error> {
         let (tell, ended) = oneshot::channel();
         // Where the task is gone, the lease was lost: it ends by itself.
         match self.end.send(tell) {

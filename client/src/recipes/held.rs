@@ -1,9 +1,9 @@
 //! What is held: a key that goes with a lease, and how it is taken.
 
-use crate::keeper::{Keeper, RETRY_PAUSE};
-use crate::wait_queue::WaitQueue;
-use crate::wakeups::until_some;
-use client::{Client, Code, Error, Expect, LeaseId, Record, Revision, Value, Version};
+use super::keeper::{Keeper, RETRY_PAUSE};
+use super::wait_queue::WaitQueue;
+use super::wakeups::until_some;
+use crate::{Client, Code, Error, Expect, Fence, LeaseId, Record, Revision, Value};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -12,8 +12,7 @@ use tokio::time::{Instant, sleep};
 #[derive(Debug)]
 pub struct Held {
     keeper: Keeper,
-    key: String,
-    revision: Revision,
+    fence: Fence,
 }
 
 /// Who holds something.
@@ -28,14 +27,19 @@ pub struct Holder {
 }
 
 impl Held {
-    pub(crate) fn new(keeper: Keeper, (key, revision): (String, Revision)) -> Self {
+    pub(super) fn new(client: &Client, keeper: Keeper, (key, revision): (String, Revision)) -> Self {
         keeper.rest(key.clone(), revision);
-        Self { keeper, key, revision }
+        Self { keeper, fence: Fence { space: client.parts().1.space.clone(), key, token: revision.0 } }
     }
 
     /// Rises from one holder to the next: who is told of a lower one than before is told by a holder that has lost.
     pub fn token(&self) -> u64 {
-        self.revision.0
+        self.fence.token
+    }
+
+    /// The fencing token as a condition for [`Draft::when_held`](crate::Draft::when_held).
+    pub fn fence(&self) -> Fence {
+        self.fence.clone()
     }
 
     /// A write that demands this lease takes effect only as long as it is alive.
@@ -46,7 +50,7 @@ impl Held {
     /// A condition for transactions: they take effect only as long as this is held. It is stricter than the lease, for people
     /// may take away what is held by removing its key.
     pub fn guard(&self) -> (&str, Expect) {
-        (&self.key, Expect::Exactly { version: Version(1), revision: self.revision })
+        (&self.fence.key, self.fence.expect())
     }
 
     /// Resolves when this is lost, or will be in a moment: what rests on it must stop now.
@@ -70,12 +74,12 @@ impl Held {
 
 impl Holder {
     /// The holder that a key tells of.
-    pub(crate) fn of(found: &Value) -> Option<Self> {
+    pub(super) fn of(found: &Value) -> Option<Self> {
         Self::told(&found.bytes, found.revision)
     }
 
     /// The same of a key in a list.
-    pub(crate) fn in_record(record: &Record) -> Option<Self> {
+    pub(super) fn in_record(record: &Record) -> Option<Self> {
         Self::told(&record.value, record.revision)
     }
 
@@ -89,20 +93,20 @@ impl Holder {
 
 /// What is to be taken: a key that does not exist, where some conditions hold.
 #[derive(Clone, Debug)]
-pub(crate) struct Aim {
-    pub(crate) key: String,
-    pub(crate) conditions: Vec<(String, Expect)>,
+pub(super) struct Aim {
+    pub(super) key: String,
+    pub(super) conditions: Vec<(String, Expect)>,
     /// The queue that the taker leaves in the same transaction.
-    pub(crate) queue: Option<WaitQueue>,
+    pub(super) queue: Option<WaitQueue>,
 }
 
 impl Aim {
-    pub(crate) fn free(key: String) -> Self {
+    pub(super) fn free(key: String) -> Self {
         Self { key, conditions: Vec::new(), queue: None }
     }
 
     /// Like [`take`](Self::take), but costs only a read while the key exists.
-    pub(crate) async fn take_if_absent(
+    pub(super) async fn take_if_absent(
         self,
         client: Client,
         name: String,
@@ -115,7 +119,7 @@ impl Aim {
 
     /// Takes it with a lease, if that is possible now; the key, and when it was taken. A key that this lease has taken before
     /// is its own: what became of an attempt is not always known.
-    pub(crate) async fn take(
+    pub(super) async fn take(
         self,
         client: Client,
         name: String,
@@ -144,7 +148,7 @@ impl Aim {
 }
 
 /// Holds something that `attempt` takes with a lease, if it can be taken now.
-pub(crate) async fn try_acquire<'a>(
+pub(super) async fn try_acquire<'a>(
     client: &Client,
     near: &str,
     ttl: Duration,
@@ -160,11 +164,11 @@ pub(crate) async fn try_acquire<'a>(
     if keeper.is_lost() {
         return Err(Error::Unavailable { attempts: 1, last: format!("no answer while {lease} was alive") });
     }
-    Ok(taken.map(|taken| Held::new(keeper, taken)))
+    Ok(taken.map(|taken| Held::new(client, keeper, taken)))
 }
 
 /// Holds something that `attempt` takes with a lease; tried whenever something has changed under `prefix`.
-pub(crate) async fn acquire<'a>(
+pub(super) async fn acquire<'a>(
     client: &Client,
     prefix: &str,
     ttl: Duration,
@@ -175,7 +179,7 @@ pub(crate) async fn acquire<'a>(
 }
 
 /// Holds what `wait` takes with a lease near the key `near`. Starts again with a new lease if the lease is lost first.
-pub(crate) async fn acquire_with<F>(
+pub(super) async fn acquire_with<F>(
     client: &Client,
     near: &str,
     ttl: Duration,
@@ -194,7 +198,7 @@ where
         return match taken {
             // The answer waited through a pause of this process.
             Ok(_) if keeper.is_lost() => continue,
-            Ok(taken) => Ok(Held::new(keeper, taken)),
+            Ok(taken) => Ok(Held::new(client, keeper, taken)),
             Err(Error::Rejected { code: Code::LeaseEnded, .. }) => continue,
             Err(error) => Err(error),
         };

@@ -1,9 +1,9 @@
 //! So many holders at a time.
 
-use crate::held::{Aim, acquire_with, try_acquire};
-use crate::wait_queue::{WAITERS, WaitQueue};
-use crate::{Held, Holder, TTL_DEFAULT, fresh, whoami};
-use client::{Client, Error, LeaseId, Range, Record, Revision};
+use super::held::{Aim, acquire_with, try_acquire};
+use super::wait_queue::{WAITERS, WaitQueue};
+use super::{Held, Holder, TTL_DEFAULT, fresh, whoami};
+use crate::{Client, Error, LeaseId, Range, Record, Revision};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ impl Semaphore {
     /// The keys of the places that are held. The waiters' keys sort after them and are not read to the end.
     async fn held_places(&self) -> Result<Vec<Record>, Error> {
         let waiters = format!("{}{WAITERS}", self.prefix);
-        let page_records = self.places.saturating_add(1).min(client::PAGE_RECORDS);
+        let page_records = self.places.saturating_add(1).min(crate::PAGE_RECORDS);
         let mut pages = self.client.scan(Range { page_records, ..Range::prefix(&self.prefix) });
         let mut held = Vec::new();
         while let Some(page) = pages.next_page().await? {

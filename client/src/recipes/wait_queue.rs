@@ -7,15 +7,15 @@
 //! when a waiter tries; mutual exclusion rests on the holder's key alone. A waiter may therefore overtake, and does so when it
 //! finds the lock free: a dead or paused predecessor does not block the queue until its lease ends.
 
-use crate::keeper::RETRY_PAUSE;
-use crate::wakeups::{Wakeup, Wakeups, until_some};
-use client::{Client, Code, Error, LeaseId, Page, Watched};
+use super::keeper::RETRY_PAUSE;
+use super::wakeups::{Wakeup, Wakeups, until_some};
+use crate::{Client, Code, Error, LeaseId, Page, Watched};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
 use tokio::time::sleep;
 
 /// What follows the prefix of a lock or semaphore in its waiters' keys. It sorts after `holder` and after numbers.
-pub(crate) const WAITERS: &str = "waiters/";
+pub(super) const WAITERS: &str = "waiters/";
 
 /// A waiter with more predecessors than this holds no watch.
 const WATCHING_WAITERS_MAX: u32 = 128;
@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(4);
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub(crate) struct WaitQueue {
+pub(super) struct WaitQueue {
     /// The prefix of the waiters' keys.
     prefix: String,
     /// The prefix of the holders' keys, which the first waiter watches.
@@ -37,17 +37,17 @@ pub(crate) struct WaitQueue {
 
 impl WaitQueue {
     /// The queue of the lock or semaphore whose keys start with `prefix`.
-    pub(crate) fn new(prefix: &str, holders: String) -> Self {
+    pub(super) fn new(prefix: &str, holders: String) -> Self {
         Self { prefix: format!("{prefix}{WAITERS}"), holders }
     }
 
     /// The key of the waiter with this lease. The transaction that takes the lock deletes it.
-    pub(crate) fn key(&self, lease: LeaseId) -> String {
+    pub(super) fn key(&self, lease: LeaseId) -> String {
         format!("{}{:020}", self.prefix, lease.0)
     }
 
     /// Calls `attempt` until it returns a value, and waits in the queue in between.
-    pub(crate) async fn wait<'a, T>(
+    pub(super) async fn wait<'a, T>(
         &self,
         client: &Client,
         lease: LeaseId,

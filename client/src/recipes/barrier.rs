@@ -1,9 +1,9 @@
 //! Nobody goes on before all have come.
 
-use crate::held::{Aim, acquire};
-use crate::wakeups::until_some;
-use crate::{TTL_DEFAULT, fresh, whoami};
-use client::{Client, Error, Expect, Range};
+use super::held::{Aim, acquire};
+use super::wakeups::until_some;
+use super::{TTL_DEFAULT, fresh, whoami};
+use crate::{Client, Error, Expect, Range};
 
 /// A barrier for so many processes. It opens once: the next one has another name.
 #[derive(Clone, Debug)]

@@ -1,0 +1,231 @@
+//! Collects a client's settings in any order, then connects.
+
+use crate::cluster::Cluster;
+use crate::directory::Directory;
+use crate::health::FailureDetector;
+use crate::lane::Shared;
+use crate::random::Random;
+use crate::seeds::IntoSeeds;
+use crate::transport::Transport;
+use crate::{Client, Config, Credentials, Error, Http};
+use proto::Consistency;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// Collects settings, then connects. The order of the calls does not matter: each method overrides its own part of the
+/// [`config`](Self::config), and [`connect`](Self::connect) reports what is wrong.
+#[derive(Debug, Default)]
+pub struct Builder {
+    config: Config,
+    seeds: Vec<String>,
+    deadline: Option<Duration>,
+    consistency: Option<Consistency>,
+    credentials: Option<Credentials>,
+    token: Option<Secret>,
+    authority: Option<PathBuf>,
+    transport: Option<Arc<dyn Transport>>,
+}
+
+/// Text that `Debug` does not show.
+struct Secret(String);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a token")
+    }
+}
+
+impl Client {
+    /// Connects with the defaults to one address or a list of them, see [`IntoSeeds`]. The client learns of the other nodes.
+    ///
+    /// # Errors
+    /// As [`Builder::connect`].
+    pub async fn connect<S>(seeds: impl IntoSeeds<S>) -> Result<Self, Error> {
+        Self::builder().seeds(seeds).connect().await
+    }
+
+    /// Starts with the default configuration.
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
+}
+
+impl Builder {
+    /// Sets everything that no other method of the builder sets.
+    #[must_use]
+    pub fn config(self, config: Config) -> Self {
+        Self { config, ..self }
+    }
+
+    /// Adds one node or a list of nodes to ask first, see [`IntoSeeds`].
+    #[must_use]
+    pub fn seeds<S>(mut self, seeds: impl IntoSeeds<S>) -> Self {
+        self.seeds.extend(seeds.into_seeds());
+        self
+    }
+
+    /// See [`Config::deadline`].
+    #[must_use]
+    pub fn deadline(self, deadline: Duration) -> Self {
+        Self { deadline: Some(deadline), ..self }
+    }
+
+    /// See [`Config::consistency`].
+    #[must_use]
+    pub fn consistency(self, consistency: Consistency) -> Self {
+        Self { consistency: Some(consistency), ..self }
+    }
+
+    /// Sends this token, as `flotilla token create` printed it. White space and a byte order mark around it are ignored, so the
+    /// content of a token file will do.
+    #[must_use]
+    pub fn token(self, token: impl AsRef<str>) -> Self {
+        let token = token.as_ref().trim_start_matches('\u{feff}').trim();
+        Self { token: Some(Secret(token.to_owned())), ..self }
+    }
+
+    /// Uses TLS, and trusts the certificate authorities in this PEM file. Needs the feature `tls`.
+    #[must_use]
+    pub fn authority(self, file: impl AsRef<Path>) -> Self {
+        Self { authority: Some(file.as_ref().to_owned()), ..self }
+    }
+
+    /// See [`Config::credentials`]. [`token`](Self::token) and [`authority`](Self::authority) override their parts of these.
+    #[must_use]
+    pub fn credentials(self, credentials: Credentials) -> Self {
+        Self { credentials: Some(credentials), ..self }
+    }
+
+    /// Replaces HTTP by another way to reach nodes: a simulated network, say.
+    #[must_use]
+    pub fn transport(self, transport: Arc<dyn Transport>) -> Self {
+        Self { transport: Some(transport), ..self }
+    }
+
+    /// Connects: asks the seeds for the cluster until one answers, within the deadline of one call; once, where all
+    /// refuse the connection and [`Config::awaits_seeds`] is false.
+    ///
+    /// # Errors
+    /// [`Error::Config`] where a setting is wrong, [`Error::Rejected`] where the cluster refuses the token,
+    /// [`Error::Unavailable`] where no seed answered.
+    pub async fn connect(self) -> Result<Client, Error> {
+        let shared = self.shared()?;
+        let directory = Directory::connect(shared.clone()).await?;
+        Ok(Client::new(shared, directory))
+    }
+
+    /// Makes a client at once, which takes `cluster` for its first view and asks nodes for later ones only: for a program
+    /// that knows a node well, such as the node's own.
+    ///
+    /// # Errors
+    /// [`Error::Config`] where a setting is wrong, or `cluster` is none that a node would describe.
+    pub fn start(self, cluster: Cluster) -> Result<Client, Error> {
+        let shared = self.shared()?;
+        let directory = Directory::start(shared.clone(), cluster)?;
+        Ok(Client::new(shared, directory))
+    }
+
+    /// The configuration with all overrides.
+    fn merged_config(&self) -> Result<Config, Error> {
+        let mut config = self.config.clone();
+        config.seeds.extend_from_slice(&self.seeds);
+        config.deadline = self.deadline.unwrap_or(config.deadline);
+        config.consistency = self.consistency.unwrap_or(config.consistency);
+        config.credentials = self.credentials.clone().unwrap_or(config.credentials);
+        if let Some(Secret(token)) = &self.token {
+            config.credentials = config.credentials.with_token(token)?;
+        }
+        if let Some(file) = &self.authority {
+            config.credentials = config.credentials.with_authority(file)?;
+        }
+        config.validate()?;
+        Ok(config)
+    }
+
+    fn shared(self) -> Result<Arc<Shared>, Error> {
+        let config = self.merged_config()?;
+        let transport = match self.transport {
+            Some(transport) => transport,
+            None => Arc::new(Http::new(&config)?),
+        };
+        let random = Random::new(config.seed);
+        let (limits, epoch) = (Mutex::default(), AtomicU64::default());
+        let detector = FailureDetector::new(transport.clone(), &config);
+        Ok(Arc::new(Shared { config, limits, epoch, transport, random, detector }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::SocketAddr;
+
+    /// Every order of the builder's methods gives the same configuration, and `Debug` never shows the token.
+    #[test]
+    fn order_does_not_matter() {
+        let steps: [fn(Builder) -> Builder; 6] = [
+            |builder| builder.seeds("a:1"),
+            |builder| builder.token("\u{feff}fl_a_0123\r\n"),
+            |builder| builder.deadline(Duration::from_secs(3)),
+            |builder| builder.consistency(Consistency::Stale { lag_ms_max: None }),
+            |builder| builder.credentials(Credentials::default().for_node()),
+            |builder| builder.config(Config { in_flight_max: 7, ..Config::default() }),
+        ];
+        // Among the rotations, each method comes before and after each other one.
+        for first in 0..steps.len() {
+            let rotated = steps.iter().cycle().skip(first).take(steps.len());
+            let builder = rotated.fold(Client::builder(), |builder, step| step(builder));
+            assert!(!format!("{builder:?}").contains("0123"));
+            let config = builder.merged_config().unwrap();
+            assert_eq!(
+                (config.seeds, config.deadline.as_secs(), config.in_flight_max),
+                (vec!["a:1".into()], 3, 7)
+            );
+            assert_eq!(config.consistency, Consistency::Stale { lag_ms_max: None });
+            let headers = config.credentials.headers();
+            assert_eq!(headers["authorization"], "Bearer fl_a_0123");
+            assert_eq!(headers[proto::PROGRAM_HEADER], "node");
+        }
+    }
+
+    /// One address and lists compile in every usual form, and so do the forms that rely on the item type as the type parameter.
+    #[test]
+    fn seeds_take_every_form() {
+        fn generic<S: Into<String>>(seeds: impl IntoIterator<Item = S>) -> Builder {
+            Client::builder().seeds(seeds)
+        }
+        let new = Client::builder;
+        let (text, socket) = ("127.0.0.1:1", SocketAddr::from(([127, 0, 0, 1], 1)));
+        let (owned, strs, strings, sockets) =
+            (text.to_owned(), vec![text], vec![text.to_owned()], vec![socket]);
+        let mut typed_later = Vec::new();
+        let empty = new().seeds(typed_later.clone()).seeds::<String>([]).seeds(Vec::<&str>::new());
+        typed_later.push(owned.clone());
+        let builders = [
+            new().seeds(text),
+            new().seeds(&owned),
+            new().seeds(owned.clone()),
+            new().seeds(socket),
+            new().seeds([text]),
+            new().seeds([&owned]),
+            new().seeds(&strs),
+            new().seeds(&strs[..]),
+            new().seeds(&strings),
+            new().seeds(strings.iter().map(String::as_str)),
+            new().seeds(text.split(' ').collect::<Vec<_>>()),
+            new().seeds(&sockets),
+            new().seeds(sockets.clone()),
+            new().seeds(Some(text)),
+            new().seeds::<String>([text.into()]),
+            empty.seeds(typed_later),
+            generic(strs),
+        ];
+        for (index, builder) in builders.iter().enumerate() {
+            assert_eq!(builder.seeds, [text], "form {index}");
+        }
+        assert_eq!(new().seeds("a:1, b:2,").seeds, ["a:1", "b:2"]);
+    }
+}

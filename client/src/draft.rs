@@ -1,0 +1,140 @@
+//! Optimistic transactions. A draft reads at once and buffers its writes; the commit applies them on the condition that every key,
+//! range and sequence that the draft read is unchanged. Otherwise the caller's closure runs again on a new draft.
+
+mod commit;
+mod scan;
+mod sequence;
+mod state;
+
+pub(crate) use commit::{OnError, run};
+pub use scan::{DraftScan, KeyValue};
+pub use sequence::NumberedKey;
+
+use crate::Error;
+use crate::call::{Core, Terms};
+use crate::fence::Fence;
+use crate::operation::{Operation, Reply, Value, owned};
+use crate::space::Space;
+use crate::sync::lock;
+use crate::transaction::{Key, stay_for};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use proto::{Consistency, Expect, LeaseId, Stay};
+use state::{BufferedWrite, DraftState, Precondition};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// One attempt at a transaction, see [`Client::try_transact`](crate::Client::try_transact). Reads see the draft's own writes, which
+/// take effect at the commit. Clones are the same draft.
+#[derive(Clone, Debug)]
+pub struct Draft {
+    core: Arc<Core>,
+    terms: Terms,
+    state: Arc<Mutex<DraftState>>,
+}
+
+impl Draft {
+    fn new(core: &Arc<Core>, terms: &Terms) -> Self {
+        let terms = Terms { consistency: Consistency::Linearizable, ..terms.clone() };
+        Self { core: core.clone(), terms, state: Arc::default() }
+    }
+
+    /// The same draft with its keys in the space of that name.
+    #[must_use]
+    pub fn space(&self, name: impl AsRef<str>) -> Self {
+        let terms = Terms { space: Space::named(name.as_ref()), ..self.terms.clone() };
+        Self { terms, ..self.clone() }
+    }
+
+    /// The value of `key` as this transaction sees it: what it has written itself, or what is there; always the same.
+    ///
+    /// # Errors
+    /// As [`Client::get`](crate::Client::get): return them from the closure.
+    pub fn get(&self, key: impl AsRef<[u8]>) -> BoxFuture<'static, Result<Option<Bytes>, Error>> {
+        let (draft, key) = (self.clone(), self.key(key));
+        Box::pin(async move {
+            loop {
+                if let Some(value) = lock(&draft.state).value(&key) {
+                    return Ok(value);
+                }
+                draft.load(&key).await?;
+            }
+        })
+    }
+
+    /// Sets `key` at the commit.
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        self.write(key, BufferedWrite::Put(owned(value), Stay::Forever));
+    }
+
+    /// Sets `key` at the commit. It expires `ttl` later, unless it is written again before.
+    pub fn put_for(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) {
+        self.write(key, BufferedWrite::Put(owned(value), stay_for(ttl)));
+    }
+
+    /// Sets `key` at the commit and attaches it to `lease`. If the lease has ended, the transaction fails with
+    /// [`Code::LeaseEnded`](crate::Code::LeaseEnded).
+    pub fn put_leased(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) {
+        self.write(key, BufferedWrite::Put(owned(value), Stay::WithLease(lease)));
+    }
+
+    /// Adds `value` to the end of the value of `key` at the commit; an absent key counts as empty. The key keeps its lease or TTL.
+    /// The transaction reads the key and writes its whole value.
+    pub fn append(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        lock(&self.state).append(self.key(key), value.as_ref());
+    }
+
+    /// Removes `key` at the commit, where it exists.
+    pub fn delete(&self, key: impl AsRef<[u8]>) {
+        self.write(key, BufferedWrite::Delete);
+    }
+
+    /// Commits only if `expect` holds of the stored `key`. Otherwise the transaction fails with [`Error::VersionMismatch`] and does
+    /// not run again.
+    pub fn when(&self, key: impl AsRef<[u8]>, expect: Expect) {
+        lock(&self.state).preconditions.push(Precondition::Key(self.key(key), expect));
+    }
+
+    /// Commits only while the holder of `fence` has its lock. Otherwise the transaction fails with
+    /// [`Code::LeaseEnded`](crate::Code::LeaseEnded) and does not run again.
+    pub fn when_held(&self, fence: &Fence) {
+        lock(&self.state).preconditions.push(Precondition::Held(fence.clone()));
+    }
+
+    /// Commits only while `lease` is alive. Otherwise the transaction fails with [`Code::LeaseEnded`](crate::Code::LeaseEnded).
+    pub fn while_alive(&self, lease: LeaseId) {
+        lock(&self.state).leases.insert(lease);
+    }
+
+    fn key(&self, key: impl AsRef<[u8]>) -> Key {
+        Key(self.terms.space.clone(), owned(key))
+    }
+
+    fn write(&self, key: impl AsRef<[u8]>, write: BufferedWrite) {
+        lock(&self.state).writes.insert(self.key(key), write);
+    }
+
+    /// The terms of a linearizable read in `space`.
+    fn read_terms(&self, space: &Space) -> Terms {
+        Terms { space: space.clone(), following: None, ..self.terms.clone() }
+    }
+
+    /// Reads a key from the cluster, without making it part of the transaction.
+    async fn fetch(&self, Key(space, key): &Key) -> Result<Option<Value>, Error> {
+        match self.core.reply(Operation::get(key), &self.read_terms(space)).await? {
+            Reply::Value(found) => Ok(found),
+            other => unreachable!("an answer of another kind is a fault of its attempt: {other:?}"),
+        }
+    }
+
+    /// Adds a key to the read set. Of two concurrent reads of one key, the first answer counts.
+    async fn load(&self, key: &Key) -> Result<(), Error> {
+        let found = self.fetch(key).await.inspect_err(|_| self.note_failed_read())?;
+        lock(&self.state).reads.entry(key.clone()).or_insert(found);
+        Ok(())
+    }
+
+    fn note_failed_read(&self) {
+        lock(&self.state).has_failed_read = true;
+    }
+}

@@ -1,0 +1,86 @@
+//! Sequences in a transaction: the draft reads a sequence's position and hands out numbers from there. The commit advances the
+//! sequence only if no other write has, so an aborted transaction leaves no gap.
+
+use super::Draft;
+use super::state::{BufferedWrite, DraftState};
+use crate::Error;
+use crate::operation::owned;
+use crate::sync::lock;
+use crate::transaction::{Key, Transaction};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use proto::{Stay, TransactionExtension, numbered_key};
+
+/// The key that [`Draft::put_next`] writes if the transaction commits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NumberedKey {
+    /// The prefix and ten digits.
+    pub key: Bytes,
+    /// The number, from 1.
+    pub number: u64,
+}
+
+impl Draft {
+    /// Writes `value` under `prefix` and the next number at the commit, as [`Client::put_next`](crate::Client::put_next) does. The
+    /// number is final once the transaction commits; a transaction that does not commit takes none.
+    ///
+    /// # Errors
+    /// As any read: return them from the closure.
+    pub fn put_next(
+        &self,
+        prefix: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> BoxFuture<'static, Result<NumberedKey, Error>> {
+        let (draft, prefix, value) = (self.clone(), self.key(prefix), owned(value));
+        Box::pin(async move {
+            draft.load_position(&prefix).await.inspect_err(|_| draft.note_failed_read())?;
+            loop {
+                let taken = take_number(&mut lock(&draft.state), &prefix, &value);
+                match taken {
+                    Ok(numbered) => return Ok(numbered),
+                    Err(unread) => draft.load(&unread).await?,
+                }
+            }
+        })
+    }
+
+    /// Reads the position of a sequence, unless the draft has.
+    async fn load_position(&self, prefix: &Key) -> Result<(), Error> {
+        if lock(&self.state).sequences.contains_key(prefix) {
+            return Ok(());
+        }
+        let extension =
+            TransactionExtension { sequences: vec![prefix.wire()], ..TransactionExtension::default() };
+        let query = Transaction::new(self.core.clone(), self.terms.clone());
+        let [position] = query.send_extended(&extension, self.terms.until()).await?.positions[..] else {
+            return Err(Error::Unavailable {
+                attempts: 1,
+                last: "the reply lacks the sequence's position".to_owned(),
+            });
+        };
+        let mut state = lock(&self.state);
+        state.sequences.entry(prefix.clone()).or_insert(position);
+        // The node has seen that this key is absent.
+        state.reads.entry(key_of(prefix, position.next)).or_insert(None);
+        Ok(())
+    }
+}
+
+/// Buffers `value` under the next number whose key is absent. The error is a key that has to be read first.
+fn take_number(state: &mut DraftState, prefix: &Key, value: &Bytes) -> Result<NumberedKey, Key> {
+    loop {
+        let number = state.sequences[prefix].next;
+        let key = key_of(prefix, number);
+        let Some(existing) = state.value(&key) else { return Err(key) };
+        state.sequences.entry(prefix.clone()).and_modify(|position| position.next = number.saturating_add(1));
+        if existing.is_none() {
+            state.writes.insert(key.clone(), BufferedWrite::Put(value.clone(), Stay::Forever));
+            return Ok(NumberedKey { key: key.1, number });
+        }
+    }
+}
+
+fn key_of(Key(space, prefix): &Key, number: u64) -> Key {
+    Key(space.clone(), numbered_key(prefix, number).into())
+}

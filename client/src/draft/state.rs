@@ -1,0 +1,138 @@
+//! The read set and the write set of a draft. Nothing here talks to the cluster.
+
+use crate::Error;
+use crate::fence::Fence;
+use crate::operation::{Value, owned};
+use crate::transaction::Key;
+use bytes::Bytes;
+use proto::{Expect, LeaseId, RangeCondition, RangeDigest, SequencePosition, ShardId, Stay, Version};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug, Default)]
+pub(super) struct DraftState {
+    /// What each key was when it was first read.
+    pub(super) reads: BTreeMap<Key, Option<Value>>,
+    pub(super) ranges: Vec<ScannedRange>,
+    /// By prefix. `next` advances as the draft takes numbers.
+    pub(super) sequences: BTreeMap<Key, SequencePosition>,
+    pub(super) writes: BTreeMap<Key, BufferedWrite>,
+    pub(super) preconditions: Vec<Precondition>,
+    pub(super) leases: BTreeSet<LeaseId>,
+    /// Whether a read returned an error to the closure.
+    pub(super) has_failed_read: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum BufferedWrite {
+    Put(Bytes, Stay),
+    /// The suffix of the stored value.
+    Append(Bytes),
+    Delete,
+}
+
+/// A condition of the caller's. Unlike a conflict, its failure ends the transaction.
+#[derive(Clone, Debug)]
+pub(super) enum Precondition {
+    Key(Key, Expect),
+    Held(Fence),
+}
+
+/// What a scan covered and found; see [`RangeCondition`].
+#[derive(Clone, Debug)]
+pub(super) struct ScannedRange {
+    pub(super) prefix: Key,
+    pub(super) start: Bytes,
+    pub(super) last: Option<Bytes>,
+    pub(super) digests: BTreeMap<ShardId, RangeDigest>,
+}
+
+impl DraftState {
+    /// The value of a key as the draft sees it; `None` where the stored value has to be read first.
+    pub(super) fn value(&self, key: &Key) -> Option<Option<Bytes>> {
+        let stored = || self.reads.get(key).map(|found| found.as_ref().map(|found| found.bytes.clone()));
+        match self.writes.get(key) {
+            Some(write @ BufferedWrite::Append(_)) => Some(write.apply(stored()?)),
+            Some(write) => Some(write.apply(None)),
+            None => stored(),
+        }
+    }
+
+    pub(super) fn append(&mut self, key: Key, suffix: &[u8]) {
+        let write = match self.writes.get(&key) {
+            None => BufferedWrite::Append(owned(suffix)),
+            Some(BufferedWrite::Append(earlier)) => BufferedWrite::Append(concat(earlier, suffix)),
+            Some(BufferedWrite::Put(value, stay)) => BufferedWrite::Put(concat(value, suffix), *stay),
+            Some(BufferedWrite::Delete) => BufferedWrite::Put(owned(suffix), Stay::Forever),
+        };
+        self.writes.insert(key, write);
+    }
+
+    /// How many stored keys the scans cover.
+    pub(super) fn scanned_keys(&self) -> u64 {
+        self.ranges.iter().flat_map(|range| range.digests.values()).map(|digest| digest.keys).sum()
+    }
+
+    /// Leaves only the read set, so that a commit validates it and changes nothing.
+    pub(super) fn discard_effects(&mut self) {
+        let Self { reads, ranges, .. } = std::mem::take(self);
+        *self = Self { reads, ranges, ..Self::default() };
+    }
+}
+
+impl BufferedWrite {
+    /// The value of a key after this write.
+    pub(super) fn apply(&self, stored: Option<Bytes>) -> Option<Bytes> {
+        match self {
+            Self::Put(value, _) => Some(value.clone()),
+            Self::Append(suffix) => Some(concat(&stored.unwrap_or_default(), suffix)),
+            Self::Delete => None,
+        }
+    }
+
+    pub(super) fn stay(&self) -> Stay {
+        match self {
+            Self::Put(_, stay) => *stay,
+            Self::Append(_) => Stay::AsBefore,
+            Self::Delete => Stay::Forever,
+        }
+    }
+}
+
+impl Precondition {
+    pub(super) fn condition(&self) -> (Key, Expect) {
+        match self {
+            Self::Key(key, expect) => (key.clone(), *expect),
+            Self::Held(fence) => (Key(fence.space.clone(), owned(&fence.key)), fence.expect()),
+        }
+    }
+
+    /// Fails if the key, as it was `found`, violates this condition.
+    pub(super) fn check(&self, found: Option<&Value>) -> Result<(), Error> {
+        let current = found.map_or(Version(0), |found| found.version);
+        let holds = match self.condition().1 {
+            Expect::Any => true,
+            Expect::Absent => found.is_none(),
+            Expect::Present => found.is_some(),
+            Expect::Version(version) => version == current,
+            Expect::Exactly { version, revision } => {
+                (version, revision) == (current, found.map(|found| found.revision).unwrap_or_default())
+            }
+        };
+        match self {
+            _ if holds => Ok(()),
+            Self::Key(..) => Err(Error::VersionMismatch { current }),
+            Self::Held(fence) => Err(fence.lost()),
+        }
+    }
+}
+
+impl ScannedRange {
+    pub(super) fn wire(&self) -> RangeCondition<'_> {
+        let digests = self.digests.iter().map(|(shard, digest)| (*shard, *digest)).collect();
+        RangeCondition { prefix: self.prefix.wire(), start: &self.start, last: self.last.as_deref(), digests }
+    }
+}
+
+fn concat(value: &[u8], suffix: &[u8]) -> Bytes {
+    [value, suffix].concat().into()
+}

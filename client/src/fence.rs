@@ -1,0 +1,31 @@
+//! A lock's fencing token as a condition of a transaction.
+
+use crate::Error;
+use crate::space::Space;
+use proto::{Code, Expect, Revision, Version};
+
+/// One holder's turn at a lock, from [`Held::fence`](crate::Held::fence) or [`Lock::fence`](crate::Lock::fence). A transaction that is
+/// conditional on it ([`Draft::when_held`](crate::Draft::when_held)) commits only while that holder has the lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fence {
+    pub(crate) space: Space,
+    /// The holder's key.
+    pub(crate) key: String,
+    /// The revision at which the holder created its key.
+    pub(crate) token: u64,
+}
+
+impl Fence {
+    /// What must hold of the holder's key.
+    pub(crate) fn expect(&self) -> Expect {
+        Expect::Exactly { version: Version(1), revision: Revision(self.token) }
+    }
+
+    pub(crate) fn lost(&self) -> Error {
+        let Self { key, token, .. } = self;
+        Error::rejected(
+            Code::LeaseEnded,
+            format!("the holder with fencing token {token} has lost the lock: {key}"),
+        )
+    }
+}

@@ -1,0 +1,188 @@
+//! The transport of a build without the feature `tls`: HTTP/1.1 on hyper's connection pool. It exists because reqwest's URL parser
+//! alone needs about 30 crates. It follows no redirects, uses no proxies, and retries nothing that may have been sent.
+
+use crate::http_message::{IDLE_MAX, connect_failure, describe, read_body, request_headers, response_head};
+use crate::names::Names;
+use crate::transport::{Listening, Request, Response, Transport, TransportError};
+use crate::{Config, Credentials, Error};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{Stream, StreamExt, TryStreamExt};
+use http_body_util::{BodyDataStream, Full};
+use hyper::Method;
+use hyper::body::Incoming;
+use hyper::header::HeaderMap;
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns::Name;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use std::net::SocketAddr;
+use std::task::{Context, Poll};
+use traces::Context as TraceContext;
+
+/// The [`Transport`] of a client that is given no other.
+#[derive(Clone, Debug)]
+pub struct Http {
+    client: Client<HttpConnector<Resolver>, Full<Bytes>>,
+    credentials: Credentials,
+}
+
+/// [`Names`] as hyper's connector calls it.
+#[derive(Clone, Default)]
+struct Resolver(Names);
+
+impl tower_service::Service<Name> for Resolver {
+    type Response = std::vec::IntoIter<SocketAddr>;
+    type Error = String;
+    type Future = BoxFuture<'static, Result<Self::Response, String>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), String>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, name: Name) -> Self::Future {
+        let lookup = self.0.clone().find(name.as_str().to_owned());
+        Box::pin(async move { Ok(lookup.await?.into_iter()) })
+    }
+}
+
+impl Http {
+    /// Takes the timeouts and the bound on connections from `config`; connects to no node yet.
+    ///
+    /// # Errors
+    /// None in this build; with the feature `tls`, [`Error::Config`] where the system refuses what HTTP needs.
+    pub fn new(config: &Config) -> Result<Self, Error> {
+        let mut connector = HttpConnector::new_with_resolver(Resolver::default());
+        connector.set_connect_timeout(Some(config.connect_timeout));
+        connector.set_nodelay(true);
+        let client = Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(IDLE_MAX)
+            .pool_max_idle_per_host(config.batches_per_node + 1)
+            .build(connector);
+        Ok(Self { client, credentials: config.credentials.clone() })
+    }
+
+    /// Sends a `POST` if there is a body, else a `GET`, and waits for the head of the response.
+    async fn open(
+        &self,
+        url: String,
+        headers: HeaderMap,
+        body: Option<Bytes>,
+    ) -> Result<hyper::Response<Incoming>, TransportError> {
+        let method = if body.is_some() { Method::POST } else { Method::GET };
+        let request =
+            hyper::Request::builder().method(method).uri(url).body(Full::new(body.unwrap_or_default()));
+        let mut request = request.map_err(|error| TransportError::NotSent(describe(&error)))?;
+        *request.headers_mut() = headers;
+        request.headers_mut().extend(self.credentials.headers());
+        self.client.request(request).await.map_err(|error| match error.is_connect() {
+            true => connect_failure(&error),
+            false => TransportError::NoAnswer(describe(&error)),
+        })
+    }
+
+    async fn exchange(
+        &self,
+        request: Request<'_>,
+        trace: Option<TraceContext>,
+        on_chunk: &(dyn Fn() + Sync),
+    ) -> Result<Response, TransportError> {
+        let url = self.credentials.url(request.address, request.path);
+        let response = self.open(url, request_headers(&request, trace.as_ref()), request.body).await?;
+        let head = response_head(response.status().as_u16(), response.headers());
+        read_body(head, chunks(response), on_chunk).await
+    }
+}
+
+impl Transport for Http {
+    fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Response, TransportError>> {
+        Box::pin(self.exchange(request, None, &|| {}))
+    }
+
+    fn send_traced<'a>(
+        &'a self,
+        request: Request<'a>,
+        trace: TraceContext,
+    ) -> BoxFuture<'a, Result<Response, TransportError>> {
+        Box::pin(self.exchange(request, Some(trace), &|| {}))
+    }
+
+    fn long_poll<'a>(
+        &'a self,
+        request: Request<'a>,
+        on_keep_alive: &'a (dyn Fn() + Sync),
+    ) -> BoxFuture<'a, Result<Response, TransportError>> {
+        Box::pin(self.exchange(request, None, on_keep_alive))
+    }
+
+    fn listen<'a>(
+        &'a self,
+        address: &'a str,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<Listening, TransportError>> {
+        Box::pin(async move {
+            let response = self.open(self.credentials.url(address, path), HeaderMap::new(), None).await?;
+            Ok((response.status().as_u16(), chunks(response).boxed()))
+        })
+    }
+}
+
+fn chunks(response: hyper::Response<Incoming>) -> impl Stream<Item = Result<Bytes, TransportError>> {
+    BodyDataStream::new(response.into_body()).map_err(|error| TransportError::NoAnswer(describe(&error)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::transport::{EPOCH_HEADER, REQUEST_ID_HEADER};
+    use axum::Router;
+    use axum::routing::{get, post};
+    use std::time::Duration;
+    use tokio::io::AsyncReadExt;
+    use tokio::net::TcpListener;
+
+    fn request<'a>(address: &'a str, body: Option<&'static str>) -> Request<'a> {
+        Request { address, path: "/", body: body.map(Bytes::from), request_id: 7, timeout: Duration::MAX }
+    }
+
+    async fn listener() -> (TcpListener, String) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
+        let port = listener.local_addr().expect("it is bound").port();
+        (listener, format!("localhost:{port}"))
+    }
+
+    /// A request carries its token, id and body to a node that is named by its host, and the response comes back whole or in chunks.
+    #[tokio::test]
+    async fn requests_carry_their_headers() {
+        let echo = async |headers: HeaderMap, body: String| {
+            let [token, id] =
+                ["authorization", REQUEST_ID_HEADER].map(|name| headers[name].to_str().unwrap());
+            ([(EPOCH_HEADER, "9")], format!("{token} {} {body}", id.trim_start_matches('0')))
+        };
+        let (listener, address) = listener().await;
+        let router = Router::new().route("/", post(echo)).route("/stream", get("chunk"));
+        tokio::spawn(axum::serve(listener, router).into_future());
+        let credentials = Credentials::default().with_token("fl_a_01").unwrap();
+        let http = Http::new(&Config { credentials, ..Config::default() }).unwrap();
+        let Response { status, epoch, body, .. } = http.send(request(&address, Some("batch"))).await.unwrap();
+        assert_eq!((status, epoch, body), (200, Some(9), "Bearer fl_a_01 7 batch".into()));
+        let (status, chunks) = http.listen(&address, "/stream").await.unwrap();
+        assert_eq!(
+            (status, chunks.try_collect::<Vec<_>>().await.unwrap().concat()),
+            (200, b"chunk".to_vec())
+        );
+    }
+
+    /// A request that a node has read may have taken effect; one whose connection was refused has not.
+    #[tokio::test]
+    async fn failures_say_whether_the_request_was_sent() {
+        let (listener, address) = listener().await;
+        let http = Http::new(&Config::default()).unwrap();
+        let hang_up = async move { listener.accept().await.unwrap().0.read_u8().await.unwrap() };
+        let (sent, _) = tokio::join!(http.send(request(&address, Some("batch"))), hang_up);
+        assert!(matches!(sent, Err(TransportError::NoAnswer(_))), "{sent:?}");
+        let refused = http.send(request(&address.replace("localhost", "127.0.0.1"), None)).await;
+        assert!(matches!(refused, Err(TransportError::Refused(_))), "{refused:?}");
+    }
+}

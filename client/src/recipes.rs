@@ -1,0 +1,44 @@
+//! Locks, elections and other ways for programs to coordinate, built on leases, transactions and watches.
+//!
+//! | Recipe | What it guarantees |
+//! |---|---|
+//! | [`Lock`] | one holder at a time, as long as it heeds [`Held::lost`]; a later holder has a higher [token](Held::token) |
+//! | [`RwLock`] | one writer or any number of readers, likewise; writers do not starve |
+//! | [`Semaphore`] | a fixed number of holders at a time, likewise |
+//! | [`Election`] | one leader at a time, likewise, whose name all can read |
+//! | [`Barrier`] | no process continues before a fixed number have arrived |
+//! | [`Queue`] | items come out in FIFO order: each at least once, or each at most once |
+//!
+//! # Losing a lock
+//! A background task renews the holder's lease. If it cannot, [`Held::lost`] resolves before the lease ends. A process that is
+//! paused may wake up later and continue all the same. Its writes to the cluster then have no effect if they are conditional on its
+//! [fence](Held::fence); other systems must refuse a lower [token](Held::token) than they have seen.
+//!
+//! # Names
+//! A name is any text. Its keys start with the recipe and the name in braces, as in `locks/{deploy}/holder`, so they share a
+//! shard. A token that is limited to some keys must cover these.
+
+mod barrier;
+mod claims;
+mod defaults;
+mod election;
+mod held;
+mod keeper;
+mod lock;
+mod queue;
+mod rw_lock;
+mod semaphore;
+mod wait_queue;
+mod wakeups;
+
+pub use barrier::Barrier;
+pub use claims::{Claim, claims};
+pub use defaults::{TTL_DEFAULT, whoami};
+pub use election::Election;
+pub use held::{Held, Holder};
+pub use lock::Lock;
+pub use queue::{Queue, Taken};
+pub use rw_lock::RwLock;
+pub use semaphore::Semaphore;
+
+use defaults::fresh;

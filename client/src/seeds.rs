@@ -1,0 +1,90 @@
+//! The forms in which a program names the nodes that it connects to.
+
+use std::net::SocketAddr;
+
+/// One address or a list of addresses, each as `host:port`, `http://host:port` or `https://host:port`.
+///
+/// | Form | Examples |
+/// |---|---|
+/// | one string, which may hold several addresses separated by commas | `"a:7101"`, `"a:7101,b:7101"`, `String`, `&String` |
+/// | a list or iterator of strings | `["a:7101", "b:7101"]`, `&["a:7101"]`, `Vec<String>`, `&Vec<String>`, `text.split(' ')` |
+/// | socket addresses | `SocketAddr`, `Vec<SocketAddr>`, `&[SocketAddr]` |
+///
+/// The compiler infers `Form`. It only keeps the implementations apart.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not an address or a list of addresses",
+    note = "pass \"host:port\", or a list such as [\"a:7101\", \"b:7101\"]"
+)]
+pub trait IntoSeeds<Form> {
+    /// The addresses as text.
+    fn into_seeds(self) -> Vec<String>;
+}
+
+/// The `Form` of one address.
+#[derive(Debug)]
+pub enum Single {}
+
+/// The `Form` of a list that yields `&&str`.
+#[derive(Debug)]
+pub enum BorrowedStrs {}
+
+/// The `Form` of a list that yields `SocketAddr`.
+#[derive(Debug)]
+pub enum Sockets {}
+
+/// The `Form` of a list that yields `&SocketAddr`.
+#[derive(Debug)]
+pub enum BorrowedSockets {}
+
+// `Form` is the item type here, because programs name it: `Client::connect::<String>([])`.
+impl<S: Into<String>, I: IntoIterator<Item = S>> IntoSeeds<S> for I {
+    fn into_seeds(self) -> Vec<String> {
+        self.into_iter().map(Into::into).collect()
+    }
+}
+
+impl<'a, 'b: 'a, I: IntoIterator<Item = &'a &'b str>> IntoSeeds<BorrowedStrs> for I {
+    fn into_seeds(self) -> Vec<String> {
+        to_strings(self)
+    }
+}
+
+impl<I: IntoIterator<Item = SocketAddr>> IntoSeeds<Sockets> for I {
+    fn into_seeds(self) -> Vec<String> {
+        to_strings(self)
+    }
+}
+
+impl<'a, I: IntoIterator<Item = &'a SocketAddr>> IntoSeeds<BorrowedSockets> for I {
+    fn into_seeds(self) -> Vec<String> {
+        to_strings(self)
+    }
+}
+
+impl IntoSeeds<Single> for &str {
+    fn into_seeds(self) -> Vec<String> {
+        to_strings(self.split(',').map(str::trim).filter(|address| !address.is_empty()))
+    }
+}
+
+impl IntoSeeds<Single> for &String {
+    fn into_seeds(self) -> Vec<String> {
+        self.as_str().into_seeds()
+    }
+}
+
+impl IntoSeeds<Single> for String {
+    fn into_seeds(self) -> Vec<String> {
+        self.as_str().into_seeds()
+    }
+}
+
+impl IntoSeeds<Single> for SocketAddr {
+    fn into_seeds(self) -> Vec<String> {
+        vec![self.to_string()]
+    }
+}
+
+fn to_strings(items: impl IntoIterator<Item: ToString>) -> Vec<String> {
+    items.into_iter().map(|item| item.to_string()).collect()
+}

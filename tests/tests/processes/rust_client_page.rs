@@ -1,0 +1,248 @@
+//! `docs/rust-client.md` as a reader uses it: its examples are compiled outside the checkout and run against real nodes.
+
+use client::{Client, Code, Error, Range};
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use tests::{Cluster, PATIENCE, Shape, eventually, run};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::Command;
+use tokio::time::timeout;
+
+const PAGE: &str = include_str!("../../../docs/rust-client.md");
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+/// The most crates that the client may need without TLS.
+const CRATES_MAX: usize = 70;
+
+/// The examples in the page's order, by the names that the tests use.
+const EXAMPLES: [&str; 6] = ["basics", "transaction", "watch", "lock", "secured", "errors"];
+
+/// The page's code blocks in `language`.
+fn blocks(language: &str) -> Vec<&'static str> {
+    let fenced = PAGE.split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
+    fenced.filter(|(info, _)| info.starts_with(language)).map(|(_, code)| code).collect()
+}
+
+/// The stdout of a command that must succeed.
+async fn output(command: &mut Command) -> String {
+    let output = command.kill_on_drop(true).output().await.expect("the command starts");
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// A crate in a temporary folder, with the page's dependencies.
+struct OutsideCrate(tempfile::TempDir);
+
+impl OutsideCrate {
+    fn new(default_features: bool) -> Self {
+        let outside = Self(tempfile::tempdir().expect("a temporary folder"));
+        let git = r#"git = "https://git.example.com/flotilla""#;
+        let dependencies = blocks("toml")[0]
+            .replace(git, &format!(r#"path = "{ROOT}/client", default-features = {default_features}"#));
+        let package = "[package]\nname = \"examples-of-page\"\nedition = \"2024\"\n[[bin]]\nname = \"page\"\npath = \"main.rs\"";
+        outside.write("Cargo.toml", &format!("{package}\n{dependencies}"));
+        for file in ["Cargo.lock", "rust-toolchain.toml"] {
+            std::fs::copy(Path::new(ROOT).join(file), outside.path(file)).expect("a copy");
+        }
+        outside
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        std::fs::write(self.path(name), text).expect("the temporary folder can be written");
+    }
+
+    fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
+        let mut command = Command::new(program);
+        command.current_dir(self.0.path()).env_remove("CARGO_TARGET_DIR").kill_on_drop(true);
+        command
+    }
+
+    /// Writes one program that runs the example named by its argument, with the clusters' addresses.
+    fn write_examples(&self, plain: &Cluster, secured: &Cluster) {
+        let examples = blocks("rust");
+        assert_eq!(examples.len(), EXAMPLES.len(), "every example is run");
+        let (mut source, mut arms) = (String::new(), String::new());
+        for (name, code) in EXAMPLES.iter().zip(examples) {
+            let mut code = code.replace("localhost:7101", &secured.seeds()[0]);
+            for (port, seed) in (7101..).zip(plain.seeds()) {
+                code = code.replace(&format!("\"127.0.0.1:{port}\""), &format!("{seed:?}"));
+            }
+            assert!(!code.contains(":710"), "{name} names a node that is not the test's");
+            writeln!(source, "mod {name} {{\n{code}\npub fn run() {{ main().unwrap() }} }}").expect("text");
+            write!(arms, "{name:?} => {name}::run(),").expect("text");
+        }
+        let main =
+            format!("fn main() {{ match &*std::env::args().nth(1).unwrap() {{ {arms} _ => panic!() }} }}");
+        self.write("main.rs", &format!("#![deny(warnings)]\n{source}{main}"));
+    }
+
+    /// Compiles against the libraries that cargo built for this test. The program can name only the page's two crates.
+    async fn compile_with_artifacts(&self) -> PathBuf {
+        let test = std::env::current_exe().expect("a running test knows its executable");
+        let deps = test.parent().expect("a test lies among its dependencies");
+        let client = libraries(deps, "flotilla_client").pop().expect("cargo has built the client").0;
+        // A library's metadata names the hashes of the libraries that it was built with.
+        let metadata = std::fs::read(client.with_extension("rmeta")).expect("the client's metadata");
+        let is_named = |hash: &str| metadata.windows(hash.len()).any(|window| window == hash.as_bytes());
+        let tokio = libraries(deps, "tokio")
+            .into_iter()
+            .find(|(_, hash)| is_named(hash))
+            .expect("the client's tokio")
+            .0;
+        let mut rustc = self.command("rustc");
+        rustc.args(["--edition=2024", "-Cstrip=debuginfo", "main.rs", "-o", "page"]);
+        rustc.arg(format!("-Ldependency={}", deps.display()));
+        rustc.arg(format!("--extern=flotilla_client={}", client.display()));
+        output(rustc.arg(format!("--extern=tokio={}", tokio.display()))).await;
+        self.path("page")
+    }
+
+    async fn compile_with_cargo(&self) -> PathBuf {
+        output(self.command("cargo").args(["build", "--offline"])).await;
+        self.path("target/debug/page")
+    }
+
+    /// Runs an example to its end.
+    async fn run(&self, program: &Path, example: &str) -> String {
+        timeout(PATIENCE, output(self.command(program).arg(example))).await.expect("the example ends")
+    }
+}
+
+/// The builds of a library with their hashes, the newest last.
+fn libraries(deps: &Path, name: &str) -> Vec<(PathBuf, String)> {
+    let entries = std::fs::read_dir(deps).expect("the target folder").flatten();
+    let library = |entry: std::fs::DirEntry| {
+        let file = entry.file_name().into_string().ok()?;
+        let hash = file.strip_prefix(&format!("lib{name}-"))?.strip_suffix(".rlib")?.to_owned();
+        Some((entry.metadata().ok()?.modified().ok()?, (entry.path(), hash)))
+    };
+    let mut found: Vec<_> = entries.filter_map(library).collect();
+    found.sort();
+    found.into_iter().map(|(_, library)| library).collect()
+}
+
+/// One node that requires TLS and tokens. `outside` gets `authority.pem`, and `shop.token` by the page's command.
+async fn start_secured(outside: &OutsideCrate) -> Cluster {
+    let path = |name| outside.path(name).display().to_string();
+    assert_eq!(run(["cert", &path(""), "node=127.0.0.1"]).await.code(), Some(0));
+    outside.write("admin.token", &String::from_utf8_lossy(&run(["token", "first"]).await.stdout));
+    let settings = vec![
+        "tls.mode=required".to_owned(),
+        format!("tls.certificate={}", path("node.pem")),
+        format!("tls.key={}", path("node-key.pem")),
+        format!("tls.authority={}", path("authority.pem")),
+        "access.tokens=required".to_owned(),
+        format!("access.first_token_file={}", path("admin.token")),
+    ];
+    let mut cluster = Cluster::prepare(&Shape { nodes: 1, settings, ..Shape::default() });
+    cluster.node(1).start();
+    let admin = [
+        "--nodes",
+        &cluster.seeds()[0],
+        "--ca-file",
+        &path("authority.pem"),
+        "--token-file",
+        &path("admin.token"),
+    ];
+    let is_ready =
+        async || (run(["token", "list"].iter().chain(&admin)).await.code() == Some(0)).then_some(());
+    eventually("the node knows the admin's token", is_ready).await;
+    let (command, file) = blocks("text")[0].trim().split_once(" > ").expect("the command writes a file");
+    let created = run(command.split(' ').skip(1).chain(admin)).await;
+    assert_eq!(created.code(), Some(0), "{}", created.stderr);
+    outside.write(file, &String::from_utf8_lossy(&created.stdout));
+    cluster
+}
+
+/// Runs the examples that need neither TLS nor a token. The watch sees each change once while every node in turn is killed.
+async fn run_plain_examples(outside: &OutsideCrate, program: &Path, cluster: &mut Cluster) {
+    for (example, expected) in [
+        ("basics", "3 apples\nb\"stock/apples\" = b\"3\"\n"),
+        ("transaction", "order 1\nsold out\n"),
+        ("lock", "restocked: Ok(())\nhost-a leads\n"),
+        ("errors", "ada owns the job: true\nbob owns the job: false\n"),
+    ] {
+        assert_eq!(outside.run(program, example).await, expected);
+    }
+    let client =
+        Client::builder().seeds(cluster.seeds()).deadline(PATIENCE).connect().await.expect("a client");
+    assert_eq!(client.scan(Range::prefix("orders/")).collect(9).await.expect("a scan").len(), 1);
+
+    let mut watch = outside.command(program).arg("watch").stdout(Stdio::piped()).spawn().expect("it starts");
+    let mut lines = BufReader::new(watch.stdout.take().expect("a pipe")).lines();
+    let mut next_line = async || timeout(PATIENCE, lines.next_line()).await.expect("in time").expect("text");
+    assert_eq!(next_line().await.as_deref(), Some("0 prices"));
+    for id in 1..=3 {
+        cluster.node(id).kill().await;
+        client.put(format!("prices/{id}"), "9").await.expect("two nodes are a majority");
+        assert_eq!(next_line().await, Some(format!("Put b\"prices/{id}\" Some(b\"9\")")));
+        cluster.node(id).start();
+        cluster.node(id).ready().await;
+    }
+}
+
+/// What a token for `stock/` and `locks/` may not do fails with a message that names the key, also in a transaction.
+async fn refusals_name_the_key(outside: &OutsideCrate, secured: &Cluster) {
+    let token = std::fs::read_to_string(outside.path("shop.token")).expect("the token");
+    let builder = Client::builder().token(token).authority(outside.path("authority.pem"));
+    let client = builder.seeds(secured.seeds()).connect().await.expect("a client");
+    let put = client.try_transact(async |t| {
+        t.scan(Range::prefix("stock/")).collect(9).await?;
+        t.put("prices/plums", "1");
+        Ok(())
+    });
+    for (result, key) in [
+        (client.put("prices/plums", "1").await.map(drop), "prices/plums"),
+        (put.await, "prices/plums"),
+        (client.try_transact(|t| t.put_next("orders/", "")).await.map(drop), "orders/"),
+        (client.try_transact(|t| t.scan(Range::prefix("prices/")).collect(9)).await.map(drop), "prices/"),
+        (client.election("mailer", "me").campaign().await.map(drop), "elections/{mailer}/holder"),
+        (client::recipes::Semaphore::new(&client, "pool", 2).acquire().await.map(drop), "semaphores/{pool}/"),
+    ] {
+        let names_key = matches!(&result, Err(Error::Rejected { code: Code::Forbidden, message }) if message.contains(key));
+        assert!(names_key, "{key}: {result:?}");
+    }
+}
+
+/// Every example of the page compiles without a warning and prints what it should.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_examples_run() {
+    let outside = OutsideCrate::new(true);
+    let (mut plain, secured) =
+        tokio::join!(Cluster::start(Shape::default().with_fast_elections()), start_secured(&outside));
+    outside.write_examples(&plain, &secured);
+    let program = outside.compile_with_artifacts().await;
+    assert_eq!(outside.run(&program, "secured").await, "written over TLS\n");
+    refusals_name_the_key(&outside, &secured).await;
+    run_plain_examples(&outside, &program, &mut plain).await;
+}
+
+/// Without default features cargo builds the same examples, they run, and the one with TLS says which feature it needs.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "builds the client's dependencies once more"]
+async fn the_examples_run_without_tls() {
+    let outside = OutsideCrate::new(false);
+    let (mut plain, secured) = tokio::join!(Cluster::start(Shape::default()), start_secured(&outside));
+    outside.write_examples(&plain, &secured);
+    let program = outside.compile_with_cargo().await;
+    let refused = outside.command(&program).arg("secured").output().await.unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("built without its feature"), "{refused:?}");
+    run_plain_examples(&outside, &program, &mut plain).await;
+}
+
+/// Without default features a program needs at most 70 crates for the client and tokio, and none that compiles C.
+#[tokio::test]
+async fn the_client_is_small_without_tls() {
+    let outside = OutsideCrate::new(false);
+    let arguments = ["tree", "--offline", "--edges=normal,build", "--prefix=none"];
+    let tree = output(outside.command("cargo").args(arguments)).await;
+    let crates: std::collections::BTreeSet<_> =
+        tree.lines().skip(1).map(|line| line.trim_end_matches(" (*)")).collect();
+    assert!(crates.iter().any(|name| name.starts_with("flotilla-client ")), "{tree}");
+    assert!(crates.len() <= CRATES_MAX && !crates.iter().any(|name| name.starts_with("cc ")), "{crates:#?}");
+}
