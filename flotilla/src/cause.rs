@@ -2,7 +2,7 @@
 //! of the request is for its command to say.
 
 use crate::credentials;
-use client::Code;
+use client::{Code, Misfit};
 use reqwest::StatusCode;
 use serde::Serialize;
 use std::error::Error as _;
@@ -81,8 +81,12 @@ impl Cause {
         address: &str,
         error: &reqwest::Error,
     ) -> Option<Self> {
-        let misfit = credentials::own().misfit(http, address, error).await?;
-        Some(Self { why: misfit.to_string(), remedy: Remedy::of_setting(misfit.setting()) })
+        credentials::own().misfit(http, address, error).await.map(Self::from)
+    }
+
+    /// The cause, if the response is that of a TLS port to plain HTTP.
+    pub(crate) fn https_required(status: StatusCode, body: &[u8]) -> Option<Self> {
+        Misfit::of_response(status.as_u16(), body).map(Self::from)
     }
 
     /// With what helps, where that is known.
@@ -91,6 +95,12 @@ impl Cause {
             Some(remedy) => format!("{}; {}", self.why, remedy.advice()),
             None => self.why.clone(),
         }
+    }
+}
+
+impl From<Misfit> for Cause {
+    fn from(misfit: Misfit) -> Self {
+        Self { why: misfit.to_string(), remedy: Remedy::of_setting(misfit.setting()) }
     }
 }
 

@@ -4,9 +4,11 @@
 //! In some protocols the server speaks first, and a plain caller waits for that. So where plain connections are taken, a caller
 //! that is silent for a moment is spoken to plainly. One that wants TLS begins it at once. Should it be late all the same, it reads
 //! plain words where it awaits a handshake, and gives up before it has said anything: it has heard what any plain caller is told,
-//! and may come again. A listener that takes encrypted connections alone says nothing before the handshake, however late.
+//! and may come again. A listener that takes encrypted connections alone says nothing before the handshake, however late,
+//! except to tell a client that has sent plain HTTP to use `https`.
 
 use crate::keeper::{Audience, Tls};
+use crate::plain_http::Rejection;
 use rustls::ServerConfig;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -37,10 +39,13 @@ enum Way<S> {
         config: Arc<ServerConfig>,
         /// How long the caller may still be silent; `None` where no plain connection is taken.
         silence: Option<Pin<Box<Sleep>>>,
+        audience: Audience,
     },
     Shaking(Box<Accept<Begun<S>>>),
     Secure(Box<TlsStream<Begun<S>>>),
     Plain(Begun<S>),
+    /// A client connected without TLS, which is required.
+    Rejecting(Begun<S>, Rejection),
     /// It failed, or is between two of these.
     Broken,
 }
@@ -59,7 +64,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Accepted<S> {
             None => Way::Plain(stream),
             Some(config) => {
                 let silence = tls.mode().takes_plain().then(|| Box::pin(sleep(SILENCE_MAX)));
-                Way::New { stream, config, silence }
+                Way::New { stream, config, silence, audience }
             }
         };
         Self { way }
@@ -68,7 +73,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Accepted<S> {
     /// The stream below; `None` where the handshake failed.
     pub fn stream(&self) -> Option<&S> {
         match &self.way {
-            Way::New { stream, .. } | Way::Plain(stream) => Some(&stream.stream),
+            Way::New { stream, .. } | Way::Plain(stream) | Way::Rejecting(stream, _) => Some(&stream.stream),
             Way::Shaking(shaking) => shaking.get_ref().map(|begun| &begun.stream),
             Way::Secure(secure) => Some(&secure.get_ref().0.stream),
             Way::Broken => None,
@@ -85,26 +90,33 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Accepted<S> {
             match &mut self.way {
                 Way::Plain(_) | Way::Secure(_) => return Poll::Ready(Ok(())),
                 Way::Broken => return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
-                Way::New { stream, silence, .. } => {
+                Way::New { stream, silence, audience, .. } => {
                     let mut byte = [0];
                     let mut into = ReadBuf::new(&mut byte);
                     ready!(Pin::new(&mut stream.stream).poll_read(cx, &mut into))?;
                     let first = into.filled().first().copied();
                     stream.first = first;
                     let is_plain = first != Some(HANDSHAKE);
-                    if is_plain && first.is_some() && silence.is_none() {
+                    let is_refused = is_plain && first.is_some() && silence.is_none();
+                    // The port for nodes serves no HTTPS either.
+                    if is_refused && *audience == Audience::Nodes {
                         self.way = Way::Broken;
-                        let why = "a plain connection came where encrypted ones alone are taken";
-                        return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionRefused, why)));
+                        return Poll::Ready(Err(plain_refused()));
                     }
                     let Way::New { stream, config, .. } = std::mem::replace(&mut self.way, Way::Broken)
                     else {
                         unreachable!("it was just that")
                     };
                     self.way = match is_plain {
+                        true if is_refused => Way::Rejecting(stream, Rejection::new()),
                         true => Way::Plain(stream),
                         false => Way::Shaking(Box::new(TlsAcceptor::from(config).accept(stream))),
                     };
+                }
+                Way::Rejecting(stream, rejection) => {
+                    let rejected = ready!(rejection.poll(cx, stream));
+                    self.way = Way::Broken;
+                    return Poll::Ready(rejected.and(Err(plain_refused())));
                 }
                 Way::Shaking(shaking) => {
                     let shaken = ready!(Pin::new(shaking).poll(cx));
@@ -127,6 +139,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Accepted<S> {
         }
         Poll::Ready(Ok(()))
     }
+}
+
+fn plain_refused() -> io::Error {
+    let why = "a plain connection came where encrypted ones alone are taken";
+    io::Error::new(io::ErrorKind::ConnectionRefused, why)
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Accepted<S> {
@@ -198,7 +215,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Accepted<S> {
             Way::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
             Way::New { stream, .. } => Pin::new(stream).poll_shutdown(cx),
             // The stream closes when this is dropped.
-            Way::Shaking(_) | Way::Broken => Poll::Ready(Ok(())),
+            Way::Shaking(_) | Way::Rejecting(..) | Way::Broken => Poll::Ready(Ok(())),
         }
     }
 }

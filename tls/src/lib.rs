@@ -16,6 +16,7 @@ mod keeper;
 mod meaning;
 mod mode;
 mod peers;
+mod plain_http;
 #[cfg(test)]
 mod tests;
 mod trial;

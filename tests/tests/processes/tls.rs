@@ -226,3 +226,38 @@ async fn services_find_their_own_node() {
     eventually("a service has heard of it", follows).await;
     assert!(!node.log().contains("invalid peer certificate"), "{}", node.log());
 }
+
+/// Plain HTTP gets a 400 that mentions `https` at every HTTP port of a node that requires TLS, and the commands and the Rust client
+/// report that cause.
+#[tokio::test(flavor = "multi_thread")]
+async fn plain_http_is_told_to_use_https() {
+    let folder = tempfile::tempdir().expect("a directory");
+    certify(folder.path()).await;
+    let (file, ports) = (Some(configure(folder.path(), "required")), Ports::take(3));
+    let mut settings = Vec::new();
+    for (port, service) in (0..).zip(["balancer", "consul", "web"]) {
+        settings.push(format!("services.{service}.enabled=true"));
+        settings.push(format!("services.{service}.listen={}", ports.address(port)));
+    }
+    let mut cluster = Cluster::prepare(&Shape { nodes: 1, file, settings, ..Shape::default() });
+    cluster.node(1).start();
+    let node = cluster.seeds().remove(0);
+    for address in [node.clone(), ports.address(0), ports.address(1), ports.address(2)] {
+        let url = format!("http://{address}/v1/kv/k");
+        let response = eventually("the port is open", async || http().get(&url).send().await.ok()).await;
+        let upload =
+            http().put(&url).body(vec![7; 1 << 20]).send().await.expect("no reset hides the response");
+        for response in [response, upload] {
+            assert_eq!(response.status(), 400, "{url}");
+            assert!(response.text().await.expect("a whole response").contains("https://"), "{url}");
+        }
+    }
+    let refused = connect(&cluster, Credentials::default()).await.expect_err("TLS is required");
+    assert!(matches!(refused, Error::Config { .. }) && refused.to_string().contains("https"), "{refused}");
+    for command in
+        [&["kv", "put", "k", "v"][..], &["status"], &["ready"], &["doctor"], &["node", "drain", "1"]]
+    {
+        let Run { stderr, .. } = run([command, &["--nodes", &node]].concat()).await;
+        assert!(stderr.contains("https") && stderr.contains("--ca-file"), "{command:?}: {stderr}");
+    }
+}
