@@ -33,8 +33,8 @@ async fn ask(cluster: &Cluster, method: &str, path: &str, body: Value) -> Value 
     eventually(&format!("{method} {path} is answered"), || async {
         for node in cluster.seeds() {
             let method = method.parse().expect("a method");
-            let asked =
-                http().request(method, format!("http://{node}/v1/schedule/{path}")).body(body.to_string());
+            let body = if body.is_null() { String::new() } else { body.to_string() };
+            let asked = http().request(method, format!("http://{node}/v1/schedule/{path}")).body(body);
             let Ok(answer) = asked.timeout(Duration::from_secs(5)).send().await else { continue };
             if answer.status().is_success() {
                 let bytes = answer.bytes().await.unwrap_or_default();

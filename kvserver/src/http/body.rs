@@ -74,6 +74,11 @@ impl RequestBody {
         }
     }
 
+    /// Whether nothing is left to read, as in a request without a body.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.ended
+    }
+
     /// The whole body, and the permit for its memory.
     pub(crate) async fn read<'a>(&mut self, limits: BodyLimits<'a>) -> Result<(Bytes, Permit<'a>), Problem> {
         if let Some(encoding) = self.encoding.as_ref().filter(|encoding| !is_identity(encoding)) {

@@ -216,6 +216,8 @@ impl HyperService<Request<Incoming>> for Requests {
         }
         // Who has no token is not told either what is not served.
         let needs = Needs::Anything(Right::Read);
-        route::answer(route, Exchange { front, connection, peer, request, place, takes: &[], needs })
+        // An unknown path or method is reported as such, whatever the body.
+        let (takes, accepts_body) = (&[], true);
+        route::answer(route, Exchange { front, connection, peer, request, place, takes, accepts_body, needs })
     }
 }

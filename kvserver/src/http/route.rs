@@ -54,7 +54,12 @@ pub(crate) fn answer(route: Option<&'static Route>, exchange: Exchange) -> Answe
     match route.endpoints.iter().find(|endpoint| endpoint.methods.contains(&method)) {
         Some(endpoint) => {
             let Endpoint { needs, about, .. } = *endpoint;
-            (endpoint.answer)(Exchange { takes: about.takes, needs, ..exchange })
+            (endpoint.answer)(Exchange {
+                takes: about.takes,
+                accepts_body: about.body.is_some(),
+                needs,
+                ..exchange
+            })
         }
         None => {
             let allow = route.methods().collect::<Vec<_>>().join(", ");

@@ -290,3 +290,23 @@ async fn nothing_outlives_a_sleep() {
     };
     patiently(served).await;
 }
+
+/// A body that an endpoint does not read is rejected before anything is done, also in chunks, and the connection goes on. An empty
+/// object is no body.
+#[tokio::test]
+async fn unread_bodies_are_rejected() {
+    let stand = Stand::new().await;
+    let mut wire = Wire::connect(stand.address).await;
+    for body in [&br#"{"ttl":60000}"#[..], b"ttl=60000", &[b'x'; 10_000]] {
+        let refused = wire.ask("POST /v1/leases", &[], body).await;
+        assert_eq!(refused.status, 400);
+        assert!(refused.detail().contains("query string, which takes ttl, near"), "{}", refused.detail());
+    }
+    let chunked = "POST /v1/leases HTTP/1.1\r\nhost: test\r\ntransfer-encoding: chunked\r\n\r\n";
+    wire.send(format!("{chunked}1\r\nx\r\n0\r\n\r\n")).await;
+    assert_eq!((wire.answer(false).await.status, stand.fake.calls()), (400, 0));
+    for chunks in ["", "1\r\n{\r\n1\r\n}\r\n"] {
+        wire.send(format!("{chunked}{chunks}0\r\n\r\n")).await;
+        assert_eq!(wire.answer(false).await.status, 200, "{chunks}");
+    }
+}

@@ -5,7 +5,7 @@ use crate::feed::{Feed, Wanted};
 use crate::interest::Interest;
 use crate::message::Cursor;
 use axum::body::Body;
-use axum::extract::{Path, RawQuery, State};
+use axum::extract::{Path, Query, State};
 use axum::response::Response;
 use bytes::Bytes;
 use client::NodeId;
@@ -27,9 +27,12 @@ impl Drop for Open {
 pub(crate) async fn listen(
     State(host): State<Host>,
     Path(id): Path<u64>,
-    RawQuery(query): RawQuery,
-) -> Response {
-    let listener = query.and_then(|query| query.strip_prefix("node=")?.parse().ok()).map(NodeId);
+    Query(parameters): Query<Vec<(String, u64)>>,
+) -> Result<Response, Problem> {
+    if let Some((name, _)) = parameters.iter().find(|(name, _)| name != "node") {
+        return Err(Problem::bad_request(format!("unknown query parameter {name}: this route takes node")));
+    }
+    let listener = parameters.first().map(|(_, node)| NodeId(*node));
     let (bus, feed) = (Bus::of(&host), Arc::new(Feed::new(listener)));
     bus.open_feed(id, feed.clone());
     let frames = stream::unfold((feed, Open(bus, id)), async |(feed, open)| {
@@ -37,7 +40,7 @@ pub(crate) async fn listen(
     });
     // It ends with the node, and not only when the other one leaves.
     let frames = futures_util::StreamExt::take_until(frames, host.stopping());
-    Response::new(Body::from_stream(frames))
+    Ok(Response::new(Body::from_stream(frames)))
 }
 
 /// `POST /v1/bus/feeds/{feed}`: all that another node wants to hear from now on.

@@ -8,7 +8,7 @@ use crate::logbook;
 use crate::pages::key::{self, Answer};
 use crate::pages::{held, keys, log};
 use crate::sign_in;
-use axum::extract::{OriginalUri, Path, RawQuery, State};
+use axum::extract::{OriginalUri, Path, Query, RawQuery, State};
 use axum::http::header::{ACCEPT, CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
@@ -84,13 +84,18 @@ pub(crate) fn pages(desk: &Desk) -> Routes {
         .open()
 }
 
+/// The query of `GET /v1/console/log`.
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct LogQuery {
+    #[serde(default)]
+    after: u64,
+}
+
 /// What the consoles of other nodes ask, below `/v1/console`.
 pub(crate) fn routes(desk: &Desk) -> Routes {
     let log = desk.host.log();
-    let lines = async move |RawQuery(query): RawQuery| {
-        let after = Fields::parse(query.unwrap_or_default()).number("after").unwrap_or_default();
-        Json(logbook::tell(&log, after))
-    };
+    let lines = async move |Query(LogQuery { after }): Query<LogQuery>| Json(logbook::tell(&log, after));
     Routes::new().get("/log", Right::Read, lines)
 }
 

@@ -64,6 +64,7 @@ mod sockets;
 mod status;
 mod supervisor;
 mod task;
+mod unread_input;
 mod web;
 
 pub use access::{COOKIE, Caller, is_protected_space};

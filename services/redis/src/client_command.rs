@@ -23,7 +23,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Selects connections, which must meet all conditions that are set. Nodes send it to each other as JSON.
 #[derive(Debug, Default, Deserialize, Serialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 struct ClientQuery {
     ids: Option<Vec<u64>>,
     skipped_id: Option<u64>,

@@ -52,8 +52,17 @@ struct Wanted {
 
 /// The parameters of a write.
 #[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
 struct WriteParams {
     /// See [`Registry::with_owner`].
+    owner: Option<String>,
+}
+
+/// The query of a deregistration.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DeregisterParams {
+    /// See [`WriteParams`].
     owner: Option<String>,
     /// A deregistration removes the instance of any owner.
     #[serde(default)]
@@ -199,10 +208,10 @@ async fn heartbeat(
 async fn deregister(
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
-    Query(params): Query<WriteParams>,
+    Query(DeregisterParams { owner, force }): Query<DeregisterParams>,
 ) -> Result<StatusCode, Problem> {
-    let registry = params.registry(&host)?;
-    let is_removed = match params.force {
+    let registry = WriteParams { owner }.registry(&host)?;
+    let is_removed = match force {
         true => registry.evict(&service, &instance).await?,
         false => registry.deregister(&service, &instance).await?,
     };

@@ -222,7 +222,8 @@ async fn a_second_writer_harms_no_entry() {
 
 async fn send(cluster: &Cluster, method: &str, path: &str, body: Value) -> u16 {
     let url = format!("http://{}/v1/registry/{path}", cluster.nodes()[0].http());
-    let request = http().request(method.parse().expect("a method"), url).body(body.to_string());
+    let body = if body.is_null() { String::new() } else { body.to_string() };
+    let request = http().request(method.parse().expect("a method"), url).body(body);
     request.send().await.expect("answered").status().as_u16()
 }
 
@@ -243,7 +244,8 @@ async fn owners_are_kept_apart(cluster: &Cluster, registry: &Registry) {
     }
     for (method, path) in [("PUT", "web/1"), ("DELETE", "web/1?owner=b"), ("POST", "web/1/heartbeat?owner=b")]
     {
-        assert_eq!(send(cluster, method, path, json!({"address": "b", "port": 1})).await, 412, "{path}");
+        let body = if method == "PUT" { json!({"address": "b", "port": 1}) } else { Value::Null };
+        assert_eq!(send(cluster, method, path, body).await, 412, "{path}");
     }
     assert_eq!(registry.instance("web", "1").await.expect("read"), Some(registered));
     assert_eq!(send(cluster, "DELETE", "web/1?owner=a", Value::Null).await, 204);

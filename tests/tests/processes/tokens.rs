@@ -27,7 +27,7 @@ async fn logs_record_changes_without_secrets() {
         format!("POST /v1/balancer/revisions/{token}"),
         format!("POST /keys/key?space=balancer&key={token}"),
     ] {
-        node.request(1, &node.admin, &line, "value=v").await;
+        node.request(1, &node.admin, &line, if line.contains("/keys/key") { "value=v" } else { "" }).await;
     }
     eventually("a write is slow enough for the log", async || {
         node.request(1, &node.admin, &format!("PUT /v1/kv/{token}"), "v").await;
