@@ -11,7 +11,7 @@
 //!     connection   one connection: who is slow and who is idle (activity), how to part from who still sends (socket)
 //!       mounted      a request for a path of a router that the node was given
 //!       route        a request for one of the node's own: which endpoint answers, what it needs of its callers (needs), and
-//!                    what is told of it (about)
+//!                    what is told of it (about, schemas)
 //!         exchange     one request: id, permit, metrics, trace (traced), problem
 //!           permitted    which keys who asks may use
 //!           front        what all share; origin: whether a browser may have been misused to send it
@@ -39,6 +39,7 @@ mod places;
 pub(crate) mod problem;
 pub(crate) mod request_id;
 pub(crate) mod route;
+pub(crate) mod schemas;
 mod server;
 mod socket;
 mod suspension;

@@ -36,7 +36,7 @@ pub(super) const LEASE_MAX: u64 = 1 << 53;
 pub(super) const CONSISTENCY: Parameter = Parameter::query(
     "consistency",
     "How fresh a read must be. `lease` is at present answered as `linearizable`.",
-    || json!({"enum": ["linearizable", "lease", "follower", "stale"], "default": "linearizable"}),
+    || json!({"type": "string", "enum": ["linearizable", "lease", "follower", "stale"], "default": "linearizable"}),
 )
 .shared("Consistency");
 
@@ -102,27 +102,19 @@ pub(super) const IF_LEASE: Parameter = Parameter::header(
     || json::whole(0..=LEASE_MAX),
 );
 
-/// `lease` or `ttl`, not both.
-pub(super) const STAY: Parameter = Parameter {
-    members: &["lease", "ttl"],
-    ..Parameter::query(
-        "stay",
-        "Either `lease`: attaches the key to this lease, and it is removed when that ends. Or `ttl`: removes the key \
-         after so many milliseconds. It stays where it is written again before.",
-        || {
-            json!({
-                "type": "object",
-                "properties": {
-                    "lease": json::whole(0..=LEASE_MAX),
-                    "ttl": json::whole(1..=LEASE_TTL_MS_MAX),
-                },
-                "additionalProperties": false,
-                "maxProperties": 1,
-            })
-        },
-    )
-    .shared("Stay")
-};
+pub(super) const ATTACH_LEASE: Parameter = Parameter::query(
+    "lease",
+    "Attaches the key to this lease: the key is removed when the lease ends. Not together with `ttl`.",
+    || json::whole(0..=LEASE_MAX),
+)
+.shared("AttachLease");
+
+pub(super) const KEY_TTL: Parameter = Parameter::query(
+    "ttl",
+    "Removes the key after so many milliseconds, unless it is written again before. Not together with `lease`.",
+    || json::whole(1..=LEASE_TTL_MS_MAX),
+)
+.shared("KeyTtl");
 
 /// `*`, or a list of tags.
 fn tags() -> Value {

@@ -12,7 +12,6 @@ use crate::whole::{Whole, whole, whole_or_null};
 use proto::{ControllerChange, GroupId, NewGroups, Right};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use serde_json::json;
 use shardctrler::bounds::{GROUP_ID_MAX, GROUPS_MAX};
 use std::collections::BTreeSet;
 
@@ -70,10 +69,7 @@ const REMOVE: About = About {
 /// Groups to add: so many, or these.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "AddedGroups", extend("not" = json!({
-    "required": ["count", "ids"],
-    "properties": {"count": {"type": "integer"}, "ids": {"type": "array"}},
-})))]
+#[schemars(rename = "AddedGroups")]
 struct Added {
     /// How many; 1 where neither this nor `ids` is given.
     #[serde(default, deserialize_with = "whole_or_null")]

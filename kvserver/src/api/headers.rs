@@ -21,13 +21,13 @@ pub(super) const CACHE_CONTROL: Header = header(
     "Cache-Control",
     "CacheControl",
     "A cache asks each time whether what it keeps still holds.",
-    || json!({"const": "no-cache"}),
+    || json!({"type": "string", "enum": ["no-cache"]}),
 );
 pub(super) const CONTENT_TYPE_OPTIONS: Header = header(
     "X-Content-Type-Options",
     "ContentTypeOptions",
     "A value is never run as a script.",
-    || json!({"const": "nosniff"}),
+    || json!({"type": "string", "enum": ["nosniff"]}),
 );
 pub(super) const RETRY_AFTER: Header =
     header("Retry-After", "RetryAfter", "After how many seconds to try again.", whole_number);
@@ -35,7 +35,7 @@ pub(super) const ACCEPT_ENCODING: Header = header(
     "Accept-Encoding",
     "AcceptEncoding",
     "Which content encodings are taken, where that was the reason.",
-    || json!({"const": "identity"}),
+    || json!({"type": "string", "enum": ["identity"]}),
 );
 pub(super) const ETAG: Header = header(
     "ETag",
@@ -69,7 +69,7 @@ pub(super) const AUTHENTICATE: Header = header(
     "WWW-Authenticate",
     "Authenticate",
     "How a token is said: `Bearer`.",
-    || json!({"const": "Bearer"}),
+    || json!({"type": "string", "enum": ["Bearer"]}),
 );
 pub(super) const LAG_MS: Header = header(
     "Flotilla-Lag-Ms",
@@ -83,7 +83,7 @@ pub(super) const CONSISTENCY: Header = header(
     "Flotilla-Consistency",
     "ServedConsistency",
     "With follower and stale reads, and those that follow a token: how fresh the answer is.",
-    || json!({"enum": ["linearizable", "follower", "stale"]}),
+    || json!({"type": "string", "enum": ["linearizable", "follower", "stale"]}),
 );
 pub(super) const TOKEN: Header = header(
     "Flotilla-Token",

@@ -4,7 +4,8 @@
 //! handed on before the body has arrived whole.
 
 use crate::api::calls::{
-    self, CONSISTENCY, IF_LEASE, IF_MATCH, IF_NONE_MATCH, MAX_LAG, ONCE, STAY, TIMEOUT, TOKEN,
+    self, ATTACH_LEASE, CONSISTENCY, IF_LEASE, IF_MATCH, IF_NONE_MATCH, KEY_TTL, MAX_LAG, ONCE, TIMEOUT,
+    TOKEN,
 };
 use crate::api::headers;
 use crate::api::refusals::{
@@ -103,10 +104,7 @@ pub(super) const GET: About = About {
     id: "get",
     summary: "Read a value",
     takes: &[KEY, CONSISTENCY, MAX_LAG, TIMEOUT, IF_MATCH, IF_NONE_MATCH, TOKEN],
-    answers: &[
-        Status::new(200, "The value.", OF_READS).with(&[Content::bytes("application/octet-stream")]),
-        NOT_MODIFIED,
-    ],
+    answers: &[Status::new(200, "The value.", OF_READS).with(&[Content::BYTES]), NOT_MODIFIED],
     refuses: &[OF_WORK, &[NOT_FOUND, PRECONDITION_FAILED]],
     ..About::NOTHING
 };
@@ -121,8 +119,8 @@ pub(super) const HEAD: About = About {
 pub(super) const PUT: About = About {
     id: "put",
     summary: "Write a value",
-    takes: &[NEW_KEY, TIMEOUT, IF_MATCH, IF_NONE_MATCH, ONCE, IF_LEASE, STAY],
-    body: Some(Body { is_required: true, contents: &[Content::bytes("*/*")] }),
+    takes: &[NEW_KEY, TIMEOUT, IF_MATCH, IF_NONE_MATCH, ONCE, IF_LEASE, ATTACH_LEASE, KEY_TTL],
+    body: Some(Body { is_required: true, contents: &[Content::BYTES] }),
     answers: &[Status::new(200, "The value was replaced.", OF_WRITES), CREATED],
     refuses: &[OF_WORK, OF_BODIES, &[PRECONDITION_FAILED, KEY_REUSED, INSUFFICIENT_STORAGE]],
     ..About::NOTHING

@@ -72,6 +72,7 @@ struct Page<'a> {
 
 /// A record, as it is written.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "KeyValue")]
 struct Listed<'a> {
     key: Cow<'a, str>,
     /// Left out with keys-only.
@@ -82,7 +83,6 @@ struct Listed<'a> {
     revision: u64,
     /// Key and value are base64, because one of them is not UTF-8.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    #[schemars(extend("const" = true))]
     b64: bool,
 }
 

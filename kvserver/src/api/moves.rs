@@ -2,7 +2,7 @@
 
 use crate::api::calls::TIMEOUT;
 use crate::api::controller::{self, CHANGE, CHANGE_AS_SAID, Changing, IF_EPOCH};
-use crate::http::about::{About, Body, Content, either};
+use crate::http::about::{About, Body, Content};
 use crate::http::exchange::Asked;
 use crate::http::front::Response;
 use crate::http::needs::Needs;
@@ -10,7 +10,7 @@ use crate::http::problem::Problem;
 use crate::http::route::{Endpoint, Route};
 use crate::whole::{whole_or_null, whole_or_told_null};
 use proto::{ControllerChange, Right, ShardId};
-use schemars::{JsonSchema, Schema};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use shardctrler::bounds::MOVES_MAX;
 
@@ -53,7 +53,7 @@ const CANCEL: About = About {
 /// How moves are to go on: `paused` alone, or both limits.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "PaceOfMoves", transform = paused_or_throttled)]
+#[schemars(rename = "PaceOfMoves")]
 struct Pace {
     paused: Option<bool>,
     /// Null for no limit, which is not the same as nothing said.
@@ -63,10 +63,6 @@ struct Pace {
     #[serde(default, deserialize_with = "whole_or_null")]
     #[schemars(range(min = 1, max = MOVES_MAX))]
     moves_max: Option<u32>,
-}
-
-fn paused_or_throttled(schema: &mut Schema) {
-    either(schema, &[&["paused"], &["copy_bytes_per_second", "moves_max"]], &["copy_bytes_per_second"]);
 }
 
 async fn set(mut asked: Asked<'_>) -> Result<Response, Problem> {

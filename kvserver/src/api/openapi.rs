@@ -2,13 +2,14 @@
 
 use crate::api::refusals::{HEAD_TOO_LARGE, OF_LOOKS};
 use crate::api::{self, headers};
-use crate::http::about::{About, Content, Header, Parameter, Place, Schemas, Status};
+use crate::http::about::{About, Content, Header, Parameter, Place, Status};
 use crate::http::exchange::Asked;
 use crate::http::front::{self, Response};
 use crate::http::json;
 use crate::http::needs::Needs;
 use crate::http::problem::Problem;
 use crate::http::route::{self, Endpoint, READ, Route, Routes};
+use crate::http::schemas::{Direction, Schemas, portable};
 use bytes::Bytes;
 use proto::Right;
 use serde_json::{Map, Value, json};
@@ -37,7 +38,8 @@ const ABOUT: About = About {
 const DESCRIPTION: &str = "A replicated key/value store. Besides what is listed for each operation: a path that is not \
     served is 404 `unknown_path`, a method that a path does not have is 405 with `Allow`, both as problem documents; a head \
     that is no HTTP is a bare 400, one whose target is too long may be a bare 414, one that does not arrive in time 408, and a \
-    connection that finds no place 503; the connection closes after those.";
+    connection that finds no place 503; the connection closes after those. An operation without a request body rejects any but \
+    an empty one or `{}` with 400.";
 
 const REQUEST_ID: Parameter = Parameter::header(
     "Flotilla-Request-Id",
@@ -69,7 +71,10 @@ fn page(routes: Routes) -> Value {
         "openapi": "3.1.0",
         "info": {"title": "flotilla", "version": "1", "description": DESCRIPTION},
         "paths": paths,
+        // A node may or may not require tokens.
+        "security": [{"token": []}, {}],
         "components": {
+            "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
             "parameters": parts.parameters,
             "headers": parts.headers,
             "responses": parts.responses,
@@ -116,12 +121,16 @@ impl Parts {
             Place::Query => "query",
             Place::Header => "header",
         };
-        let mut told = json!({"name": parameter.name, "in": place, "schema": (parameter.schema)()});
-        if parameter.place == Place::Path {
+        let mut schema = (parameter.schema)();
+        schema["description"] = parameter.says.into();
+        let mut schema = portable(schema, Direction::Request);
+        let description = schema.as_object_mut().and_then(|keywords| keywords.remove("description"));
+        let mut told = json!({"name": parameter.name, "in": place, "schema": schema});
+        if parameter.is_required {
             told["required"] = true.into();
         }
-        if !parameter.says.is_empty() {
-            told["description"] = parameter.says.into();
+        if let Some(description) = description.filter(|description| description != "") {
+            told["description"] = description;
         }
         if let Some((name, value)) = parameter.example {
             told["examples"] = json!({name: {"value": value}});
@@ -142,17 +151,21 @@ impl Parts {
         let headers: Map<String, Value> =
             headers.map(|header| (header.name.into(), self.header(header))).collect();
         let mut told = json!({"description": status.says, "headers": headers});
-        if !status.contents.is_empty() && (method != "HEAD" || status.part.is_some()) {
+        // A generated client would try to parse the body that a response to HEAD does not have.
+        let omits_body = method == "HEAD" && !status.contents.is_empty();
+        if !status.contents.is_empty() && !omits_body {
             told["content"] = self.content(status.contents);
         }
         match status.part {
+            Some(part) if omits_body => refer(&mut self.responses, "responses", &format!("{part}Head"), told),
             Some(part) => refer(&mut self.responses, "responses", part, told),
             None => told,
         }
     }
 
     fn header(&mut self, header: &Header) -> Value {
-        let told = json!({"description": header.says, "schema": (header.schema)()});
+        let told =
+            json!({"description": header.says, "schema": portable((header.schema)(), Direction::Response)});
         refer(&mut self.headers, "headers", header.part, told)
     }
 
@@ -174,6 +187,7 @@ fn refer(parts: &mut Map<String, Value>, kind: &str, name: &str, told: Value) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::problem::PROBLEM_TYPE;
     use std::collections::BTreeSet;
 
     /// Every reference leads to a part, every part is referred to, and no two things of a kind share a name.
@@ -185,7 +199,8 @@ mod tests {
         for reference in &referred {
             assert!(page.pointer(reference).is_some(), "{reference}");
         }
-        let parts = page["components"].as_object().unwrap().iter().flat_map(|(kind, parts)| {
+        let parts = page["components"].as_object().unwrap().iter();
+        let parts = parts.filter(|(kind, _)| *kind != "securitySchemes").flat_map(|(kind, parts)| {
             parts.as_object().unwrap().keys().map(move |name| format!("/components/{kind}/{name}"))
         });
         assert_eq!(referred, parts.collect());
@@ -207,15 +222,40 @@ mod tests {
         }
     }
 
-    /// Objects in a query have the members by which their parts are asked for.
+    /// The description has nothing that a client generator skips or turns into broken code.
     #[test]
-    fn objects_have_their_members() {
-        let endpoints = route::all(api::ROUTES).flat_map(|(_, route)| route.endpoints);
-        let parameters = endpoints.flat_map(|endpoint| endpoint.about.takes);
-        for parameter in parameters.filter(|parameter| !parameter.members.is_empty()) {
-            let schema = (parameter.schema)();
-            let told: Vec<&String> = schema["properties"].as_object().unwrap().keys().collect();
-            assert_eq!(told, parameter.members, "{}", parameter.name);
+    fn generators_can_use_every_part() {
+        let page = page(api::ROUTES);
+        check_portable(&page, "");
+        for name in page["components"]["schemas"].as_object().unwrap().keys() {
+            assert!(!name.starts_with("New"), "in Go, {name} is the name of a constructor");
+        }
+    }
+
+    fn check_portable(value: &Value, pointer: &str) {
+        match value {
+            Value::Array(values) => values.iter().for_each(|value| check_portable(value, pointer)),
+            Value::Object(members) => {
+                for keyword in ["oneOf", "const", "default", "prefixItems"] {
+                    assert!(!members.contains_key(keyword), "{pointer} has {keyword}");
+                }
+                assert!(value["type"] != "integer" || value["format"] == "int64", "{pointer} has 32 bits");
+                assert!(
+                    value["in"] != "query" || value["schema"]["type"] != "object",
+                    "{pointer} is an object"
+                );
+                if let Some(content) = value["content"].as_object() {
+                    let known = [json::TYPE, PROBLEM_TYPE, Content::BYTES.kind, Content::TEXT.kind];
+                    let is_known = content.keys().all(|kind| known.contains(&kind.as_str()));
+                    assert!(
+                        content.len() == 1 && is_known,
+                        "{pointer} has {:?}",
+                        content.keys().collect::<Vec<_>>()
+                    );
+                }
+                members.iter().for_each(|(name, value)| check_portable(value, &format!("{pointer}/{name}")));
+            }
+            _ => {}
         }
     }
 

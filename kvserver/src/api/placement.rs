@@ -2,7 +2,7 @@
 
 use crate::api::controller::{self, CHANGE, CHANGE_AS_SAID, Changing};
 use crate::api::headers;
-use crate::http::about::{About, Body, Content, Status, either};
+use crate::http::about::{About, Body, Content, Status};
 use crate::http::exchange::Asked;
 use crate::http::front::Response;
 use crate::http::needs::Needs;
@@ -11,7 +11,7 @@ use crate::http::route::{Endpoint, Route};
 use crate::service::PlanJson;
 use crate::whole::whole_or_null;
 use proto::{ControllerChange, GroupId, NewGroups, Right};
-use schemars::{JsonSchema, Schema};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use shardctrler::bounds::GROUPS_MAX;
 
@@ -53,7 +53,7 @@ const PLAN: About = About {
 /// What to plan: one of the two.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "PlannedChange", transform = one_of_the_two)]
+#[schemars(rename = "PlannedChange")]
 struct Planned {
     #[serde(default, deserialize_with = "whole_or_null")]
     #[schemars(range(min = 1, max = GROUPS_MAX))]
@@ -61,10 +61,6 @@ struct Planned {
     #[serde(default, deserialize_with = "whole_or_null")]
     #[schemars(range(min = 1))]
     remove_group: Option<u64>,
-}
-
-fn one_of_the_two(schema: &mut Schema) {
-    either(schema, &[&["add_groups"], &["remove_group"]], &[]);
 }
 
 async fn rebalance(asked: Asked<'_>) -> Result<Response, Problem> {

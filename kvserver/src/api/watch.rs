@@ -63,21 +63,16 @@ const WAIT_MS_MAX: u64 = 60_000;
 /// Where a browser says how far it has read, when it connects anew.
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
-const WHAT: Parameter = Parameter {
-    members: &["key", "prefix"],
-    ..Parameter::query(
-        "what",
-        "`key`: this key alone. Or `prefix`: all keys that start so. Without both, all keys.",
-        || {
-            json!({
-                "type": "object",
-                "properties": {"key": {"type": "string", "minLength": 1}, "prefix": text()},
-                "additionalProperties": false,
-                "maxProperties": 1,
-            })
-        },
-    )
-};
+const KEY: Parameter = Parameter::query(
+    "key",
+    "Watches this key alone. Not together with `prefix`.",
+    || json!({"type": "string", "minLength": 1}),
+);
+const PREFIX: Parameter = Parameter::query(
+    "prefix",
+    "Watches all keys that start so. Without `key` and `prefix`, all keys are watched.",
+    text,
+);
 const VALUES: Parameter = Parameter::query(
     "values",
     "Whether values are told as well.",
@@ -89,34 +84,34 @@ const FROM: Parameter = Parameter::query(
      `Last-Event-ID`, which browsers send, comes before it.",
     text,
 );
-const WAIT: Parameter = Parameter::query(
-    "wait",
-    "Answers once with JSON: as soon as there is a change, or after so many milliseconds. Each second of the wait, a \
-     space before the JSON shows that the node is still up to date. Without `wait`, events come until the caller goes away.",
-    || json::whole(0..=WAIT_MS_MAX),
-);
+/// Required of generated clients: they read a response to its end, and a stream of events has none.
+const WAIT: Parameter = Parameter {
+    is_required: true,
+    ..Parameter::query(
+        "wait",
+        "Answers as soon as there is a change, or after so many milliseconds. Each second of the wait, a space before the \
+         JSON shows that the node is still up to date.",
+        || json::whole(0..=WAIT_MS_MAX),
+    )
+};
 
 const WATCH: About = About {
     id: "watch",
-    summary: "Hear of changes",
-    details: "Server-sent events: changes as messages, whose ids are the tokens behind them; `progress`, with a new token \
-              and no change; `compacted`, where some changes are forgotten: list the keys, what follows comes after that; \
-              `refused`, the last one, with the reason.",
-    takes: &[WHAT, VALUES, FROM, WAIT],
-    answers: &[Status::new(200, "Changes, in order for each key.", &[]).with(&[
-        Content {
-            kind: "text/event-stream",
-            schema: |_| json!({"description": "Events with `event`, `id` and `data`, which is JSON."}),
-        },
-        Content::given::<Changes<'static>>(),
-    ])],
+    summary: "Wait for changes",
+    details: "A long poll: pass each response's `token` as `from` of the next request. For an `EventSource`, leave `wait` out: the \
+              response is then `text/event-stream`, with changes as messages, whose ids are the tokens behind them; `progress`, \
+              with a new token and no change; `compacted`, where some changes are forgotten: list the keys, what follows comes \
+              after that; `refused`, the last one, with the reason.",
+    takes: &[KEY, PREFIX, VALUES, FROM, WAIT],
+    answers: &[Status::new(200, "Changes, in order for each key.", &[])
+        .with(&[Content::given::<Changes<'static>>()])],
     refuses: &[OF_WORK],
     ..About::NOTHING
 };
 
 const WATCH_IN_SPACE: About = About {
     id: "watchInSpace",
-    takes: &[SPACE, WHAT, VALUES, FROM, WAIT],
+    takes: &[SPACE, KEY, PREFIX, VALUES, FROM, WAIT],
     refuses: &[OF_WORK, &[UNKNOWN_SPACE]],
     ..WATCH
 };
@@ -153,7 +148,6 @@ struct Changed<'a> {
     value: Option<Cow<'a, str>>,
     /// Key and value are base64, because one of them is not UTF-8.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    #[schemars(extend("const" = true))]
     b64: bool,
 }
 

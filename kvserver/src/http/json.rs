@@ -46,16 +46,6 @@ pub(crate) fn bytes(text: &str, base64: bool) -> Option<Bytes> {
     }
 }
 
-/// What [`bytes`] takes, where so many bytes are.
-pub(crate) fn schema(lengths: RangeInclusive<usize>, base64: bool) -> Value {
-    const BASE64: &str =
-        "^(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$";
-    match base64 {
-        true => json!({"type": "string", "pattern": BASE64, "minLength": 4 * lengths.start()}),
-        false => json!({"type": "string", "minLength": lengths.start(), "maxLength": lengths.end()}),
-    }
-}
-
 /// The schema of a whole number.
 pub(crate) fn whole(range: RangeInclusive<u64>) -> Value {
     json!({"type": "integer", "minimum": range.start(), "maximum": range.end()})

@@ -40,10 +40,10 @@ pub struct SpaceJson {
 /// A space that is to be created. What is left out does not bind it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "NewSpace")]
+#[schemars(rename = "SpaceRequest")]
 pub struct NewSpaceJson {
     /// Up to 64 lowercase letters, digits, dashes, dots and underscores, a letter or digit first.
-    #[schemars(extend("pattern" = "^[a-z0-9][a-z0-9._-]{0,63}$", "not" = {"const": "default"}))]
+    #[schemars(extend("pattern" = "^[a-z0-9][a-z0-9._-]{0,63}$"))]
     pub name: String,
     /// What callers may do with its keys.
     #[serde(default)]

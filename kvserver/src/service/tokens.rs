@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// A token to be made.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "NewToken")]
+#[schemars(rename = "TokenRequest")]
 pub struct NewTokenJson {
     /// Lowercase letters, digits and dashes.
     #[schemars(regex(pattern = "^[a-z0-9-]{1,40}$"))]

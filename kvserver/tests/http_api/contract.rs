@@ -164,7 +164,7 @@ async fn keep_tokens(stand: &Stand, document: &Value, served: &mut Served) {
 
 /// The path of backups, answered and refused in every way.
 async fn back_up(stand: &Stand, document: &Value, served: &mut Served) {
-    let (line, binary) = ("POST /v1/backup", ("content-type", "application/vnd.flotilla.batch"));
+    let (line, binary) = ("POST /v1/backup", ("content-type", "application/octet-stream"));
     refuse(stand, document, served, (line, &[binary], b"q"), [Code::Unavailable]).await;
     note(document, served, line, &stand.ask(line, &[binary], b"q").await);
     note(document, served, line, &stand.ask(line, &[("content-type", "text/plain")], b"q").await);
