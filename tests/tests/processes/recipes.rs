@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tests::{Cluster, Shape, eventually, run};
+use tokio::process::Command;
 use tokio::task::JoinSet;
 
 const TTL: Duration = Duration::from_secs(2);
@@ -237,4 +238,46 @@ async fn programs_run_under_a_lock() {
 fn is_running(command: &str) -> bool {
     let found = std::process::Command::new("pgrep").args(["-f", "-x", command]).output().expect("pgrep runs");
     !found.stdout.is_empty()
+}
+
+/// Runs the two requests of the locks page that take the lock `backup`. Returns the lease and the fencing token.
+async fn lock_by_curl(node: &str) -> Option<(u64, u64)> {
+    let page = include_str!("../../../docs/together/locks.md");
+    let block = page.split("```sh\n").find(|block| block.contains("If-None-Match")).expect("the example");
+    let commands = block.split_once("```").expect("its end").0.replace("127.0.0.1:7101", node);
+    let script = format!("set -e\n{commands}echo \"$lease $token\"");
+    let output =
+        Command::new("bash").args(["-c", &script]).env("no_proxy", "*").output().await.expect("bash starts");
+    if !output.status.success() {
+        assert!(String::from_utf8_lossy(&output.stderr).contains("412"), "{output:?}");
+        return None;
+    }
+    let printed = String::from_utf8(output.stdout).expect("text");
+    let (lease, token) = printed.trim().split_once(' ').expect("two numbers");
+    Some((lease.parse().expect("a lease"), token.parse().expect("a fencing token")))
+}
+
+/// The lock that the page takes with curl is the lock of the command line and of Rust: they exclude each other, and share one
+/// series of fencing tokens.
+#[tokio::test(flavor = "multi_thread")]
+async fn two_http_requests_take_the_same_lock() {
+    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let client = Client::connect(cluster.seeds()).await.expect("the node is ready");
+    let (node, lock) =
+        (cluster.seeds().remove(0), Lock::new(&client, "backup").ttl(Duration::from_secs(600)));
+    let before = lock.acquire().await.unwrap();
+    assert_eq!(lock_by_curl(&node).await, None);
+    let token_before = before.token();
+    before.release().await.unwrap();
+
+    let (lease, token) = eventually("curl takes the free lock", || lock_by_curl(&node)).await;
+    let holder = lock.holder().await.unwrap().expect("the holder's value is understood");
+    assert_eq!((holder.lease.0, holder.token), (lease, token));
+    assert!(lock.try_acquire().await.unwrap().is_none());
+    assert_eq!(run(["lock", "backup", "--now", "--nodes", &node, "--", "true"]).await.code(), Some(75));
+
+    let release = tests::http().post(format!("http://{node}/v1/leases/{lease}/revoke")).send();
+    let (released, after) = tokio::join!(release, lock.acquire());
+    assert!(released.unwrap().status().is_success());
+    assert!(token_before < token && token < after.unwrap().token());
 }

@@ -242,7 +242,7 @@ fn charts(scene: &Scene, own: NodeId) -> Markup {
                 h2 { "No requests yet" }
                 p.soft { "Their number and latency appear here as soon as there are some. Any program that speaks HTTP will do:" }
                 @if let Some(node) = own {
-                    pre { code { "curl -d 'hello' http://" (node.http) "/v1/kv/greeting\ncurl http://" (node.http) "/v1/kv/greeting" } }
+                    pre { code { "curl -X PUT -d 'hello' http://" (node.http) "/v1/kv/greeting\ncurl http://" (node.http) "/v1/kv/greeting" } }
                 }
             }
         };
