@@ -3,11 +3,11 @@
 /// The longest body that counts as empty, in bytes.
 pub const EMPTY_BODY_BYTES_MAX: usize = 64;
 
-/// Whether `body` says nothing: it is blank, or the `{}` that generated clients send with a `POST`.
+/// Whether `body` says nothing: it is blank, or the `{}` or `null` that JSON clients send in place of none.
 pub fn is_empty_body(body: &[u8]) -> bool {
     body.len() <= EMPTY_BODY_BYTES_MAX
         && match body.trim_ascii() {
-            [] => true,
+            [] | b"null" => true,
             [b'{', inner @ .., b'}'] => inner.trim_ascii().is_empty(),
             _ => false,
         }

@@ -305,7 +305,7 @@ async fn unread_bodies_are_rejected() {
     let chunked = "POST /v1/leases HTTP/1.1\r\nhost: test\r\ntransfer-encoding: chunked\r\n\r\n";
     wire.send(format!("{chunked}1\r\nx\r\n0\r\n\r\n")).await;
     assert_eq!((wire.answer(false).await.status, stand.fake.calls()), (400, 0));
-    for chunks in ["", "1\r\n{\r\n1\r\n}\r\n"] {
+    for chunks in ["", "4\r\nnull\r\n", "1\r\n{\r\n1\r\n}\r\n"] {
         wire.send(format!("{chunked}{chunks}0\r\n\r\n")).await;
         assert_eq!(wire.answer(false).await.status, 200, "{chunks}");
     }
