@@ -127,7 +127,11 @@ async fn a_narrow_token_opens_nothing_else() {
         if is_for_all || path.starts_with("/v1/leases") {
             continue;
         }
-        let body: &[u8] = if path.ends_with("/txn") { br#"{"then":[{"op":"get","key":"k"}]}"# } else { b"" };
+        let body: &[u8] = match path.rsplit('/').next() {
+            Some("txn") => br#"{"then":[{"op":"get","key":"k"}]}"#,
+            Some("batch") => br#"{"operations":[{"op":"get","key":"k"}]}"#,
+            _ => b"",
+        };
         let answer = stand.ask_as("other", &line, body).await;
         assert_eq!(answer.status, 403, "{line} {}", String::from_utf8_lossy(&answer.body));
     }

@@ -129,7 +129,7 @@ async fn bad_conditions() {
     ];
     for condition in bad {
         for method in ["PUT", "POST", "DELETE", "GET"] {
-            let answer = wire.ask(&format!("{method} /v1/kv/k"), condition, b"x").await;
+            let answer = wire.ask(&format!("{method} /v1/kv/k"), condition, b"").await;
             assert_eq!((answer.status, &answer.code()[..]), (400, "bad_request"), "{method} {condition:?}");
         }
     }
@@ -146,7 +146,7 @@ async fn parts_and_times() {
         [("content-range", "bytes 2-3/4"), ("if-unmodified-since", time), ("if-modified-since", time)]
     {
         for method in ["PUT", "POST", "DELETE"] {
-            let answer = wire.ask(&format!("{method} /v1/kv/k"), &[header], b"x").await;
+            let answer = wire.ask(&format!("{method} /v1/kv/k"), &[header], b"").await;
             assert_eq!((answer.status, &answer.code()[..]), (400, "bad_request"), "{method} {header:?}");
             assert!(answer.detail().contains(header.0), "{answer:?}");
         }

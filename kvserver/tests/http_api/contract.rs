@@ -34,7 +34,7 @@ fn route(path: &str) -> String {
     let in_space = path.strip_prefix("/v1/spaces/").and_then(|rest| rest.split_once('/'));
     if let Some((_, rest)) = in_space {
         let rest = match rest.split_once('/') {
-            Some((part @ ("kv" | "sequences"), _)) => format!("{part}/{{key}}"),
+            Some((part @ ("kv" | "sequences" | "last-change"), _)) => format!("{part}/{{key}}"),
             _ => rest.to_owned(),
         };
         return format!("/v1/spaces/{{space}}/{rest}");
@@ -43,6 +43,9 @@ fn route(path: &str) -> String {
         return rest
             .split_once('/')
             .map_or("/v1/leases/{lease}".into(), |(_, word)| format!("/v1/leases/{{lease}}/{word}"));
+    }
+    if path.starts_with("/v1/last-change/") {
+        return "/v1/last-change/{key}".into();
     }
     if path.starts_with("/v1/sequences/") {
         return "/v1/sequences/{key}".into();
@@ -110,6 +113,7 @@ async fn every_status_of_every_route() {
         watch_keys(&stand, &document, &mut served, root).await;
         transact(&stand, &document, &mut served, root).await;
         put_next(&stand, &document, &mut served, root).await;
+        last_change(&stand, &document, &mut served, root).await;
     }
     use_leases(&stand, &document, &mut served).await;
     back_up(&stand, &document, &mut served).await;
@@ -322,6 +326,13 @@ async fn put_next(stand: &Stand, document: &Value, served: &mut Served, root: &s
     let mut wire = Wire::connect(stand.address).await;
     wire.send(format!("{line} HTTP/1.1\r\nhost: test\r\ncontent-length: 9\r\n\r\n")).await;
     note(document, served, &line, &wire.answer(false).await);
+}
+
+/// The path of last changes below `root`, answered and refused in every way.
+async fn last_change(stand: &Stand, document: &Value, served: &mut Served, root: &str) {
+    let line = format!("GET {root}/last-change/k");
+    refuse(stand, document, served, (&line, &[], b""), [Code::NotFound, Code::NoLeader]).await;
+    note(document, served, &line, &stand.ask(&line, &[], b"").await);
 }
 
 /// Every path of leases, done and refused in every way.

@@ -345,6 +345,18 @@ impl Service for Fake {
         ready(failure.map_or(Ok(Transacted { held: true, results }), Err)).boxed()
     }
 
+    fn last_change<'a>(
+        &'a self,
+        _: &'a str,
+        _: Bytes,
+        _: Instant,
+        _: u128,
+    ) -> BoxFuture<'a, Result<kvserver::service::LastChangeJson, Error>> {
+        let change = r#"{"who":"ci","at_ms":1,"deleted":false,"version":1,"revision":1}"#;
+        let failure = self.state.lock().unwrap().failure.clone();
+        ready(failure.map_or_else(|| Ok(serde_json::from_str(change).unwrap()), Err)).boxed()
+    }
+
     fn back_up(&self, question: Bytes, _: Instant) -> BoxFuture<'_, Result<Bytes, Error>> {
         let failure = self.state.lock().unwrap().failure.clone();
         ready(failure.map_or(Ok(question), Err)).boxed()
