@@ -44,7 +44,7 @@ async fn the_first_request_after_ready_succeeds() {
     unready_for(node, "the udp endpoint of service dns does not listen").await;
     drop(taken);
     node.ready().await;
-    let config = json!({"routes": [{"pool": "node"}], "pools": {"node": {"backends": [node.http()]}}});
+    let config = json!({"routes": [{"pool": "node"}], "pools": {"node": {"backends": {node.http(): 1}}}});
     secured.admin_json(1, "PUT /v1/balancer", &config.to_string()).await;
     let token = secured.create_token(json!({"name": "app", "role": "write"})).await;
 
