@@ -225,3 +225,24 @@ async fn statuses_are_honest() {
     })
     .await;
 }
+
+/// Of two concurrent requests that together would close a cycle, or leave a follower without its predecessor, exactly one succeeds.
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_changes_keep_chains_whole() {
+    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let schedule = |when: Value| json!({"when": when, "do": {"message": {"topic": "t"}}});
+    let url = |name: &str| format!("http://{}/v1/schedule/{name}", cluster.seeds()[0]);
+    let follow =
+        |name: &str, after: &str| http().put(url(name)).body(schedule(json!({"after": after})).to_string());
+    for round in 0..6 {
+        let [a, b] = ["a", "b"].map(|name| format!("{name}{round}"));
+        for name in [&a, &b] {
+            ask(&cluster, "PUT", name, schedule(json!({"cron": "@yearly"}))).await;
+        }
+        let rival = if round % 2 == 0 { follow(&b, &a) } else { http().delete(url(&b)) };
+        let (first, second) = tokio::join!(follow(&a, &b).send(), rival.send());
+        let mut statuses = [first, second].map(|answer| answer.expect("answered").status().as_u16());
+        statuses.sort_unstable();
+        assert_eq!(statuses, [204, 400], "round {round}");
+    }
+}
