@@ -2,9 +2,9 @@
 
 use crate::NODE_PREFIX;
 use crate::audited_spaces::AuditedSpaces;
-use crate::caller::{CLUSTER, Caller, Holder};
+use crate::caller::{Caller, Holder};
 use crate::clock::TokenClock;
-use crate::grant::{Grant, Role};
+use crate::grant::{CLUSTER, Grant, Role};
 use crate::record::Record;
 use crate::redaction::redact_audit_entry;
 use crate::token::Token;

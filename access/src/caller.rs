@@ -1,15 +1,12 @@
 //! Who asks, and whether they may.
 
-use crate::grant::{Grant, Role};
+use crate::grant::{CLUSTER, Grant, Role};
 use crate::refusal::{display_key, limits};
 use crate::token::Digest;
 use crate::token_role::TokenRole;
 use crate::{NODE_PREFIX, SPACE, is_protected_space};
 use proto::{Code, Error, Right};
 use std::sync::Arc;
-
-/// The name by which tokens are limited to what the cluster tells of itself.
-pub(crate) const CLUSTER: &str = "cluster";
 
 /// Who asks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
+/// The name by which tokens are limited to what the cluster tells of itself.
+pub(crate) const CLUSTER: &str = "cluster";
+
 /// Stands for all spaces.
 const ALL: &str = "*";
 

@@ -3,8 +3,7 @@
 //! The role `backup` is stored as a `read` token for the services `cluster` and `role:backup`. A build that does not know the role
 //! therefore accepts the record and lets the token read the cluster's status, and nothing more.
 
-use crate::caller::CLUSTER;
-use crate::grant::{Grant, Keys, Role};
+use crate::grant::{CLUSTER, Grant, Keys, Role};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;

@@ -67,7 +67,7 @@ impl Frontend {
         } else if self.router.level() < Level::AUDIT {
             "audit.writes takes effect after `flotilla upgrade finish`"
         } else if key_exists {
-            "audit.writes did not name the space on the node that received the write"
+            "audit.writes was not in effect for the space when a node received that write"
         } else {
             "the key never existed, went with its TTL or lease, or was deleted without audit.writes or too long ago"
         }

@@ -455,7 +455,7 @@ async fn one_space_is_restored() {
 
     ask(&cluster, 0, &["space", "remove", "billing", "--yes"]).await;
     let barrier = Arc::new(Barrier::new(2));
-    let node = waiting(&cluster.seeds()[0], "PUT /v1/spaces/billing ", &barrier).await;
+    let node = waiting(&cluster.seeds()[0], "PUT /v1/spaces/billing", &barrier).await;
     let mut killed = start(&restore, &node);
     tokio::time::timeout(tests::PATIENCE, barrier.wait()).await.expect("the restore reaches the rules");
     killed.kill().await.unwrap();
