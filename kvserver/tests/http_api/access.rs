@@ -130,6 +130,7 @@ async fn a_narrow_token_opens_nothing_else() {
         let body: &[u8] = match path.rsplit('/').next() {
             Some("txn") => br#"{"then":[{"op":"get","key":"k"}]}"#,
             Some("batch") => br#"{"operations":[{"op":"get","key":"k"}]}"#,
+            Some("sequences") => br#"{"prefix":"k","last":1}"#,
             _ => b"",
         };
         let answer = stand.ask_as("other", &line, body).await;
