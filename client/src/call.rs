@@ -240,7 +240,7 @@ impl<'c> Call<'c> {
             // The machine refused this attempt by its stamp, so this one was certainly not carried out. Where it
             // says "unknown" it speaks of the stamp: only an earlier attempt can have been, and `unsettled` knows.
             if let (Code::SessionExpired | Code::SequenceOutOfWindow, Some(ticket)) = (&fault.code, ticket) {
-                tracing::warn!(stamp = ?ticket.stamp(), code = %fault.code, "session is lost");
+                tracing::warn!(code = %fault.code, "session is lost");
                 ticket.lose();
                 self.last = Some(fault);
                 continue;
