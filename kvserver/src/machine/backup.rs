@@ -79,7 +79,8 @@ impl KvMachine {
         if copies.contains_key(&copy) {
             return Ok(());
         }
-        if copies.len() >= SHARD_COPIES_MAX {
+        // Backups leave half of the slots to shard moves.
+        if copies.len() >= SHARD_COPIES_MAX / 2 {
             return Err(ShardCopyRefused::TooMany);
         }
         copies.insert(copy, Copy::of_keys());

@@ -11,6 +11,7 @@
 use crate::service::HOLD_MS_MAX;
 use proto::{Code, Epoch, Error, Item, Operation, ShardId, Step};
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, RwLockReadGuard};
@@ -21,6 +22,10 @@ const ENDED: &str = "this hold has ended";
 
 /// So many holds are remembered by their numbers: as many as two backups ask for that try again and again.
 const PAST_MAX: usize = 20;
+
+/// Holds may take half of the time, and this much more at once: two backups that use all their tries. A caller who may only take
+/// backups therefore cannot stop writes for good.
+const HOLD_BURST: Duration = Duration::from_secs(20);
 
 /// See the [module](self).
 #[derive(Default)]
@@ -37,9 +42,25 @@ struct Holds {
     /// The numbers of the latest that began, or were ended before they could. None begins twice: a question that comes late
     /// would hold writes up anew, and whoever asked first would take the two for one.
     past: VecDeque<u64>,
+    /// A leaky bucket: each hold moves this on by twice its duration.
+    repaid_at: Option<Instant>,
 }
 
 impl Holds {
+    /// Charges a hold that begins now and lasts for `time`.
+    ///
+    /// # Errors
+    /// If holds have used up their share of the time.
+    fn charge(&mut self, time: Duration) -> Result<(), String> {
+        let now = Instant::now();
+        let repaid_at = self.repaid_at.map_or(now, |at| at.max(now));
+        if repaid_at > now + 2 * HOLD_BURST {
+            return Err("backups have paused writes for too long; try again in a few seconds".to_owned());
+        }
+        self.repaid_at = Some(repaid_at + 2 * time);
+        Ok(())
+    }
+
     /// From now on no hold of this number begins.
     fn use_up(&mut self, hold: u64) {
         if !self.past.contains(&hold) {
@@ -128,11 +149,13 @@ impl Gate {
     }
 
     async fn wait(&self, deadline: Instant) -> Result<RwLockReadGuard<'_, ()>, Error> {
+        // One future for all rounds keeps this write's place in the queue, ahead of later holds.
+        let mut way = pin!(self.way.read());
         loop {
             // A hold that has not begun yet may begin while this waits.
             let held = self.lock().held.as_ref().map(|held| held.until);
             let until = held.unwrap_or_else(|| Instant::now() + time(HOLD_MS_MAX)).min(deadline);
-            match timeout_at(until, self.way.read()).await {
+            match timeout_at(until, &mut way).await {
                 Ok(way) => return Ok(way),
                 Err(_) if Instant::now() >= deadline => {
                     return Err(Error::new(Code::Timeout, "writes were held up for too long, by a backup"));
@@ -157,6 +180,7 @@ impl Gate {
         let mut holds = self.lock();
         // Another question of the same number may have been here first.
         holds.goes_on(hold, term)?;
+        holds.charge(time)?;
         holds.use_up(hold);
         holds.held = Some(Held { hold, term, until: Instant::now() + time, still: None, _way: way });
         Ok(())
@@ -178,7 +202,10 @@ impl Gate {
     pub(super) fn take(&self, hold: u64) -> Option<Held> {
         let mut holds = self.lock();
         holds.use_up(hold);
-        holds.held.take_if(|held| held.hold == hold)
+        let held = holds.held.take_if(|held| held.hold == hold)?;
+        let unused = held.until.saturating_duration_since(Instant::now());
+        holds.repaid_at = holds.repaid_at.map(|at| at - 2 * unused);
+        Some(held)
     }
 
     fn end_overdue(&self) {
@@ -237,6 +264,30 @@ mod tests {
         assert!(gate.take(7).is_none());
         drop(gate.take(8).expect("it goes on"));
         assert_eq!(code(&gate, &put).now_or_never(), Some(Ok(())));
+    }
+
+    /// A write that waits for one hold goes ahead of a hold that was requested after it.
+    #[tokio::test(start_paused = true)]
+    async fn a_later_hold_does_not_overtake_a_write() {
+        let (gate, put) = (Gate::default(), put());
+        assert_eq!(gate.hold(7, 1, 500).await, Ok(()));
+        assert_eq!(tokio::join!(biased; code(&gate, &put), gate.hold(8, 1, 2_000)), (Ok(()), Ok(())));
+    }
+
+    /// Holds that follow each other without end leave half of the time to writes; short ones are never refused.
+    #[tokio::test(start_paused = true)]
+    async fn holds_take_half_of_the_time_at_most() {
+        let gate = Gate::default();
+        for hold in 0..100 {
+            assert_eq!(gate.hold(hold, 1, 1_000).await, Ok(()));
+            drop(gate.take(hold));
+        }
+        let mut held_seconds = 0;
+        for hold in 100..300 {
+            held_seconds += u64::from(gate.hold(hold, 1, 1_000).await.is_ok());
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        assert_eq!(held_seconds, 100 + HOLD_BURST.as_secs());
     }
 
     /// A hold that has ended does not begin again, whether its time was over, it was let go, or that was said before it began:

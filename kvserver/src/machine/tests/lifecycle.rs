@@ -465,6 +465,10 @@ fn copies_of_one_shard() {
     assert_eq!(machine.shard_copy_begin(ShardId(9), ONE), Err(ShardCopyRefused::NotHere { state }));
     machine.shard_copy_begin(ShardId(1), ONE).unwrap();
     assert_eq!(machine.shard_copy_begin(S0, ONE), Err(ShardCopyRefused::Running { copy: ONE }));
+    let backups = (100..200).map(CopyToken).filter(|copy| machine.backup_begin(*copy).is_ok());
+    let backups: Vec<_> = backups.collect();
+    assert_eq!(backups.len(), SHARD_COPIES_MAX / 2 - 1, "backups leave slots to moves");
+    backups.into_iter().for_each(|copy| machine.shard_copy_end(copy));
     (2..=SHARD_COPIES_MAX as u64).for_each(|token| machine.shard_copy_begin(S0, CopyToken(token)).unwrap());
     assert_eq!(machine.shard_copy_begin(S0, CopyToken(99)), Err(ShardCopyRefused::TooMany));
     machine.shard_copy_end(CopyToken(3));
