@@ -13,7 +13,9 @@ use crate::http::route::{Endpoint, Route};
 use crate::service::{AuditJson, DeedJson, MadeTokenJson, NewTokenJson, TokenJson, TokensJson};
 use crate::tokens::{Made, NAME_USED, NOBODY, Noted, Store};
 use crate::whole::whole_or_null;
-use access::{Authenticator, Grant, Mode, NODE_PREFIX, Record, TokenRole, is_token_name, redact_audit_entry};
+use access::{
+    Authenticator, Caller, Grant, Mode, NODE_PREFIX, Record, TokenRole, is_token_name, redact_audit_entry,
+};
 use hyper::StatusCode;
 use proto::{Code, Error, NodeId, Right};
 use serde::Deserialize;
@@ -198,6 +200,11 @@ async fn create(mut asked: Asked<'_>) -> Result<Response, Problem> {
     let (store, deadline) = changing(&asked)?;
     let TokenRequest { name, role, keys, services, lasts_ms } = controller::body(&mut asked).await?;
     check_name(&name)?;
+    if [Caller::Anybody.name(), Caller::Nobody.name()].contains(&name.as_str()) {
+        return Err(Problem::bad_request(format!(
+            "audit records use the name {name} for callers without a token"
+        )));
+    }
     let keys: Result<_, String> = keys.iter().map(|keys| keys.parse()).collect();
     let grant = keys.and_then(|keys| Grant::new(role, keys, services)).map_err(Problem::bad_request)?;
     if role != TokenRole::Backup {

@@ -9,6 +9,7 @@
 //! each space, and a piece begins in `default`.
 
 use super::events::Change;
+use super::records::{AUTHOR, LAST_CHANGE};
 use bincode::config::{Configuration, standard};
 use bincode::{BorrowDecode, Encode};
 use proto::{ClientId, KnownSpaces, Revision, Sequence, ShardId, ShardState, SpaceId, Version};
@@ -23,6 +24,9 @@ pub(super) const SPACES_VERSION: u8 = 3;
 /// The version of a piece with [records of a shard's own](super::records), or answers in sessions that transactions and leases
 /// brought, and only of such.
 pub(super) const OWN_VERSION: u8 = 4;
+
+/// The version of a piece with the author of a change, and only of such.
+pub(super) const AUDIT_VERSION: u8 = 5;
 
 const CONFIG: Configuration = standard();
 
@@ -123,6 +127,9 @@ impl Piece {
             self.space = space;
             self.push_new_kind(version_of(space), &StateRecord::Space { space });
         }
+        if let (SpaceId::SYSTEM, StateRecord::Key { key: [LAST_CHANGE | AUTHOR, ..], .. }) = (space, record) {
+            self.knows(AUDIT_VERSION);
+        }
         self.push(record);
     }
 
@@ -178,9 +185,9 @@ pub(super) fn records(piece: &[u8]) -> Result<Records<'_>, String> {
 /// Whether a piece is of a version that this build reads, or holds nothing.
 pub(super) fn check_version(piece: &[u8]) -> Result<(), String> {
     match piece.first() {
-        None | Some(VERSION..=OWN_VERSION) => Ok(()),
+        None | Some(VERSION..=AUDIT_VERSION) => Ok(()),
         Some(version) => {
-            Err(format!("piece has format version {version}, this build reads {VERSION} to {OWN_VERSION}"))
+            Err(format!("piece has format version {version}, this build reads {VERSION} to {AUDIT_VERSION}"))
         }
     }
 }

@@ -222,7 +222,7 @@ mod tests {
             assert!(matches!(&said, Said::Piece(piece) if piece.bytes == good), "{said:?} of {good:?}");
         }
         for (bad, why) in [
-            (&b"\x05\x00\x07"[..], "piece has format version 5, this build reads 2 to 4"),
+            (&b"\x06\x00\x07"[..], "piece has format version 6, this build reads 2 to 5"),
             (b"\x02\xfa", ""),
             (b"\x02\x00", ""),
         ] {

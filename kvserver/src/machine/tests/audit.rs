@@ -71,6 +71,16 @@ fn only_a_write_that_takes_effect_is_recorded() {
     assert_eq!(rig.own_records(), 0);
 }
 
+/// A copy with an author has a version that builds without the audit refuse, instead of taking the record for damage.
+#[test]
+fn copies_with_authors_have_a_version_of_their_own() {
+    let mut rig = Rig::new();
+    rig.write_by("ada", None, put(b"k", b"v"));
+    rig.machine.backup_begin(proto::CopyToken(1)).unwrap();
+    let piece = rig.machine.backup_next(proto::CopyToken(1), 1 << 20).unwrap();
+    assert_eq!(piece.bytes[0], super::super::piece::AUDIT_VERSION);
+}
+
 /// A transaction is recorded in each shard and audited space that it changes, also where another command finishes it.
 #[test]
 fn transactions_keep_their_author() {

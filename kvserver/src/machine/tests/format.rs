@@ -285,7 +285,7 @@ fn damaged_pieces_are_refused() {
     rig.stamped(u128::MAX, 1, 1);
     let pieces = pieces(&mut rig.machine, usize::MAX);
     let [piece] = &pieces[..] else { panic!("one piece") };
-    for version in [0, 1, 5, 255] {
+    for version in [0, 1, 6, 255] {
         let mut other = piece.clone();
         other[0] = version;
         assert!(KvMachine::new().load(&other).is_err());

@@ -100,7 +100,7 @@ fn what_cannot_be_read_stops_the_machine() {
     rig.write(put(b"k", b"v"));
     let before = (rig.machine.digest(), rig.machine.time_ms());
     rig.time_ms += 3_600_000;
-    let step = MoveStep::ImportPiece { copy: CopyToken(1), number: 0, end: PieceEnd::More, bytes: b"\x05" };
+    let step = MoveStep::ImportPiece { copy: CopyToken(1), number: 0, end: PieceEnd::More, bytes: b"\x06" };
     let later_piece = proto::encode(&Command::Move(MoveCommand { shard: ShardId(0), epoch: Epoch(5), step }));
     let later_step = Operation::Transact { key: b"k", adds_data: false, step: b"\x01\x09" };
     let later_step = Command::Write(Write { shard: ShardId(0), stamp: None, operation: later_step });
@@ -110,7 +110,7 @@ fn what_cannot_be_read_stops_the_machine() {
         (b"\x02\x00", "message has format version 2, this build reads 1"),
         (b"\x01\xfa", "message is malformed"),
         (b"\x01\x01\x00\x01\x00", "stray bytes"),
-        (&later_piece, "piece has format version 5, this build reads 2 to 4"),
+        (&later_piece, "piece has format version 6, this build reads 2 to 5"),
         (&later_step, "message is malformed"),
     ] {
         let panic = catch_unwind(AssertUnwindSafe(|| rig.apply_bytes(bytes))).unwrap_err();
