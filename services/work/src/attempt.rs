@@ -140,7 +140,9 @@ pub(crate) async fn attempt(bench: &Bench, free: &Free) -> Result<(), Error> {
             match cause {
                 Cause::Lost => None,
                 Cause::Late if let Ok(Ok(Err(Trouble::Never(why)))) = ended => {
-                    Some(Ending::Over(State::Failed { why: format!("{TIMED_OUT}{why}") }))
+                    Some(Ending::Over(State::Failed {
+                        why: format!("{TIMED_OUT}{}", why.replacen(TIMED_OUT, "", 1)),
+                    }))
                 }
                 Cause::Late => {
                     let why = format!("{TIMED_OUT}took longer than {} ms", time_max.as_millis());

@@ -5,7 +5,9 @@ use crate::piece::Stream;
 use crate::time_limit::time_limit;
 use crate::turn::Turn;
 use crate::workdir::{self, WORKDIR_VARIABLE};
-use futures_util::future::{BoxFuture, join};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Either, join, select};
+use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -22,6 +24,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// How long a program has to end once it is told to, with what it has started.
 const END_TIME: Duration = Duration::from_secs(1);
+
+/// How long a program's children may keep its output open after it has exited, as `tee` does in `exec > >(tee log)`.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long it may take to go once it is killed.
 const KILL_TIME: Duration = Duration::from_millis(100);
@@ -74,22 +79,17 @@ impl Hand for Program {
             let note = what.prefer_workdir(&turn).await.err();
             let mut group = start(&what, &turn).await?;
             let (out, err) = (group.child.stdout.take(), group.child.stderr.take());
-            let mut said = pin!(join(listen(out, Stream::Stdout, &turn), listen(err, Stream::Stderr, &turn)));
-            let mut ended = pin!(group.ended(&turn));
-            let mut is_silent = false;
-            let status = loop {
-                tokio::select! {
-                    status = &mut ended => break status?,
-                    _ = &mut said, if !is_silent => is_silent = true,
-                }
+            let copied =
+                join(listen(out, Stream::Stdout, &turn), listen(err, Stream::Stderr, &turn)).shared();
+            let status = match select(pin!(group.ended(&turn, copied.clone())), copied.clone()).await {
+                Either::Left((status, _)) => status?,
+                Either::Right((_, ended)) => ended.await?,
             };
-            if !is_silent {
-                // Who has left the group may still hold what the program wrote to.
-                tokio::select! {
-                    biased;
-                    _ = said => {}
-                    () = time_limit(END_TIME) => {}
-                }
+            // A process that has left the group may still hold the pipes.
+            tokio::select! {
+                biased;
+                _ = copied => {}
+                () = time_limit(END_TIME) => {}
             }
             match (outcome(status, &turn), note) {
                 (Ok(_), Some(note)) => Ok(json!({ "code": 0, "note": note })),
@@ -124,23 +124,8 @@ async fn start(what: &What, turn: &Turn) -> Result<Group, Trouble> {
     };
     let folder = turn.folder().join(&what.folder);
     check_directory(&folder, what, turn).await?;
-    let mut command = Command::new(locate(program, &folder, turn));
-    turn.environment().surround(command.as_std_mut());
-    command
-        .args(arguments)
-        .env("FLOTILLA_JOB", &turn.order().job)
-        .env("FLOTILLA_TASK", &turn.order().name)
-        .env("FLOTILLA_ATTEMPT", turn.attempt().to_string())
-        .env("FLOTILLA_WORKER", turn.worker())
-        .env("FLOTILLA_TASK_FOLDER", turn.folder())
-        .env("PWD", folder.components().as_path())
-        .envs(&what.env)
-        .current_dir(&folder)
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .process_group(0)
-        .kill_on_drop(true);
+    let file = locate(program, &folder, turn);
+    let mut command = configured(Command::new(&file), arguments, &folder, what, turn);
     let mut starts = 1;
     loop {
         match command.spawn() {
@@ -152,6 +137,13 @@ async fn start(what: &What, turn: &Turn) -> Result<Group, Trouble> {
                 starts += 1;
                 sleep(LOOK_PAUSE).await;
             }
+            // A shell runs a script that has no `#!` line.
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::NOEXEC) && starts < STARTS_MAX => {
+                starts = STARTS_MAX;
+                let mut shell = Command::new("/bin/sh");
+                shell.args(["-c", r#"exec "$0" "$@""#]).arg(&file);
+                command = configured(shell, arguments, &folder, what, turn);
+            }
             // No worker could start this: it has a NUL byte, or too many arguments.
             Err(error)
                 if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::ArgumentListTooLong) =>
@@ -161,6 +153,33 @@ async fn start(what: &What, turn: &Turn) -> Result<Group, Trouble> {
             Err(error) => return Err(Trouble::Again(format!("cannot start {program}: {error}"))),
         }
     }
+}
+
+/// `command` with the task's arguments, environment and directory, in a process group of its own.
+fn configured(
+    mut command: Command,
+    arguments: &[String],
+    folder: &Path,
+    what: &What,
+    turn: &Turn,
+) -> Command {
+    turn.environment().surround(command.as_std_mut());
+    command
+        .args(arguments)
+        .env("FLOTILLA_JOB", &turn.order().job)
+        .env("FLOTILLA_TASK", &turn.order().name)
+        .env("FLOTILLA_ATTEMPT", turn.attempt().to_string())
+        .env("FLOTILLA_WORKER", turn.worker())
+        .env("FLOTILLA_TASK_FOLDER", turn.folder())
+        .env("PWD", folder.components().as_path())
+        .envs(&what.env)
+        .current_dir(folder)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .process_group(0)
+        .kill_on_drop(true);
+    command
 }
 
 /// Fails with a reason that names the directory: a failed start would blame the program. Another worker may have the directory.
@@ -203,8 +222,9 @@ impl Group {
         self.id.is_some_and(|id| test_kill_process_group(id).is_ok())
     }
 
-    /// Waits until the program has ended, or has it end once the attempt is over; then ends what it has left behind.
-    async fn ended(&mut self, turn: &Turn) -> std::io::Result<ExitStatus> {
+    /// Waits until the program has ended and its output is `copied`, or ends it once the attempt is over; then ends what it has left
+    /// behind.
+    async fn ended(&mut self, turn: &Turn, copied: impl Future) -> std::io::Result<ExitStatus> {
         let mut until = None;
         let status = tokio::select! {
             status = self.child.wait() => status?,
@@ -215,8 +235,11 @@ impl Group {
                 timeout(END_TIME, self.child.wait()).await.unwrap_or_else(|_| Ok(ExitStatus::from_raw(9)))?
             }
         };
-        if until.is_none() && self.is_there() {
-            self.tell(Signal::TERM);
+        if until.is_none() {
+            await_output(turn, copied).await;
+            if self.is_there() {
+                self.tell(Signal::TERM);
+            }
         }
         let until = until.unwrap_or_else(|| Instant::now() + END_TIME);
         while self.is_there() && Instant::now() < until {
@@ -236,6 +259,22 @@ impl Drop for Group {
     fn drop(&mut self) {
         if self.is_there() {
             self.tell(Signal::KILL);
+        }
+    }
+}
+
+/// Waits for the end of the output of a program that has exited, and says so in the output if it does not come.
+async fn await_output(turn: &Turn, copied: impl Future) {
+    tokio::select! {
+        biased;
+        _ = copied => {}
+        () = turn.over() => {}
+        () = time_limit(OUTPUT_TIMEOUT) => {
+            let notice = format!(
+                "flotilla: the output may be incomplete: a background process still ran {} s after the program had exited\n",
+                OUTPUT_TIMEOUT.as_secs()
+            );
+            turn.write(Stream::Stderr, notice.as_bytes());
         }
     }
 }

@@ -3,6 +3,7 @@
 use super::{Site, signal};
 use serde_json::json;
 use std::fs::File;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Stdio;
 use tests::{PATIENCE, Run, binary, eventually, http, run};
@@ -80,6 +81,22 @@ async fn output_is_exact_or_counted() {
     let answer = http().get(site.url("long/tasks/only/output?stream=stdout")).send().await.expect("answered");
     assert_eq!(answer.headers()["flotilla-truncated-bytes"], missing);
     assert!(answer.bytes().await.expect("a body") == logged.stdout);
+}
+
+/// Output that passes through `tee` arrives whole although the script exits first, a script without `#!` runs, and a background
+/// process that keeps the output open is reported.
+#[tokio::test(flavor = "multi_thread")]
+async fn output_of_children_is_awaited() {
+    let site = Site::single().await;
+    let _worker = site.worker("one");
+    let script = site.path("plain.sh");
+    std::fs::write(&script, "sleep 100 & echo \"started $1\"\n").expect("writable");
+    std::fs::set_permissions(&script, PermissionsExt::from_mode(0o755)).expect("ours");
+    let teed = ["run", "teed", "--", "bash", "-c", "exec > >(sleep 0.2; tee) 2>&1; seq 1000"];
+    assert_eq!(site.work_text(&teed).await.lines().count(), 1_000);
+    let ran = site.work(&["run", "left", "--", &script.to_string_lossy(), "a b"]).await;
+    assert_eq!((ran.code(), &ran.stdout[..]), (Some(0), &b"started a b\n"[..]), "{}", ran.stderr);
+    assert!(ran.stderr.contains("a background process still ran"), "{}", ran.stderr);
 }
 
 /// A follower prints every byte once although a node dies and the task is retried. When the only worker dies, `work run` ends with the

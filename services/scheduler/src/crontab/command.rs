@@ -13,7 +13,7 @@ pub fn shell_quote(text: &str) -> String {
 
 /// The program and arguments that do what cron does with `text`.
 pub(super) fn arguments(shell: Option<&str>, text: &str) -> Result<Vec<String>, String> {
-    let (command, input) = split_input(text);
+    let (mut command, input) = split_input(text);
     match command.chars().next() {
         None => return Err("the line has no command".to_owned()),
         Some('*' | '?') => {
@@ -21,6 +21,10 @@ pub(super) fn arguments(shell: Option<&str>, text: &str) -> Result<Vec<String>, 
         }
         Some('-') => return Err(format!("job options are not supported: {}", super::first_word(&command).0)),
         Some(_) => {}
+    }
+    // Cron leaves a background job running, and a worker ends it with its shell.
+    if command.trim_end().strip_suffix('&').is_some_and(|rest| !rest.ends_with('\\')) {
+        command.push_str(" wait");
     }
     let shell = shell.unwrap_or(DEFAULT_SHELL);
     if input.is_empty() {
@@ -54,4 +58,17 @@ fn split_input(text: &str) -> (String, String) {
         input.push('\n');
     }
     (command, input)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The shell waits for a job that the line puts in the background.
+    #[test]
+    fn background_jobs_are_awaited() {
+        for (line, command) in [("(sleep 1; date) &", "(sleep 1; date) & wait"), (r"echo \&", r"echo \&")] {
+            assert_eq!(arguments(None, line).unwrap()[2], command);
+        }
+    }
 }
