@@ -113,6 +113,12 @@ impl AddArgs {
             return Ok(Target::Message(Message { topic: topic.clone(), payload: self.body.clone() }));
         }
         let directory = files::directory(self.directory.as_deref())?;
+        if !directory.is_dir() {
+            note(&format!(
+                "warning: this machine has no directory {}; the worker must have it",
+                directory.display()
+            ))?;
+        }
         if let Some(file) = &self.mapreduce {
             return Ok(Target::MapReduce(Box::new(target::job(orders, file, &directory).await?)));
         }

@@ -27,7 +27,16 @@ async fn run(client: Client, words: Vec<String>) -> Result<String, Failure> {
     let words = words.iter().map(String::as_str).filter(|word| !word.starts_with("--ack-timeout="));
     let overview = Overview::fetch(&client).await?;
     match (words.collect::<Vec<_>>().as_slice(), ack_timeout) {
-        ([], None) => Ok(overview.kept.iter().map(summary).collect()),
+        ([], None) => {
+            let is_empty = |name: &String| overview.kept.iter().all(|kept| kept.topic != *name);
+            let empty = overview.settings.iter().filter(|(name, _)| is_empty(name));
+            Ok(overview
+                .kept
+                .iter()
+                .map(summary)
+                .chain(empty.map(|(name, setting)| describe(name, setting)))
+                .collect())
+        }
         (["keep", topic], _) => {
             check(topic, true)?;
             let mut setting =

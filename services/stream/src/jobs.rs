@@ -230,6 +230,9 @@ impl Jobs {
         let plan = Plan::of(description).map_err(Refusal::Wrong)?;
         let name = &description.name;
         self.check_source(&plan).await?;
+        if pace == Pace::Batch {
+            self.check_spaces(&plan).await?;
+        }
         let batch = self.note(description, &plan, pace).await?;
         self.forget_old(name).await?;
         let kind = if pace == Pace::Batch { "batch" } else { "stream" };
@@ -254,6 +257,22 @@ impl Jobs {
         let orders: Vec<Order> = orders.collect();
         self.orders.hand_in(&orders).await?;
         Ok(Begun { name: name.clone(), tasks: orders.into_iter().map(|order| order.name).collect() })
+    }
+
+    /// A stream waits for a space to be created; a batch must end.
+    async fn check_spaces(&self, plan: &Plan) -> Result<(), Refusal> {
+        let source =
+            if let Origin::Keys { space, .. } = &plan.source { Some(("source", space)) } else { None };
+        let sink = if let Drain::Keys { space, .. } = &plan.drain { Some(("sink", space)) } else { None };
+        for (field, space) in source.into_iter().chain(sink) {
+            match self.root.space(space).get("any key").await {
+                Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
+                    return Err(wrong(format!("{field}.space: there is no space {space}")));
+                }
+                found => drop(found?),
+            }
+        }
+        Ok(())
     }
 
     async fn check_source(&self, plan: &Plan) -> Result<(), Refusal> {

@@ -133,6 +133,8 @@ async fn stream_batches_are_honest() {
     describe("sales", "sales.csv", "");
     describe("typo", "sale.csv", "");
     describe("broken", "sales.csv", "[[map]]\nprogram = [\"false\"]");
+    describe("nowhere", "sales.csv", r#"sink = { keys = "totals/", space = "shpo" }"#);
+    site.expect("flotilla stream run nowhere --batch", 1, &["sink.space: there is no space shpo"]).await;
     describe("remote", "sales.csv", "on = \"db9\"");
     let notes = [
         "skipped 1 record: amount is no number",

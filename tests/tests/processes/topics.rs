@@ -299,6 +299,7 @@ async fn the_acknowledgement_timeout_is_a_setting() {
     let nodes = Messaging::start(1).await;
     let pubsub = async |args: &[&str]| run([&["pubsub", "--nodes", nodes.http(1)], args].concat()).await;
     nodes.keep("jobs.*", json!({"count_max": 9, "ack_timeout_ms": 3_600_000})).await;
+    assert!(pubsub(&[]).await.stdout.starts_with(b"setting jobs.*"), "a topic without messages is listed");
     let stored = client(&nodes).await.space("pubsub").get("settings/jobs.*").await.expect("read");
     assert_eq!(stored.expect("a setting").bytes, r#"{"count_max":9}"#);
     publish(&mut nodes.pubsub(1).await, "jobs.a", 1..=1).await;
