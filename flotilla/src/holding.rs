@@ -118,7 +118,7 @@ pub(crate) async fn lock(args: LockArgs) -> Result<ExitCode, Unfinished> {
             None => {
                 let holder = lock.holder().await?;
                 let holder = holder.map_or_else(
-                    || "somebody who has just let go".into(),
+                    || "another process".into(),
                     |holder| escape::line(holder.name),
                 );
                 Err(Unfinished { code: 75, why: format!("{name} is held by {holder}") })
