@@ -44,7 +44,8 @@ impl Credentials {
         let said = HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| is_plain);
         let mut said = said.ok_or_else(|| Error::Config {
             field: "token",
-            reason: "it looks like fl_name_ and hexadecimal digits".to_owned(),
+            reason: "expected fl_name_ and hexadecimal digits; this text is empty or has another form"
+                .to_owned(),
         })?;
         said.set_sensitive(true);
         Ok(Self { token: Some(said), ..self })

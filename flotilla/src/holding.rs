@@ -117,10 +117,8 @@ pub(crate) async fn lock(args: LockArgs) -> Result<ExitCode, Unfinished> {
             Some(held) => Ok(held),
             None => {
                 let holder = lock.holder().await?;
-                let holder = holder.map_or_else(
-                    || "another process".into(),
-                    |holder| escape::line(holder.name),
-                );
+                let holder =
+                    holder.map_or_else(|| "another process".into(), |holder| escape::line(holder.name));
                 Err(Unfinished { code: 75, why: format!("{name} is held by {holder}") })
             }
         }

@@ -152,10 +152,9 @@ async fn start_secured(outside: &OutsideCrate) -> Cluster {
     let is_ready =
         async || (run(["token", "list"].iter().chain(&admin)).await.code() == Some(0)).then_some(());
     eventually("the node knows the admin's token", is_ready).await;
-    let (command, file) = blocks("text")[0].trim().split_once(" > ").expect("the command writes a file");
-    let created = run(command.split(' ').skip(1).chain(admin)).await;
+    let (command, file) = blocks("text")[0].trim().split_once(" --to ").expect("the command writes a file");
+    let created = run(command.split(' ').skip(1).chain(["--to", &path(file)]).chain(admin)).await;
     assert_eq!(created.code(), Some(0), "{}", created.stderr);
-    outside.write(file, &String::from_utf8_lossy(&created.stdout));
     cluster
 }
 
@@ -186,7 +185,7 @@ async fn run_plain_examples(outside: &OutsideCrate, program: &Path, cluster: &mu
     }
 }
 
-/// What a token for `stock/` and `locks/` may not do fails with a message that names the key, also in a transaction.
+/// What a token for `stock/`, `orders/` and `locks/` may not do fails with a message that names the key, also in a transaction.
 async fn refusals_name_the_key(outside: &OutsideCrate, secured: &Cluster) {
     let token = std::fs::read_to_string(outside.path("shop.token")).expect("the token");
     let builder = Client::builder().token(token).authority(outside.path("authority.pem"));
@@ -199,7 +198,7 @@ async fn refusals_name_the_key(outside: &OutsideCrate, secured: &Cluster) {
     for (result, key) in [
         (client.put("prices/plums", "1").await.map(drop), "prices/plums"),
         (put.await, "prices/plums"),
-        (client.try_transact(|t| t.put_next("orders/", "")).await.map(drop), "orders/"),
+        (client.try_transact(|t| t.put_next("bills/", "")).await.map(drop), "bills/"),
         (client.try_transact(|t| t.scan(Range::prefix("prices/")).collect(9)).await.map(drop), "prices/"),
         (client.election("mailer", "me").campaign().await.map(drop), "elections/{mailer}/holder"),
         (client::recipes::Semaphore::new(&client, "pool", 2).acquire().await.map(drop), "semaphores/{pool}/"),
