@@ -57,12 +57,13 @@ async fn the_backup_page_is_true_with_tls_and_tokens() {
     eventually("the first token is known", async || as_admin("flotilla token list").await.ok()).await;
 
     let mut worker = None;
-    for block in blocks().map(|block| block.replace("127.0.0.1:7101", &address)) {
-        // The worker stays in the foreground, and has only what its command line gives it.
-        if block.contains(" worker --nodes ") {
-            worker = Some(shell(&directory, &format!("exec {block}")).spawn().unwrap());
+    for block in blocks() {
+        // The worker stays in the foreground, and has only the nodes and what its command line gives it.
+        if block.contains(" worker --env ") {
+            let mut bash = shell(&directory, &format!("exec {block}"));
+            worker = Some(bash.env("FLOTILLA_NODES", &address).spawn().unwrap());
         } else {
-            as_admin(&block).await.unwrap();
+            as_admin(block).await.unwrap();
         }
     }
     worker.expect("the page starts a worker").kill().await.unwrap();
