@@ -7,6 +7,7 @@ mod access;
 mod audit;
 #[cfg(test)]
 mod deployed;
+mod environment_file;
 mod layers;
 mod list;
 mod members;
@@ -17,6 +18,7 @@ mod services;
 mod standard;
 mod tls;
 mod traces;
+mod unit;
 
 pub(crate) use self::access::Access;
 pub(crate) use self::tls::Tls;
@@ -27,6 +29,7 @@ pub(crate) use members::Members;
 pub(crate) use sections::{Http, Limits, Raft, Storage, Transport};
 pub(crate) use services::Services;
 pub(crate) use standard::VARIABLES as STANDARD_VARIABLES;
+pub(crate) use unit::{LoadedConfig, Unit};
 
 use crate::arguments::parse_node;
 use crate::error::Error;

@@ -7,9 +7,10 @@ mod cluster;
 mod finding;
 mod formation;
 mod machine;
+mod service_user;
 
 use crate::arguments::{nodes_help, parse_timeout};
-use crate::config::Config;
+use crate::config::LoadedConfig;
 use crate::error::Error;
 use crate::figures::Figures;
 use crate::output::OutputFormat;
@@ -18,6 +19,7 @@ use crate::status::{Asker, get, get_bytes};
 use crate::terminal::say;
 use cluster::{Ahead, Answers};
 use finding::{Finding, Level};
+use formation::OwnAddress;
 use kvserver::service::{ClusterView, MapJson, NodeStatus};
 use raftstore::{Clock, SystemClock};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,10 +37,13 @@ const OWN_TIME_MAX: Duration = Duration::from_secs(2);
 ///
 /// Asks the nodes of a cluster that runs. With --machine it looks at this machine instead, as the node would meet it that
 /// `flotilla server` starts here with the same environment and --config: before its first start, or beside it.
+/// With /etc/flotilla/flotilla.toml it examines the node as the systemd unit starts it: with the variables in
+/// /etc/default/flotilla, and as the user flotilla.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   flotilla doctor                                 the cluster of `flotilla dev`
   flotilla doctor --nodes 10.0.0.1:7101           the cluster that this node belongs to
+  flotilla doctor --machine                       this machine, for the node of the systemd unit
   flotilla doctor --machine --config node.toml    this machine, before a node starts on it
 
 Exit codes: 0 nothing is bad, though there may be warnings, 1 something is, or no node answered, 2 wrong command line or
@@ -49,7 +54,7 @@ pub(crate) struct DoctorArgs {
     /// Look at this machine, for a node that is to run on it.
     #[arg(long, conflicts_with = "nodes")]
     pub(crate) machine: bool,
-    /// That node's configuration file (TOML).
+    /// That node's configuration file (TOML) [default: /etc/flotilla/flotilla.toml if it exists]
     #[arg(long, value_name = "FILE", requires = "machine")]
     pub(crate) config: Option<std::path::PathBuf>,
     /// Any of its settings, by the path that it has in the file; may be repeated.
@@ -95,10 +100,9 @@ pub(crate) async fn of_cluster(args: DoctorArgs) -> Result<ExitCode, Error> {
     tell(&findings, args.output)
 }
 
-/// Examines this machine for the node of `config`, of which `warnings` were said; it may open so many `files`.
+/// Examines this machine for the node of a configuration; it may open so many `files`.
 pub(crate) async fn of_machine(
-    config: Config,
-    warnings: Vec<String>,
+    LoadedConfig { config, warnings, files: sources, unit }: LoadedConfig<'_>,
     files: usize,
     output: OutputFormat,
 ) -> Result<ExitCode, Error> {
@@ -110,17 +114,20 @@ pub(crate) async fn of_machine(
         .into_iter()
         .map(|warning| Finding::warning("settings", warning, "correct or remove the setting that is named"))
         .collect();
-    if findings.is_empty() {
-        let about =
-            format!("n{} of cluster {}, data in {}", config.node, config.cluster, config.data.display());
-        findings.push(Finding::ok("settings", about));
+    let sources: Vec<String> = sources.iter().map(|file| file.display().to_string()).collect();
+    let sources = if sources.is_empty() { "no configuration file".to_owned() } else { sources.join(" and ") };
+    let about = format!("n{} of cluster {}, data in {}", config.node, config.cluster, config.data.display());
+    findings.push(Finding::ok("settings", format!("{about}; read {sources}")));
+    if let Some(unit) = &unit {
+        findings.extend(service_user::examine(&config, unit).await?);
     }
     let peers = formation::of_machine(&config).await;
     // Its peer port needs no token, and takes the node's own certificate.
     let running =
         running.or_else(|| peers.is_running.then(|| NodeStatus { id: config.node, ..NodeStatus::default() }));
-    findings.extend(machine::examine(&config, running, files).await);
-    findings.extend(peers.findings);
+    findings.extend(machine::examine(&config, running, files, peers.own_address).await);
+    let position = if peers.own_address == OwnAddress::Wrong { 0 } else { findings.len() };
+    findings.splice(position..position, peers.findings);
     tell(&findings, output)
 }
 

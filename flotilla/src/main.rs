@@ -264,8 +264,8 @@ fn examine(mut args: doctor::DoctorArgs, environment: Vec<(String, String)>) -> 
         return on_runtime(doctor::of_cluster(args))?;
     }
     let layers = config::Layers { environment, flags: &args.set };
-    let (config, warnings) = config::load(args.config.as_deref(), &layers)?;
-    on_runtime(doctor::of_machine(config, warnings, files, args.output))?
+    let loaded = config::Unit::packaged().load(args.config.as_deref(), layers)?;
+    on_runtime(doctor::of_machine(loaded, files, args.output))?
 }
 
 /// Asks `nodes` where the command line names none.

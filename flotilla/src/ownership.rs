@@ -9,6 +9,10 @@ use rustix::io::Errno;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+/// Accompanies the advice to change a node's id, after which the node refuses its data directory.
+pub(crate) const NEW_ID_ADVICE: &str = "a data directory keeps its first node id: if the cluster never formed, the directory holds no \
+                                        keys and can be removed";
+
 /// Refuses a directory that this process may not write to, or cannot make.
 pub(crate) fn check(node: NodeId, data: &Path) -> Result<(), Error> {
     let folder = data.ancestors().find(|folder| folder.exists()).unwrap_or(Path::new("."));

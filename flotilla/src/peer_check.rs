@@ -1,6 +1,7 @@
 //! Finds out which nodes a node waits for, and the likely mistakes in their configuration. It greets each peer address as the node
 //! would, over the node's own TLS settings, and changes nothing. A waiting node and `doctor --machine` share it.
 
+use crate::ownership::NEW_ID_ADVICE;
 use futures_util::future::join_all;
 use kvserver::{NodeConfig, configured_members};
 use proto::NodeId;
@@ -106,7 +107,8 @@ impl PeerCheck {
                 Some(format!("{lacks}, but {found} answers there; correct node or {setting}"))
             }
             Ok(_) if !situation.is_running => Some(format!(
-                "the same node id twice: another {node} already runs at {address}; give each node its own id in node"
+                "the same node id twice: another {node} already runs at {address}; give each node its own id in node \
+                 ({NEW_ID_ADVICE})"
             )),
             Err(GreetError::ForClients) => Some(http_port(address)),
             Err(error) if situation.is_running => {
@@ -128,12 +130,13 @@ impl PeerCheck {
                     if members.contains_key(found) { "the same node id twice" } else { "a wrong node id" };
                 Some(format!(
                     "{mistake}: the node at {address} calls itself {found}, but {expected} should be there; set node = {} on it, \
-                     or correct members",
+                     or correct members ({NEW_ID_ADVICE})",
                     expected.0
                 ))
             }
             (Ok(found), None) if found == node => Some(format!(
-                "the same node id twice: the seed at {address} is {node}, too; give this node another id in node"
+                "the same node id twice: the seed at {address} is {node}, too; give this node another id in node \
+                 ({NEW_ID_ADVICE})"
             )),
             (Ok(found), _) => {
                 let theirs = observation.members.as_ref().filter(|_| !members.is_empty())?;
@@ -144,7 +147,7 @@ impl PeerCheck {
             }
             (Err(_), Some(expected)) if address == peer_listen && !situation.is_running => Some(format!(
                 "the same node id twice: this node is {node}, but listens on {address}, which members has for {expected}; set \
-                 node = {}",
+                 node = {} ({NEW_ID_ADVICE})",
                 expected.0
             )),
             (Err(GreetError::ForClients), _) => Some(http_port(address)),
@@ -259,6 +262,7 @@ mod tests {
             (describe(2, Err(GreetError::ForClients), &[], true), "h2:1 is an HTTP port"),
         ] {
             assert!(text.contains(&format!("{LIKELY_MISTAKE}: {mistake}")), "{text}");
+            assert_eq!(text.contains(NEW_ID_ADVICE), mistake.contains("id twice"), "{text}");
         }
     }
 }

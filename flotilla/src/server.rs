@@ -38,6 +38,9 @@ const DIRECTIONS_TIME: Duration = Duration::from_secs(1);
 /// What to do about an address that is taken.
 const TAKEN_ADDRESS_ADVICE: &str = "stop what listens there, or choose another address with --peer-listen, --http-listen or --set services.….listen";
 
+/// Marks the error about the data directory of another node or cluster, of which a failed start keeps only the text.
+const FOREIGN_DATA: &str = "data directory belongs to";
+
 /// Runs one node of a cluster until SIGINT or SIGTERM.
 ///
 /// Settings are read from the file, then from environment variables (FLOTILLA_HTTP_LISTEN sets http_listen,
@@ -186,6 +189,9 @@ async fn serve_once(
                 let why = Diagnosis { absent: Vec::new(), ..found }.describe(&why);
                 return Err(direct(Error::Failed(why), &config.join.0).await);
             }
+            Err(Error::Permanent(why)) if why.contains(FOREIGN_DATA) => {
+                return Err(Error::Permanent(format!("{why}; {}", ownership::NEW_ID_ADVICE)));
+            }
             Err(error) => return Err(direct(error, &config.join.0).await),
         },
         signal = signals.recv() => {
@@ -230,7 +236,7 @@ fn access_of(config: &Config, id: NodeId, audited_spaces: Arc<AuditedSpaces>) ->
 
 /// The token that an operator gives a new cluster. Its file may go once the cluster has taken it in, which a node that has run
 /// before does not wait for.
-fn first_token(config: &Config) -> Result<Option<Token>, Error> {
+pub(crate) fn first_token(config: &Config) -> Result<Option<Token>, Error> {
     let file = &config.access.first_token_file;
     if file.as_os_str().is_empty() {
         return Ok(None);

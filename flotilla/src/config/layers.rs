@@ -120,7 +120,7 @@ fn line_of(path: &str, text: &str) -> Option<usize> {
     at.map(|at| line(text, at))
 }
 
-fn read(path: &Path) -> Result<String, Error> {
+pub(super) fn read(path: &Path) -> Result<String, Error> {
     let refuse =
         |why: String| Error::Usage(format!("cannot read the configuration {}: {why}", path.display()));
     let opened: std::io::Result<Box<dyn Read>> = match path.as_os_str() == "-" {

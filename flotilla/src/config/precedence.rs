@@ -2,6 +2,7 @@
 //! in `members`). The later layer wins; where that may be wrong, a warning reports the conflict. Nothing is dropped silently.
 
 use super::{Config, is_loopback, is_unspecified};
+use crate::ownership::NEW_ID_ADVICE;
 use proto::{NodeId, split_address};
 use raftstore::Address;
 use std::net::IpAddr;
@@ -112,7 +113,7 @@ impl Endpoint {
         {
             return Some(format!(
                 "{listen_field} is {listen}, which members lists for {other}, but this node is {node} at {listed}: two nodes may \
-                 have the same node id; correct node, {listen_field} or members"
+                 have the same node id; correct node, {listen_field} or members ({NEW_ID_ADVICE})"
             ));
         }
         let Some(moved) =

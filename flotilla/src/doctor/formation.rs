@@ -1,8 +1,9 @@
 //! Why a cluster does not form: by what its nodes report at `/readyz`, which needs no token, or by probing the peers of a
 //! configuration from this machine.
 
-use super::finding::Finding;
+use super::finding::{Finding, Level};
 use crate::config::Config;
+use crate::ownership::NEW_ID_ADVICE;
 use crate::peer_check::{LIKELY_MISTAKE, NOT_FORMED, PeerCheck, Situation};
 use crate::secured::Secured;
 use proto::{NodeId, split_address};
@@ -23,6 +24,16 @@ pub(super) struct PeerFindings {
     pub(super) findings: Vec<Finding>,
     /// Whether the node runs and answers at its peer address.
     pub(super) is_running: bool,
+    pub(super) own_address: OwnAddress,
+}
+
+/// Whether other checks can rely on the address that `members` has for this node.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum OwnAddress {
+    #[default]
+    Plausible,
+    /// A bad finding says so, and other checks leave out what follows from it.
+    Wrong,
 }
 
 /// The findings among the reasons for which nodes are not ready, given by their HTTP addresses.
@@ -48,6 +59,8 @@ pub(super) async fn of_machine(config: &Config) -> PeerFindings {
         return PeerFindings::default();
     };
     let (node, uses_tls) = (NodeId(config.node), config.tls.mode.connects_securely());
+    let own_peer = config.own_address().peer;
+    let is_certified = !uses_tls || tls.unnamed(split_address(&own_peer).map(|(host, _)| host)).is_empty();
     let network = Secured { tcp: TcpNetwork::default(), tls: Arc::new(tls), audience: Audience::Nodes };
     let check = PeerCheck { config: config.into(), network: Arc::new(network) };
     let is_listening =
@@ -62,7 +75,13 @@ pub(super) async fn of_machine(config: &Config) -> PeerFindings {
         None => !is_listening && SledDisk::was_used(&config.data),
     };
     let level = if may_have_formed { Finding::warning } else { Finding::bad };
-    let mut findings: Vec<Finding> = Vec::new();
+    // An answer at a foreign address shows that it is forwarded, unless this is another member's machine: then the id is used twice.
+    let foreign =
+        foreign_address(config, is_certified).filter(|foreign| own.is_none() || foreign.level == Level::Bad);
+    let port = |address: &str| split_address(address).map(|(_, port)| port);
+    let has_other_port = is_listening && own.is_none() && port(&own_peer) != port(&config.peer_listen);
+    let is_suspect = foreign.is_some() || has_other_port;
+    let mut findings: Vec<Finding> = foreign.into_iter().collect();
     for mistake in &diagnosis.mistakes {
         findings.push(level(
             CHECK,
@@ -70,7 +89,8 @@ pub(super) async fn of_machine(config: &Config) -> PeerFindings {
             "correct the configuration as described",
         ));
     }
-    findings.extend(foreign_address(config).filter(|_| own.is_none()));
+    let is_wrong = is_suspect && findings.iter().any(|finding| finding.level == Level::Bad);
+    let own_address = if is_wrong { OwnAddress::Wrong } else { OwnAddress::Plausible };
     let absent = diagnosis.absent.join(", ");
     if is_listening && !may_have_formed && !absent.is_empty() {
         findings.push(Finding::bad(CHECK, format!("{NOT_FORMED}; waiting for {absent}"), START_ALL));
@@ -82,11 +102,12 @@ pub(super) async fn of_machine(config: &Config) -> PeerFindings {
         };
         findings.push(Finding::ok(CHECK, saw));
     }
-    PeerFindings { findings, is_running: own.is_some() }
+    PeerFindings { findings, is_running: own.is_some() && !is_wrong, own_address }
 }
 
-/// A finding if `members` has this node at a host that this machine is not.
-fn foreign_address(config: &Config) -> Option<Finding> {
+/// A finding if `members` has this node at a host that this machine is not. `is_certified` is false if the node's certificate
+/// lacks that host, so that forwarding it to this machine would not help.
+fn foreign_address(config: &Config, is_certified: bool) -> Option<Finding> {
     let is_local =
         |address: &str| split_address(address).is_some_and(|(host, _)| TcpListener::bind((host, 0)).is_ok());
     let node = NodeId(config.node);
@@ -98,10 +119,13 @@ fn foreign_address(config: &Config) -> Option<Finding> {
     Some(match config.members.0.iter().find(|(_, address)| is_local(&address.peer)) {
         Some((other, _)) => {
             let advice = format!(
-                "members has {other} on this machine: set node = {}, or two nodes have the same id",
+                "members has {other} on this machine: set node = {}, or two nodes have the same id ({NEW_ID_ADVICE})",
                 other.0
             );
             Finding::bad(CHECK, saw, advice)
+        }
+        None if !is_certified => {
+            Finding::bad(CHECK, saw, "correct members; the node's certificate does not name that host either")
         }
         None => {
             Finding::warning(CHECK, saw, "correct members, unless that address is forwarded to this machine")
@@ -111,7 +135,6 @@ fn foreign_address(config: &Config) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::finding::Level;
     use super::*;
 
     /// A node that members has on another machine is found before its start, with the id that fits this machine.
@@ -119,8 +142,17 @@ mod tests {
     fn the_own_address_must_be_local() {
         let members = "1=192.0.2.1:1/192.0.2.1:2,2=127.0.0.1:1/127.0.0.1:2".parse().expect("members");
         let config = Config { members, ..Config::default() };
-        let found = foreign_address(&config).expect("n1 is elsewhere");
+        let found = foreign_address(&config, true).expect("n1 is elsewhere");
         assert!(found.level == Level::Bad && found.advice.is_some_and(|advice| advice.contains("node = 2")));
-        assert_eq!(foreign_address(&Config { node: 2, ..config }), None);
+        assert_eq!(foreign_address(&Config { node: 2, ..config }, true), None);
+    }
+
+    /// An address of no member's machine may be forwarded to this one, unless the certificate lacks it, too.
+    #[test]
+    fn a_forwarded_address_needs_the_certificate() {
+        let config =
+            Config { members: "1=192.0.2.1:1/192.0.2.1:2".parse().expect("members"), ..Config::default() };
+        let level = |is_certified| foreign_address(&config, is_certified).expect("n1 is elsewhere").level;
+        assert_eq!((level(true), level(false)), (Level::Warning, Level::Bad));
     }
 }

@@ -2,10 +2,12 @@
 //! would meet. Leaves nothing behind.
 
 use super::certificates;
-use super::finding::Finding;
+use super::finding::{Finding, Level};
+use super::formation::OwnAddress;
 use crate::config::Config;
 use crate::exporting;
 use crate::ownership;
+use crate::server::first_token;
 use crate::terminal::human_bytes;
 use kvserver::memory_bound;
 use kvserver::service::NodeStatus;
@@ -38,16 +40,38 @@ const FILES_WANTED: usize = 8_320;
 const MEMORY_BYTES_MIN: u64 = 1 << 30;
 
 /// Looks at everything. `running` is what answers where the node is to listen, `files` how many this process may open.
-pub(super) async fn examine(config: &Config, running: Option<NodeStatus>, files: usize) -> Vec<Finding> {
-    let mut findings = vec![ports(config, running.as_ref())];
+pub(super) async fn examine(
+    config: &Config,
+    running: Option<NodeStatus>,
+    files: usize,
+    own_address: OwnAddress,
+) -> Vec<Finding> {
+    // A node that is not found at its address may well be what holds its ports.
+    let is_unidentified = own_address == OwnAddress::Wrong && running.is_none();
+    let ports =
+        Some(ports(config, running.as_ref())).filter(|ports| !is_unidentified || ports.level == Level::Ok);
+    let mut findings: Vec<Finding> = ports.into_iter().collect();
     let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
     findings.extend(disk(config, &data));
     findings.push(open_files(files));
     findings.extend(memory(config));
-    findings.extend(certificate(config));
+    findings.extend(certificate(config, own_address));
+    findings.extend(token_file(config));
     findings.push(clock().await);
     findings.extend(collector(config).await);
     findings
+}
+
+/// Whether the node would accept `access.first_token_file`; none if it needs no such file.
+fn token_file(config: &Config) -> Option<Finding> {
+    Some(match first_token(config).transpose()? {
+        Ok(_) => Finding::ok("access", format!("{} holds a token", config.access.first_token_file.display())),
+        Err(error) => Finding::bad(
+            "access",
+            error.to_string(),
+            "access.first_token_file must name a readable copy of the file from flotilla token first",
+        ),
+    })
 }
 
 /// Whether traces arrive, where they are sent anywhere.
@@ -182,7 +206,7 @@ fn memory(config: &Config) -> Option<Finding> {
 
 /// Whether the node could encrypt by the files that it is to read, whether others would take its certificate, and for how long; none
 /// where it is to encrypt nothing.
-fn certificate(config: &Config) -> Option<Finding> {
+fn certificate(config: &Config, own_address: OwnAddress) -> Option<Finding> {
     match Tls::new(config.tls.mode, config.tls.settings()) {
         Ok(tls) if !tls.is_peer() => Some(Finding::warning(
             "certificates",
@@ -193,7 +217,7 @@ fn certificate(config: &Config) -> Option<Finding> {
             let now = SystemClock.now_ms() as f64 / 1e3;
             let (expires, not_before) = (tls.expires()? as f64, tls.not_before()? as f64);
             let lasting = certificates::judge("the node", expires - now, expires - not_before);
-            Some(if expires < now { lasting } else { refused(config, &tls).unwrap_or(lasting) })
+            Some(if expires < now { lasting } else { refused(config, &tls, own_address).unwrap_or(lasting) })
         }
         Err(error) => {
             let advice = "flotilla cert makes an authority, and certificates with their keys";
@@ -203,7 +227,7 @@ fn certificate(config: &Config) -> Option<Finding> {
 }
 
 /// Why others would refuse the node's certificate, by the authority that it trusts itself and the addresses that they know.
-fn refused(config: &Config, tls: &Tls) -> Option<Finding> {
+fn refused(config: &Config, tls: &Tls, own_address: OwnAddress) -> Option<Finding> {
     if let Some(flaw) = tls.flaw() {
         let advice = "other nodes refuse this one with it, and so does whoever trusts tls.authority";
         return Some(Finding::bad("certificates", flaw.to_string(), advice));
@@ -212,12 +236,15 @@ fn refused(config: &Config, tls: &Tls) -> Option<Finding> {
     let hosts: BTreeSet<&str> =
         [&peer, &http].into_iter().filter_map(|at| Some(split_address(at)?.0)).collect();
     let unnamed = tls.unnamed(hosts);
-    if unnamed.is_empty() {
+    if unnamed.is_empty() || own_address == OwnAddress::Wrong {
         return None;
     }
     let (file, unnamed) = (config.tls.certificate.display(), unnamed.join(","));
     let saw = format!("{file} is not for {unnamed}, where others look for this node");
-    let advice = format!("make one that is: flotilla cert FOLDER n{}={unnamed}", config.node);
+    let advice = format!(
+        "correct the address if it is mistyped, or make a certificate for it: flotilla cert FOLDER n{}={unnamed}",
+        config.node
+    );
     Some(Finding::bad("certificates", saw, advice))
 }
 
@@ -238,7 +265,6 @@ async fn clock() -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use super::super::finding::Level;
     use super::*;
     use crate::config;
     use rcgen::{CertificateParams, KeyPair};
@@ -287,7 +313,7 @@ mod tests {
             let tls = config::Tls { mode, certificate, key, authority, peer_allowed_hostnames };
             let members = "1=n1.nodes.test:1/n1.nodes.test:2".parse().expect("members");
             let config = Config { tls, members, ..Config::default() };
-            let found = super::certificate(&config).expect("it encrypts");
+            let found = super::certificate(&config, OwnAddress::Plausible).expect("it encrypts");
             assert_eq!(found.level, level, "{found:?}");
         }
     }
@@ -312,13 +338,30 @@ mod tests {
         config.tls.key = path(&scratch, "key.pem");
         config.tls.authority = path(&scratch, "own.pem");
         config.members = "1=10.0.0.1:1/db1:2".parse().expect("members");
-        let found = certificate(&config).expect("it encrypts");
+        let found = certificate(&config, OwnAddress::Plausible).expect("it encrypts");
         assert!(found.level == Level::Bad && found.saw.contains(" is not for db1,"), "{found:?}");
+        assert_eq!(certificate(&config, OwnAddress::Wrong).expect("it encrypts").level, Level::Ok);
         config.members = "1=10.0.0.1:1/10.0.0.1:2".parse().expect("members");
-        assert_eq!(certificate(&config).expect("it encrypts").level, Level::Ok);
+        assert_eq!(certificate(&config, OwnAddress::Plausible).expect("it encrypts").level, Level::Ok);
         config.tls.authority = path(&other, "own.pem");
-        let found = certificate(&config).expect("it encrypts");
+        let found = certificate(&config, OwnAddress::Plausible).expect("it encrypts");
         assert!(found.level == Level::Bad && found.saw.contains("none of those in"), "{found:?}");
+    }
+
+    /// A first token's file that is missing or holds no token is found before the node refuses it.
+    #[test]
+    fn the_token_file_is_read() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let mut config = Config { data: folder.path().join("data"), ..Config::default() };
+        assert_eq!(token_file(&config), None);
+        config.access.first_token_file = folder.path().join("first-token");
+        let level = || token_file(&config).expect("a file is named").level;
+        assert_eq!(level(), Level::Bad);
+        let token = kvserver::fresh_token("first");
+        for (text, expected) in [("nonsense", Level::Bad), (&*token.reveal(), Level::Ok)] {
+            std::fs::write(&config.access.first_token_file, text).expect("written");
+            assert_eq!(level(), expected);
+        }
     }
 
     /// Slow syncs, little memory and few files are found by their figures.

@@ -118,7 +118,10 @@ async fn somebody_elses_data() {
     assert_refused(
         &server(&other_node).await,
         3,
-        &[r#"data directory belongs to n1 of cluster "flotilla", not to n2 of cluster "flotilla""#],
+        &[
+            r#"data directory belongs to n1 of cluster "flotilla", not to n2 of cluster "flotilla""#,
+            "if the cluster never formed, the directory holds no keys and can be removed",
+        ],
     );
     let other_cluster = [&listen[..], &["--set", "cluster=elsewhere"]].concat();
     assert_refused(

@@ -1,0 +1,172 @@
+//! Whether the user of the systemd unit may use the node's files. Root may use them all, so this goes by owners and modes.
+
+use super::finding::Finding;
+use crate::config::{Config, Unit};
+use crate::error::Error;
+use crate::ownership;
+use proto::NodeId;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use tokio::process::Command;
+
+const CHECK: &str = "owners";
+
+const READ: u32 = 0o4;
+const WRITE: u32 = 0o2;
+const ENTER: u32 = 0o1;
+
+/// The most files and directories that are checked in the data directory.
+const ENTRIES_MAX: usize = 1_000;
+
+struct ServiceUser<'a> {
+    name: &'a str,
+    uid: u32,
+    groups: Vec<u32>,
+}
+
+/// Checks the files and the data directory of the unit's node. Fails if this process runs as a third user who cannot examine them.
+pub(super) async fn examine(config: &Config, unit: &Unit<'_>) -> Result<Vec<Finding>, Error> {
+    let name = unit.user;
+    let Some(user) = ServiceUser::find(name).await else {
+        let saw = format!("not checked: `id {name}` does not find the user of the systemd unit");
+        return Ok(vec![Finding::warning(CHECK, saw, format!("useradd --system --user-group {name}"))]);
+    };
+    let mut files = vec![unit.config, &config.access.first_token_file];
+    if config.tls.mode != tls::Mode::Off {
+        files.extend([&config.tls.key, &config.tls.certificate, &config.tls.authority].map(PathBuf::as_path));
+    }
+    let is_denied = files.iter().any(|file| !ownership::read_hint(file).is_empty())
+        || ownership::check(NodeId(config.node), &config.data).is_err();
+    if is_denied && ![0, user.uid].contains(&rustix::process::geteuid().as_raw()) {
+        return Err(Error::Usage(format!(
+            "this user may not examine the files that {} names: run the command as root or as {name}",
+            unit.config.display()
+        )));
+    }
+    let mut findings: Vec<Finding> = files.into_iter().filter_map(|file| user.unreadable(file)).collect();
+    findings.extend(user.unwritable(&config.data, unit.state_directory));
+    if findings.is_empty() {
+        findings
+            .push(Finding::ok(CHECK, format!("user {name} may read the node's files and write its data")));
+    }
+    Ok(findings)
+}
+
+impl<'a> ServiceUser<'a> {
+    /// Asks `id`, which also knows users that are not in `/etc/passwd`.
+    async fn find(name: &'a str) -> Option<Self> {
+        let ids = async |flag: &str| -> Option<Vec<u32>> {
+            let output = Command::new("id").args([flag, name]).output().await.ok()?;
+            String::from_utf8_lossy(&output.stdout).split_whitespace().map(|id| id.parse().ok()).collect()
+        };
+        Some(Self { name, uid: *ids("-u").await?.first()?, groups: ids("-G").await? })
+    }
+
+    /// Whether the mode of `path` denies the user any of `rights`. A missing file denies nothing, and an access control list is
+    /// assumed to grant what the mode does not.
+    fn is_denied(&self, path: &Path, rights: u32) -> bool {
+        let Ok(metadata) = path.metadata() else { return false };
+        let shift = if metadata.uid() == self.uid {
+            6
+        } else if rustix::fs::getxattr(path, "system.posix_acl_access", &mut [0_u8; 0]).is_ok() {
+            return false;
+        } else if self.groups.contains(&metadata.gid()) {
+            3
+        } else {
+            0
+        };
+        (metadata.mode() >> shift) & rights != rights
+    }
+
+    fn owns(&self, path: &Path) -> bool {
+        path.metadata().is_ok_and(|metadata| metadata.uid() == self.uid)
+    }
+
+    /// A finding if the user may not enter a directory above `path`.
+    fn unreachable(&self, path: &Path) -> Option<Finding> {
+        let closed = path.ancestors().skip(1).find(|folder| self.is_denied(folder, ENTER))?.display();
+        let saw = format!("user {} may not enter {closed}, which holds {}", self.name, path.display());
+        Some(Finding::bad(CHECK, saw, format!("move it elsewhere, or: chmod a+x {closed}")))
+    }
+
+    fn unreadable(&self, file: &Path) -> Option<Finding> {
+        if !self.is_denied(file, READ) {
+            return self.unreachable(file);
+        }
+        let (name, path) = (self.name, file.display());
+        let advice =
+            if self.owns(file) { format!("chmod u+r {path}") } else { format!("chown {name} {path}") };
+        Some(Finding::bad(CHECK, format!("user {name}, who runs the node, may not read {path}"), advice))
+    }
+
+    fn unwritable(&self, data: &Path, state_directory: &Path) -> Option<Finding> {
+        // systemd creates the state directory, or gives all of it to the user if another one owns it.
+        if data.starts_with(state_directory) && !self.owns(state_directory) {
+            return None;
+        }
+        let (name, path) = (self.name, data.display());
+        let existing = data.ancestors().find(|folder| folder.exists())?;
+        if existing != data && self.is_denied(existing, WRITE | ENTER) {
+            let saw = format!("user {name}, who runs the node, may not create {path}");
+            return Some(Finding::bad(CHECK, saw, format!("mkdir -p {path} && chown {name}: {path}")));
+        }
+        let rights = |entry: &Path| READ | WRITE | if entry.is_dir() { ENTER } else { 0 };
+        let Some(denied) = entries(data).into_iter().find(|entry| self.is_denied(entry, rights(entry)))
+        else {
+            return self.unreachable(data);
+        };
+        let command =
+            if self.owns(&denied) { "chmod -R u+rwX".to_owned() } else { format!("chown -R {name}:") };
+        let saw = format!("user {name}, who runs the node, may not write to {}", denied.display());
+        Some(Finding::bad(CHECK, saw, format!("{command} {path}")))
+    }
+}
+
+/// `data` and what can be listed below it, breadth first, except the `lost+found` of a disk that is mounted there.
+fn entries(data: &Path) -> Vec<PathBuf> {
+    let (mut entries, mut next) = (vec![data.to_owned()], 0);
+    while let Some(listing) = entries.get(next).map(std::fs::read_dir) {
+        let paths = listing.into_iter().flatten().flatten().map(|entry| entry.path());
+        let room = ENTRIES_MAX - entries.len();
+        entries.extend(paths.filter(|path| !path.ends_with("lost+found")).take(room));
+        next += 1;
+    }
+    entries
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt;
+
+    /// What the service user may not use is reported with the command that corrects it, whichever user runs the check.
+    #[test]
+    fn owners_and_modes_decide() {
+        let folder = tempfile::tempdir_in("/tmp").expect("a directory");
+        let (root, key, data) = (folder.path(), folder.path().join("key"), folder.path().join("data"));
+        let chmod = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode)).expect("set");
+        let advice = |finding: Option<Finding>| finding.expect("a finding").advice.expect("advice");
+        fs::write(&key, "").expect("written");
+        let metadata = key.metadata().expect("a file");
+        let user = ServiceUser { name: "svc", uid: metadata.uid() + 1, groups: Vec::new() };
+        chmod(root, 0o755);
+        chmod(&key, 0o640);
+        assert_eq!(advice(user.unreadable(&key)), format!("chown svc {}", key.display()));
+        assert_eq!(ServiceUser { groups: vec![metadata.gid()], ..user }.unreadable(&key), None);
+        assert_eq!(ServiceUser { uid: metadata.uid(), groups: Vec::new(), ..user }.unreadable(&key), None);
+
+        let elsewhere = Path::new("/var/lib/svc");
+        assert_eq!(user.unwritable(&data, root), None, "systemd hands over its state directory");
+        assert!(advice(user.unwritable(&data, elsewhere)).starts_with("mkdir -p "));
+        fs::create_dir(&data).expect("created");
+        chmod(&data, 0o777);
+        assert_eq!(user.unwritable(&data, elsewhere), None);
+        fs::copy(&key, data.join("lock")).expect("copied");
+        assert_eq!(advice(user.unwritable(&data, elsewhere)), format!("chown -R svc: {}", data.display()));
+
+        chmod(&key, 0o644);
+        chmod(root, 0o700);
+        assert!(advice(user.unreadable(&key)).ends_with(&format!("chmod a+x {}", root.display())));
+    }
+}
