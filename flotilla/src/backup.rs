@@ -38,7 +38,7 @@ pub(crate) use group::random;
 use keeping::Shelf;
 use kvserver::service::SpaceJson;
 pub(crate) use manifest::Backup;
-use manifest::{Draft, Manifest, Position};
+use manifest::{BackupPosition, Draft, Manifest};
 pub(crate) use merge::Entries;
 use merge::Merge;
 use pace::Pace;
@@ -155,14 +155,14 @@ pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
 }
 
 /// The cluster that a backup copies.
-struct Source {
+struct SourceCluster {
     client: Client,
     cluster: Cluster,
     /// What to add to this machine's clock to get the nodes' time of day.
     clock_offset_ms: i64,
 }
 
-impl Source {
+impl SourceCluster {
     async fn connect(nodes: Option<&str>) -> Result<Self, Failure> {
         let client = kv::connect(nodes, CALL_TIME).await?;
         let cluster = client.cluster().await?;
@@ -179,7 +179,8 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
     let named = args.since.as_deref().filter(|_| !is_since_last).map(Base::named).transpose()?;
     // Before the cluster is asked, so that a folder that exists is reported at once.
     let undated = (!args.dated).then(|| Draft::new(folder)).transpose()?;
-    let (source, shelf) = (Source::connect(args.nodes.as_deref()).await?, Shelf::of(folder, args.keep));
+    let (source, shelf) =
+        (SourceCluster::connect(args.nodes.as_deref()).await?, Shelf::of(folder, args.keep));
     let (draft, position, base) = match undated {
         Some(draft) => (draft, None, named),
         None => {
@@ -206,12 +207,12 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
 /// Fills `draft` with what `base` does not hold, and completes it.
 async fn make(
     args: &BackupArgs,
-    source: Source,
+    source: SourceCluster,
     mut draft: Draft,
-    position: Option<Position>,
+    position: Option<BackupPosition>,
     base: Option<Base>,
 ) -> Result<Manifest, Failure> {
-    let Source { client, cluster, clock_offset_ms } = source;
+    let SourceCluster { client, cluster, clock_offset_ms } = source;
     let mut base = match base {
         Some(base) => base.fit_for(cluster.shards)?,
         None => None,

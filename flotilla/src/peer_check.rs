@@ -26,7 +26,7 @@ pub(crate) struct PeerCheck {
 
 /// The circumstances of one check.
 #[derive(Clone, Copy)]
-pub(crate) struct Situation {
+pub(crate) struct PeerCheckContext {
     /// Whether the node listens, and so should answer at its own address.
     pub(crate) is_running: bool,
     /// Whether it connects to other nodes with TLS.
@@ -35,7 +35,7 @@ pub(crate) struct Situation {
 
 /// What answered at one peer address.
 #[derive(Debug)]
-pub(crate) struct Observation {
+pub(crate) struct PeerProbe {
     /// The node that should be there; `None` for a seed of `join`.
     pub(crate) expected: Option<NodeId>,
     pub(crate) address: String,
@@ -55,7 +55,7 @@ pub(crate) struct Diagnosis {
 
 impl PeerCheck {
     /// Probes the node's own address and the others': `peers` if it knows its cluster, otherwise those of `members` or `join`.
-    pub(crate) async fn observe(&self, peers: Option<BTreeMap<NodeId, String>>) -> Vec<Observation> {
+    pub(crate) async fn observe(&self, peers: Option<BTreeMap<NodeId, String>>) -> Vec<PeerProbe> {
         let NodeConfig { cluster, node, members, join, transport, .. } = &self.config;
         let own = join.as_ref().map(|join| &join.address).or(members.get(node)).map(|own| own.peer.clone());
         let others: Vec<(Option<NodeId>, String)> = match (peers, join) {
@@ -80,7 +80,7 @@ impl PeerCheck {
     }
 
     /// What `observations` mean.
-    pub(crate) fn diagnose(&self, observations: &[Observation], situation: Situation) -> Diagnosis {
+    pub(crate) fn diagnose(&self, observations: &[PeerProbe], situation: PeerCheckContext) -> Diagnosis {
         let mut diagnosis = Diagnosis::default();
         for observation in observations {
             if observation.expected == Some(self.config.node) {
@@ -96,8 +96,8 @@ impl PeerCheck {
     /// What is wrong with the address at which others look for this node.
     fn own_mistake(
         &self,
-        Observation { address, answer, .. }: &Observation,
-        situation: Situation,
+        PeerProbe { address, answer, .. }: &PeerProbe,
+        situation: PeerCheckContext,
     ) -> Option<String> {
         let NodeConfig { node, peer_listen, .. } = &self.config;
         let setting = if self.config.join.is_some() { "peer_advertise" } else { "members" };
@@ -122,7 +122,7 @@ impl PeerCheck {
         }
     }
 
-    fn peer_mistake(&self, observation: &Observation, situation: Situation) -> Option<String> {
+    fn peer_mistake(&self, observation: &PeerProbe, situation: PeerCheckContext) -> Option<String> {
         let (NodeConfig { node, members, peer_listen, .. }, address) = (&self.config, &observation.address);
         match (&observation.answer, observation.expected) {
             (Ok(found), Some(expected)) if *found != expected => {
@@ -170,18 +170,18 @@ impl Diagnosis {
     }
 }
 
-async fn observe(probe: &Probe, expected: Option<NodeId>, address: String) -> Observation {
+async fn observe(probe: &Probe, expected: Option<NodeId>, address: String) -> PeerProbe {
     let answer = probe.who_is(&address).await;
     let members = match answer {
         // A probe has one connection for each id, which must lead to this address.
         Ok(found) if Some(found) == expected => configured_members(probe, found, &address).await,
         Ok(_) | Err(_) => None,
     };
-    Observation { expected, address, answer, members }
+    PeerProbe { expected, address, answer, members }
 }
 
 /// The node and why it was not reached; `None` if it was.
-fn absence(Observation { expected, address, answer, .. }: &Observation) -> Option<String> {
+fn absence(PeerProbe { expected, address, answer, .. }: &PeerProbe) -> Option<String> {
     let why = match answer {
         Ok(found) if expected.is_none_or(|expected| expected == *found) => return None,
         Ok(found) => format!("{found} answers there"),
@@ -196,7 +196,7 @@ fn http_port(address: &str) -> String {
 }
 
 /// What a failed greeting says about TLS. The transport keeps only the text of such errors.
-fn tls_mistake(address: &str, error: &GreetError, situation: Situation) -> Option<String> {
+fn tls_mistake(address: &str, error: &GreetError, situation: PeerCheckContext) -> Option<String> {
     let why = error.to_string();
     let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| why.contains(phrase));
     if !situation.uses_tls {
@@ -232,13 +232,13 @@ mod tests {
         let config =
             NodeConfig::founder("c", NodeId(1), (1..=3).map(|id| (NodeId(id), address(id))).collect());
         let check = PeerCheck { config, network: SimulatedNetwork::new().host("h1") };
-        let observation = Observation {
+        let observation = PeerProbe {
             expected: Some(NodeId(expected)),
             address: address(expected).peer,
             answer: answer.map(NodeId),
             members: (!members.is_empty()).then(|| members.iter().copied().map(NodeId).collect()),
         };
-        check.diagnose(&[observation], Situation { is_running, uses_tls: false }).describe("")
+        check.diagnose(&[observation], PeerCheckContext { is_running, uses_tls: false }).describe("")
     }
 
     /// A node that is merely down is waited for and is no mistake; each mistake is named with its address.

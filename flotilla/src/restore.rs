@@ -25,7 +25,7 @@ use kvserver::service::SpaceJson;
 use note::{Before, Note, RestoreRun};
 use own::Own;
 use puts::Puts;
-use selection::Selection;
+use selection::SpaceSelection;
 use serde_json::json;
 use spaces::Spaces;
 use std::collections::BTreeMap;
@@ -147,7 +147,7 @@ async fn close(spaces: &mut Spaces, signals: &mut Signals) {
 async fn restore(args: &RestoreArgs, opened: &mut Option<Spaces>) -> Result<String, Failure> {
     let chain = Backup::open(&args.folder)?.with_earlier()?;
     let manifest = &chain[0].manifest;
-    let selection = Selection::new(&manifest.spaces, &args.space, args.new_name.as_deref())?;
+    let selection = SpaceSelection::new(&manifest.spaces, &args.space, args.new_name.as_deref())?;
     let selection = selection.as_ref();
     let id = selection
         .map_or_else(|| manifest.id.clone(), |selection| format!("{} {}", manifest.id, selection.options));
@@ -230,7 +230,7 @@ async fn refuse_full(
     client: &Client,
     own: &Own,
     spaces: &[SpaceJson],
-    selection: Option<&Selection>,
+    selection: Option<&SpaceSelection>,
 ) -> Result<(), Failure> {
     let is_asked = |space: &&SpaceJson| match selection {
         Some(selection) => selection.writes_to(&space.name),

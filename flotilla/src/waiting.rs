@@ -1,6 +1,6 @@
 //! Reports what a node that is not ready waits for: at `/readyz` all the time, and in the log once a minute.
 
-use crate::peer_check::{Diagnosis, NOT_FORMED, PeerCheck, Situation};
+use crate::peer_check::{Diagnosis, NOT_FORMED, PeerCheck, PeerCheckContext};
 use crate::readiness::Readiness;
 use kvserver::Node;
 use std::convert::Infallible;
@@ -30,7 +30,7 @@ pub(crate) async fn report(node: &Node, readiness: &Readiness, check: &PeerCheck
         sleep(CHECK_INTERVAL).await;
         let mut diagnosis = Diagnosis::default();
         if node.replica_readiness().is_err() {
-            let situation = Situation { is_running: true, uses_tls: tls.mode().connects_securely() };
+            let situation = PeerCheckContext { is_running: true, uses_tls: tls.mode().connects_securely() };
             diagnosis = check.diagnose(&check.observe(node.peers()).await, situation);
         }
         // Read again: the probes took their time.

@@ -11,8 +11,8 @@ use crate::signals::{Signal, Signals};
 use crate::terminal::{print_data, say};
 use clap::Args;
 use client::{Client, Error};
-use follow::Follower;
-use printer::{Printer, notify};
+use follow::OutputFollower;
+use printer::{OutputPrinter, notify};
 use service_host::Service;
 use service_work::{Known, Order, Orders, Roster, State, Work, find_task, program_order};
 use std::pin::pin;
@@ -94,7 +94,7 @@ pub(crate) async fn run(args: WorkArgs) -> Result<(), Failure> {
 /// Prints an attempt's output, each stream to its own, and says on stderr what is missing from it.
 pub(crate) async fn print_log(orders: &Orders, task: &Known, attempt: u32) -> Result<(), Unfinished> {
     let printed = async {
-        let (output, mut printer) = (orders.output(task, attempt).await?, Printer::default());
+        let (output, mut printer) = (orders.output(task, attempt).await?, OutputPrinter::default());
         printer.print(output).await?;
         printer.finish();
         Ok(())
@@ -149,7 +149,7 @@ impl WorkArgs {
             )));
         }
         if self.follow {
-            task = Follower::observer(orders, &task.order, attempt).follow().await?;
+            task = OutputFollower::observer(orders, &task.order, attempt).follow().await?;
         } else {
             print_log(orders, &task, attempt).await.map_err(failed)?;
         }
@@ -164,7 +164,7 @@ impl WorkArgs {
 async fn run_attached(orders: &Orders, order: &Order) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
     let mut submitted = pin!(orders.hand_in(std::slice::from_ref(order)));
-    let mut followed = pin!(Follower::owner(orders, order).follow());
+    let mut followed = pin!(OutputFollower::owner(orders, order).follow());
     let (signal, is_submitted) = tokio::select! {
         signal = signals.recv() => (signal, false),
         result = &mut submitted => {

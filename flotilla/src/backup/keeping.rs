@@ -2,7 +2,7 @@
 
 use super::base::{Base, say_why_whole};
 use super::manifest::{Backup, CHAIN_MAX, beside};
-use super::order::{RankedBackup, Timeline, is_dated};
+use super::order::{BackupOrder, RankedBackup, is_dated};
 use crate::kv::Failure;
 use jiff::Timestamp;
 use std::collections::BTreeSet;
@@ -54,10 +54,10 @@ impl Shelf {
     }
 
     /// The dated backups that can be read, in the order in which they were taken.
-    pub(super) fn timeline(&self, now_ms: u64) -> Result<Timeline, Failure> {
+    pub(super) fn timeline(&self, now_ms: u64) -> Result<BackupOrder, Failure> {
         let names = self.names()?;
         let dated = names.iter().filter(|name| is_dated(name)).filter_map(|name| self.found(name));
-        Ok(Timeline::new(&dated.collect::<Vec<_>>(), &time(now_ms, NAME)?))
+        Ok(BackupOrder::new(&dated.collect::<Vec<_>>(), &time(now_ms, NAME)?))
     }
 
     /// What is in the folder, by name in descending order.
@@ -71,7 +71,7 @@ impl Shelf {
     }
 
     /// What the next backup builds on; `None` where that is to be a whole one.
-    pub(super) fn to_build_on(&self, timeline: &Timeline) -> Option<Base> {
+    pub(super) fn to_build_on(&self, timeline: &BackupOrder) -> Option<Base> {
         let most = CHAIN_MAX.min(self.keep.unwrap_or(CHAIN_DEFAULT) as usize);
         match timeline.newest()?.clone().with_earlier() {
             Ok(chain) => (chain.len() < most).then(|| Base::latest(chain)),
@@ -103,7 +103,7 @@ impl Shelf {
             .filter_map(|name| Backup::open(&self.folder.join(name)).ok());
         let (dated, mut staying): (Vec<_>, Vec<_>) = readable.partition(|backup| is_dated(&backup.name()));
         let (mut old, mut left) = (Vec::new(), keep - 1);
-        let timeline = Timeline::new(&dated, &made.name());
+        let timeline = BackupOrder::new(&dated, &made.name());
         for RankedBackup { backup, is_order_unknown, .. } in timeline.iter() {
             // Two commands that run at the same time must not remove each other's backups.
             let is_concurrent = made.number().is_some() && backup.number() >= made.number();
@@ -160,7 +160,7 @@ fn make_folder(folder: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::manifest::{Draft, Manifest, Position, Since};
+    use super::super::manifest::{BackupPosition, Draft, Manifest, Since};
     use super::*;
 
     /// Names are times, in whose order they sort; no other folder is ever taken for a backup to remove.
@@ -200,7 +200,7 @@ mod tests {
         Shelf::of(folder, None).timeline(NOW_MS).expect("a folder").newest().expect("a backup").name()
     }
 
-    fn put_at(position: Option<Position>, folder: &Path, name: &str, since: Option<&str>) -> PathBuf {
+    fn put_at(position: Option<BackupPosition>, folder: &Path, name: &str, since: Option<&str>) -> PathBuf {
         let since = since.map(|since| Since { id: since.to_owned(), folder: since.into() });
         let manifest = Manifest {
             format: super::super::manifest::FORMAT,

@@ -56,12 +56,12 @@ pub(crate) struct Manifest {
     pub(crate) parts: Vec<String>,
     /// Its place among the dated backups of its folder; `None` where it is not dated, or an earlier build took it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) position: Option<Position>,
+    pub(crate) position: Option<BackupPosition>,
 }
 
 /// A dated backup's place in its folder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Position {
+pub(crate) struct BackupPosition {
     /// One more than the highest number in the folder when the backup began.
     pub(crate) number: u64,
     /// The ids of the dated backups without a number that the folder held then: they are older.
@@ -201,7 +201,7 @@ impl Backup {
         self.folder.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
-    /// See [`Position::number`].
+    /// See [`BackupPosition::number`].
     pub(super) fn number(&self) -> Option<u64> {
         self.manifest.position.as_ref().map(|position| position.number)
     }

@@ -3,23 +3,23 @@
 //! Each backup gets the number after the highest in its folder, so no clock decides the order. Backups of earlier builds have no
 //! number: each comes before the first numbered backup that found it in the folder, and among themselves they go by their names.
 
-use super::manifest::{Backup, Position};
+use super::manifest::{Backup, BackupPosition};
 
 /// The dated backups of a folder with their places, the newest first.
-pub(super) struct Timeline(Vec<RankedBackup>);
+pub(super) struct BackupOrder(Vec<RankedBackup>);
 
-/// A backup in a [`Timeline`].
+/// A backup in a [`BackupOrder`].
 pub(super) struct RankedBackup {
     pub(super) backup: Backup,
     /// It has no number and is dated after a backup that followed it. One of the two clocks was wrong, so it may be the newest
     /// of the unnumbered backups or the oldest.
     pub(super) is_order_unknown: bool,
-    rank: Rank,
+    rank: BackupSortKey,
 }
 
 /// Sorts from the oldest to the newest.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
+struct BackupSortKey {
     /// Its number; without one, that of the backup that followed it.
     number: u64,
     is_numbered: bool,
@@ -28,7 +28,7 @@ struct Rank {
     chain_length: usize,
 }
 
-impl Timeline {
+impl BackupOrder {
     /// Orders `backups`. `now` is the name that a backup taken now would have.
     pub(super) fn new(backups: &[Backup], now: &str) -> Self {
         let mut ranked: Vec<_> = backups.iter().map(|backup| rank(backup, backups, now)).collect();
@@ -47,10 +47,10 @@ impl Timeline {
     }
 
     /// The position of the next backup.
-    pub(super) fn next_position(&self) -> Position {
+    pub(super) fn next_position(&self) -> BackupPosition {
         let backups = || self.iter().map(|ranked| &ranked.backup);
         let unnumbered = backups().filter(|backup| backup.number().is_none());
-        Position {
+        BackupPosition {
             number: backups().filter_map(Backup::number).max().unwrap_or(0).saturating_add(1),
             unnumbered: unnumbered.map(|backup| backup.manifest.id.clone()).collect(),
         }
@@ -60,7 +60,7 @@ impl Timeline {
 fn rank(backup: &Backup, all: &[Backup], now: &str) -> RankedBackup {
     let name = backup.name();
     if let Some(number) = backup.number() {
-        let rank = Rank { number, is_numbered: true, date: name, chain_length: 0 };
+        let rank = BackupSortKey { number, is_numbered: true, date: name, chain_length: 0 };
         return RankedBackup { backup: backup.clone(), is_order_unknown: false, rank };
     }
     let successors = all.iter().filter_map(|other| {
@@ -71,8 +71,12 @@ fn rank(backup: &Backup, all: &[Backup], now: &str) -> RankedBackup {
     let (chain, _) = backup.clone().with_found();
     let is_order_unknown = name > date_max;
     let base_dates = chain.iter().map(Backup::name).filter(|date| is_dated(date) && *date <= date_max);
-    let rank =
-        Rank { number, is_numbered: false, date: base_dates.fold(name, Ord::max), chain_length: chain.len() };
+    let rank = BackupSortKey {
+        number,
+        is_numbered: false,
+        date: base_dates.fold(name, Ord::max),
+        chain_length: chain.len(),
+    };
     RankedBackup { backup: backup.clone(), is_order_unknown, rank }
 }
 

@@ -4,7 +4,7 @@
 use super::finding::{Finding, Level};
 use crate::config::Config;
 use crate::ownership::NEW_ID_ADVICE;
-use crate::peer_check::{LIKELY_MISTAKE, NOT_FORMED, PeerCheck, Situation};
+use crate::peer_check::{LIKELY_MISTAKE, NOT_FORMED, PeerCheck, PeerCheckContext};
 use crate::secured::Secured;
 use proto::{NodeId, split_address};
 use raftstore::{SledDisk, TcpNetwork};
@@ -66,7 +66,7 @@ pub(super) async fn of_machine(config: &Config) -> PeerFindings {
     let is_listening =
         TcpListener::bind(&config.peer_listen).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
     let observations = check.observe(None).await;
-    let diagnosis = check.diagnose(&observations, Situation { is_running: is_listening, uses_tls });
+    let diagnosis = check.diagnose(&observations, PeerCheckContext { is_running: is_listening, uses_tls });
     let own =
         observations.iter().find(|own| own.expected == Some(node) && own.answer == Ok(node) && is_listening);
     // Once a node knows its cluster, its `members` may be out of date without harm.

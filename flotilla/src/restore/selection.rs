@@ -12,14 +12,14 @@ const WHOLE_CLUSTER_ONLY: [&str; 3] = [access::SPACE, CLOCK_SPACE, RESTORE_SPACE
 
 /// The spaces that `--space` names.
 #[derive(Debug)]
-pub(super) struct Selection {
+pub(super) struct SpaceSelection {
     /// Each with the backup's id and rules, and with the name that it gets in the cluster.
     pub(super) spaces: Vec<SpaceJson>,
     /// The options that select them, in one spelling however they were given.
     pub(super) options: String,
 }
 
-impl Selection {
+impl SpaceSelection {
     /// The spaces called `names` among those of a backup; `None` without names, which means the whole backup.
     ///
     /// # Errors
@@ -94,7 +94,7 @@ fn renamed(space: &SpaceJson, name: &str) -> Result<SpaceJson, Failure> {
 mod tests {
     use super::*;
 
-    fn select(names: &[&str], new_name: Option<&str>) -> Result<Option<Selection>, String> {
+    fn select(names: &[&str], new_name: Option<&str>) -> Result<Option<SpaceSelection>, String> {
         let space = |(id, name): (u32, &str)| SpaceJson {
             id,
             name: name.to_owned(),
@@ -103,7 +103,7 @@ mod tests {
         };
         let backup: Vec<_> = (0..).zip(["default", "access", "billing"]).map(space).collect();
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        Selection::new(&backup, &names, new_name).map_err(|failure| failure.to_string())
+        SpaceSelection::new(&backup, &names, new_name).map_err(|failure| failure.to_string())
     }
 
     /// A renamed space keeps the backup's id and rules, except in `default`; the order of the options does not matter.

@@ -7,7 +7,7 @@ use crate::arguments::parse_time;
 use clap::{ArgGroup, Args};
 use client::Client;
 use service_scheduler::{
-    Applied, Message, Missed, Overlap, Program, Request, Schedule, Schedules, Target, When,
+    ApplyOutcome, Message, Missed, Overlap, Program, Request, Schedule, Schedules, Target, When,
 };
 use service_work::Orders;
 use std::path::PathBuf;
@@ -84,8 +84,8 @@ impl AddArgs {
             ..Schedule::new(self.when(), self.target(&Orders::new(client)).await?)
         });
         match schedules.apply(name, &schedule).await? {
-            Applied::Unchanged => note(&format!("the schedule {name} exists and is unchanged"))?,
-            Applied::Changed => note(&format!("the schedule {name} existed and was changed"))?,
+            ApplyOutcome::Unchanged => note(&format!("the schedule {name} exists and is unchanged"))?,
+            ApplyOutcome::Changed => note(&format!("the schedule {name} existed and was changed"))?,
             _ => {}
         }
         report::next(&schedules, name, 1).await?;

@@ -12,9 +12,9 @@ const SHELL_WORDS: [&str; 16] = [
 ];
 
 /// The users of this machine, with their home directories.
-pub(super) struct Accounts(BTreeMap<String, String>);
+pub(super) struct HomeDirectories(BTreeMap<String, String>);
 
-impl Accounts {
+impl HomeDirectories {
     /// Reads `/etc/passwd`. A machine without one still has root.
     pub(super) fn local() -> Self {
         Self::parse(&std::fs::read_to_string("/etc/passwd").unwrap_or_else(|_| "root:::::/root".to_owned()))
@@ -35,7 +35,7 @@ impl Accounts {
 
 /// The format that the file's place implies. Otherwise the system's, if every job can have a user field and one of those names an
 /// account and no program.
-pub(super) fn detect(file: Option<&Path>, text: &str, accounts: &Accounts) -> Format {
+pub(super) fn detect(file: Option<&Path>, text: &str, accounts: &HomeDirectories) -> Format {
     let file = file.and_then(|file| std::path::absolute(file).ok());
     if file.is_some_and(|file| {
         file.ends_with("etc/crontab") || file.parent().is_some_and(|it| it.ends_with("cron.d"))
@@ -70,7 +70,8 @@ mod tests {
     /// A user field is recognised by the file's place or by an account's name, and a program is not taken for a user.
     #[test]
     fn formats_are_detected() {
-        let accounts = Accounts::parse("root:x:0:0::/root:/bin/sh\nweb-user:x:1:1::/srv:\nsh:x:2:2::/:\n");
+        let accounts =
+            HomeDirectories::parse("root:x:0:0::/root:/bin/sh\nweb-user:x:1:1::/srv:\nsh:x:2:2::/:\n");
         for (file, text, format) in [
             (Some("/etc/cron.d/a"), "@daily unknown true", Format::System),
             (Some("/etc/crontab"), "", Format::System),

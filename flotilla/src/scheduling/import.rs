@@ -4,7 +4,7 @@
 //! crontab changes the schedules that it made before. An import that stops halfway is completed by running it again.
 
 use super::files::{directory, directory_text, read_text};
-use super::format::{Accounts, detect, possible_user};
+use super::format::{HomeDirectories, detect, possible_user};
 use super::options::{RunOptions, parse_missed, parse_overlap};
 use super::reply::{Refusal, note, print};
 use super::report;
@@ -13,7 +13,7 @@ use clap::{Args, ValueEnum};
 use client::{Client, Code, Error};
 use jiff::tz::TimeZone;
 use service_scheduler::{
-    Applied, CronJob, Crontab, Format, Missed, Overlap, Schedule, Schedules, Target, when,
+    ApplyOutcome, CronJob, Crontab, Format, Missed, Overlap, Schedule, Schedules, Target, when,
 };
 use service_work::WORKDIR_VARIABLE;
 use sha2::{Digest, Sha256};
@@ -80,7 +80,7 @@ enum FormatArg {
 
 impl ImportArgs {
     pub(super) async fn import(&self, client: &Client) -> Result<(), Refusal> {
-        let (schedules, accounts, prefix) = (Schedules::new(client), Accounts::local(), self.prefix());
+        let (schedules, accounts, prefix) = (Schedules::new(client), HomeDirectories::local(), self.prefix());
         let crontab = self.read(&accounts)?;
         self.report_diagnostics(&crontab)?;
         let existing: BTreeMap<_, _> =
@@ -136,7 +136,7 @@ impl ImportArgs {
         name_part(self.prefix.as_deref().or(file_name.as_deref()).unwrap_or_default(), "crontab")
     }
 
-    fn read(&self, accounts: &Accounts) -> Result<Crontab, Refusal> {
+    fn read(&self, accounts: &HomeDirectories) -> Result<Crontab, Refusal> {
         if self.file.is_none() && std::io::stdin().is_terminal() {
             return Err(Refusal(
                 "name a crontab, or pipe one in: crontab -l | flotilla schedule import".to_owned(),
@@ -183,7 +183,7 @@ impl ImportArgs {
         all.into_iter().try_for_each(|(line, message)| note(&format!("line {line}: {message}")))
     }
 
-    fn schedule(&self, job: &CronJob, accounts: &Accounts) -> Result<Schedule, Refusal> {
+    fn schedule(&self, job: &CronJob, accounts: &HomeDirectories) -> Result<Schedule, Refusal> {
         let mut schedule = self.options.applied_to(job.schedule.clone());
         schedule.overlap = self.overlap.unwrap_or(schedule.overlap);
         schedule.missed = self.missed.unwrap_or(schedule.missed);
@@ -236,8 +236,8 @@ impl ImportArgs {
             return Ok(if existing.is_some() { "would change" } else { "would create" });
         }
         Ok(match schedules.apply(name, schedule).await? {
-            Applied::Created => "created",
-            Applied::Unchanged => "unchanged",
+            ApplyOutcome::Created => "created",
+            ApplyOutcome::Unchanged => "unchanged",
             _ => "changed",
         })
     }

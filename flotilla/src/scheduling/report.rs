@@ -6,7 +6,7 @@ use crate::output::OutputFormat;
 use client::{Client, Error};
 use serde::Serialize;
 use service_scheduler::{
-    ActiveRun, Outcome, Phase, RunStatus, Schedules, Status, Target, When, next_time, outcome, what, when,
+    ActiveRun, Outcome, RunPhase, RunStatus, Schedules, Status, Target, When, next_time, outcome, what, when,
 };
 use service_work::{Orders, WaitReason};
 
@@ -96,11 +96,11 @@ pub(super) async fn log(client: &Client, name: &str, id: Option<&str>) -> Result
 /// Says what the removal of a schedule did to its runs.
 pub(super) fn removed(name: &str, runs: &[ActiveRun]) -> Result<(), Refusal> {
     let fate = |run: &ActiveRun| match run.phase {
-        Phase::Running => format!(
+        RunPhase::Running => format!(
             "run {} was {} and is cancelled: a program gets SIGTERM, and SIGKILL a second later",
             run.id, run.status
         ),
-        Phase::Ending => format!("run {} was already ending", run.id),
+        RunPhase::Ending => format!("run {} was already ending", run.id),
         _ => format!("run {} was waiting and is cancelled", run.id),
     };
     let idle = if runs.is_empty() { "; no run was in progress" } else { "" };

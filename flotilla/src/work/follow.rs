@@ -1,7 +1,7 @@
 //! Follows one task until it is over: prints its output as the worker stores it, and says on stderr why it waits. It outlasts the loss of
 //! nodes, and prints no byte twice.
 
-use super::printer::Printer;
+use super::printer::OutputPrinter;
 use crate::escape;
 use crate::kv::Failure;
 use client::{Error, Outcome};
@@ -20,14 +20,14 @@ const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
 const UNCLAIMED_NOTICE_DELAY: Duration = Duration::from_secs(3);
 
 /// See the module.
-pub(super) struct Follower<'a> {
+pub(super) struct OutputFollower<'a> {
     orders: &'a Orders,
     order: &'a Order,
     /// Whether this process submitted the task. It then may write, and needs the result even without a reader of the output.
     is_owner: bool,
     attempt: u32,
     position: OutputPosition,
-    printer: Printer,
+    printer: OutputPrinter,
     waiting_since: Option<Instant>,
     /// The last notice about why nothing happens.
     announced: Option<String>,
@@ -59,7 +59,7 @@ fn shell_word(word: &str) -> String {
     }
 }
 
-impl<'a> Follower<'a> {
+impl<'a> OutputFollower<'a> {
     /// Follows a task that this process submits.
     pub(super) fn owner(orders: &'a Orders, order: &'a Order) -> Self {
         Self { is_owner: true, ..Self::observer(orders, order, 1) }
@@ -73,7 +73,7 @@ impl<'a> Follower<'a> {
             is_owner: false,
             attempt: attempt.max(1),
             position: OutputPosition::default(),
-            printer: Printer::default(),
+            printer: OutputPrinter::default(),
             waiting_since: None,
             announced: None,
         }

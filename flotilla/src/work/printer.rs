@@ -8,14 +8,14 @@ use tokio::task::spawn_blocking;
 
 /// See the module.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Printer {
+pub(super) struct OutputPrinter {
     /// Whether the reader of stdout has gone away; further output for it is discarded.
     pub(super) is_stdout_closed: bool,
     /// Whether a notice would continue the program's last line.
     is_line_open: bool,
 }
 
-impl Printer {
+impl OutputPrinter {
     /// Prints the bytes, then what is missing from them. A slow reader blocks another thread, so that signals are still handled.
     pub(super) async fn print(&mut self, output: Output) -> Result<(), Failure> {
         let (mut printer, notices) = (*self, output.notices());

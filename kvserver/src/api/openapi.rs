@@ -9,7 +9,7 @@ use crate::http::json;
 use crate::http::needs::Needs;
 use crate::http::problem::Problem;
 use crate::http::route::{self, Endpoint, READ, Route, Routes};
-use crate::http::schemas::{Direction, Schemas, portable};
+use crate::http::schemas::{SchemaDirection, Schemas, portable};
 use bytes::Bytes;
 use proto::Right;
 use serde_json::{Map, Value, json};
@@ -123,7 +123,7 @@ impl Parts {
         };
         let mut schema = (parameter.schema)();
         schema["description"] = parameter.says.into();
-        let mut schema = portable(schema, Direction::Request);
+        let mut schema = portable(schema, SchemaDirection::Request);
         let description = schema.as_object_mut().and_then(|keywords| keywords.remove("description"));
         let mut told = json!({"name": parameter.name, "in": place, "schema": schema});
         if parameter.is_required {
@@ -164,8 +164,7 @@ impl Parts {
     }
 
     fn header(&mut self, header: &Header) -> Value {
-        let told =
-            json!({"description": header.says, "schema": portable((header.schema)(), Direction::Response)});
+        let told = json!({"description": header.says, "schema": portable((header.schema)(), SchemaDirection::Response)});
         refer(&mut self.headers, "headers", header.part, told)
     }
 

@@ -1,7 +1,7 @@
 //! What an endpoint takes and answers, in words and schemas. `/openapi.json` is made of it, and the query and body of a
 //! request are held to it: what is not told here is refused.
 
-use crate::http::schemas::{Direction, Schemas};
+use crate::http::schemas::{SchemaDirection, Schemas};
 use schemars::JsonSchema;
 use serde_json::{Value, json};
 
@@ -92,12 +92,12 @@ impl Content {
 
     /// The JSON of a `T` that is taken.
     pub(crate) const fn taken<T: JsonSchema>() -> Self {
-        Self { kind: "application/json", schema: |schemas| schemas.refer::<T>(Direction::Request) }
+        Self { kind: "application/json", schema: |schemas| schemas.refer::<T>(SchemaDirection::Request) }
     }
 
     /// The JSON of a `T` that is given.
     pub(crate) const fn given<T: JsonSchema>() -> Self {
-        Self { kind: "application/json", schema: |schemas| schemas.refer::<T>(Direction::Response) }
+        Self { kind: "application/json", schema: |schemas| schemas.refer::<T>(SchemaDirection::Response) }
     }
 }
 

@@ -12,7 +12,7 @@ const TYPE_SUFFIX: &str = "Json";
 
 /// Who writes the JSON that a schema describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Direction {
+pub(crate) enum SchemaDirection {
     Request,
     Response,
 }
@@ -23,12 +23,12 @@ pub(crate) struct Schemas(pub(crate) Map<String, Value>);
 
 impl Schemas {
     /// Adds the schemas of `T` and of the types in it, and returns a reference to the first.
-    pub(crate) fn refer<T: JsonSchema>(&mut self, direction: Direction) -> Value {
+    pub(crate) fn refer<T: JsonSchema>(&mut self, direction: SchemaDirection) -> Value {
         let settings = SchemaSettings::draft2020_12()
             .with(|settings| settings.definitions_path = "/components/schemas".into());
         let mut generator = match direction {
-            Direction::Request => settings.for_deserialize().into_generator(),
-            Direction::Response => settings.for_serialize().into_generator(),
+            SchemaDirection::Request => settings.for_deserialize().into_generator(),
+            SchemaDirection::Response => settings.for_serialize().into_generator(),
         };
         let reference = generator.subschema_for::<T>().to_value();
         for (name, schema) in generator.take_definitions(true) {
@@ -44,7 +44,7 @@ impl Schemas {
 }
 
 /// Rewrites `schema` and the schemas in it for generators.
-pub(crate) fn portable(mut schema: Value, direction: Direction) -> Value {
+pub(crate) fn portable(mut schema: Value, direction: SchemaDirection) -> Value {
     rewrite(&mut schema, direction);
     schema
 }
@@ -53,7 +53,7 @@ fn without_suffix(name: &str) -> &str {
     name.strip_suffix(TYPE_SUFFIX).unwrap_or(name)
 }
 
-fn rewrite(schema: &mut Value, direction: Direction) {
+fn rewrite(schema: &mut Value, direction: SchemaDirection) {
     match schema {
         Value::Array(schemas) => schemas.iter_mut().for_each(|schema| rewrite(schema, direction)),
         Value::Object(keywords) => {
@@ -78,7 +78,7 @@ fn rewrite(schema: &mut Value, direction: Direction) {
 }
 
 /// Without `int64`, Go and Java clients use 32 bits, which hold neither a lease nor a timestamp.
-fn widen_integer(keywords: &mut Map<String, Value>, direction: Direction) {
+fn widen_integer(keywords: &mut Map<String, Value>, direction: SchemaDirection) {
     let is_integer = match keywords.get("type") {
         Some(Value::Array(types)) => types.iter().any(|kind| kind == "integer"),
         kind => kind.is_some_and(|kind| kind == "integer"),
@@ -89,19 +89,19 @@ fn widen_integer(keywords: &mut Map<String, Value>, direction: Direction) {
     if keywords.insert("format".into(), "int64".into()).is_some_and(|format| format == "uint32") {
         keywords.entry("maximum").or_insert(u32::MAX.into());
     }
-    if direction == Direction::Response {
+    if direction == SchemaDirection::Response {
         keywords.remove("minimum");
     }
-    if direction == Direction::Response || !keywords.get("maximum").is_some_and(Value::is_i64) {
+    if direction == SchemaDirection::Response || !keywords.get("maximum").is_some_and(Value::is_i64) {
         keywords.remove("maximum");
     }
 }
 
 /// Moves `default` into the description. openapi-typescript makes a field with a default required, and openapi-python-client
 /// sends the default, which overrides the node's own setting.
-fn describe_default(keywords: &mut Map<String, Value>, direction: Direction) {
+fn describe_default(keywords: &mut Map<String, Value>, direction: SchemaDirection) {
     let default = keywords.remove("default").filter(|default| !default.is_null());
-    if let Some(default) = default.filter(|_| direction == Direction::Request) {
+    if let Some(default) = default.filter(|_| direction == SchemaDirection::Request) {
         let description = keywords.get("description").and_then(Value::as_str).unwrap_or_default();
         let description = format!("{description} Default: {default}.");
         keywords.insert("description".into(), description.trim_start().into());

@@ -65,7 +65,7 @@ struct StepDown {
 
 /// See the [module](self).
 #[derive(Default)]
-pub(super) struct Policy {
+pub(super) struct StepDownPolicy {
     latency: Option<Latency>,
     /// At most the voters of this node's groups.
     peers: BTreeMap<NodeId, Peer>,
@@ -75,7 +75,7 @@ pub(super) struct Policy {
     overloaded_until: Option<Instant>,
 }
 
-impl Policy {
+impl StepDownPolicy {
     pub(super) fn latency(&self) -> Option<Latency> {
         self.latency
     }
@@ -198,7 +198,7 @@ mod tests {
 
     /// Three policies that probe each other once a second, and the node that leads. The map prefers node 0.
     struct Model {
-        policies: [Policy; 3],
+        policies: [StepDownPolicy; 3],
         leader: usize,
         now: Instant,
     }

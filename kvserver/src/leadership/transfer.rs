@@ -5,7 +5,7 @@
 //! that has just caught up, because it takes no writes until the election ends.
 
 use super::message::{HealthReport, LEADERSHIP_SERVICE, Request};
-use super::policy::Policy;
+use super::policy::StepDownPolicy;
 use crate::replica::LocalReplicas;
 use crate::service::TransferError;
 use bincode::BorrowDecode;
@@ -37,7 +37,7 @@ pub(crate) struct Leadership {
     pub(super) host: Arc<Host>,
     pub(super) controller: Arc<ControllerHandle>,
     pub(super) replicas: Arc<LocalReplicas>,
-    policy: Mutex<Policy>,
+    policy: Mutex<StepDownPolicy>,
 }
 
 impl Leadership {
@@ -231,7 +231,7 @@ impl Leadership {
         self.controller.map().borrow().clone()
     }
 
-    pub(super) fn policy(&self) -> MutexGuard<'_, Policy> {
+    pub(super) fn policy(&self) -> MutexGuard<'_, StepDownPolicy> {
         self.policy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -59,12 +59,12 @@ pub(crate) struct Found {
 
 /// The files of the input, and those that were skipped.
 #[derive(Debug, Default)]
-pub(crate) struct Listing {
+pub(crate) struct InputFiles {
     pub(crate) files: Vec<Found>,
     pub(crate) skipped: SkippedFiles,
 }
 
-impl Listing {
+impl InputFiles {
     fn skip_hidden(&mut self, path: &Path) {
         // Every job's output has this marker.
         if !path.ends_with("_SUCCESS") {
@@ -75,7 +75,7 @@ impl Listing {
 
 /// The files that `wanted` means: one file, a folder with all that is in it, or a pattern for either. What begins with a point or an
 /// underscore is left out unless it is named.
-pub(crate) fn find(wanted: &Path, stop: &Stop, found: &mut Listing) -> Result<(), Error> {
+pub(crate) fn find(wanted: &Path, stop: &Stop, found: &mut InputFiles) -> Result<(), Error> {
     let before = found.files.len();
     if wanted.exists() {
         return add(wanted, DEPTH_MAX, stop, found);
@@ -89,7 +89,7 @@ pub(crate) fn find(wanted: &Path, stop: &Stop, found: &mut Listing) -> Result<()
     Ok(())
 }
 
-fn add(path: &Path, depth: usize, stop: &Stop, found: &mut Listing) -> Result<(), Error> {
+fn add(path: &Path, depth: usize, stop: &Stop, found: &mut InputFiles) -> Result<(), Error> {
     let about = fs::metadata(path).map_err(Error::at(path))?;
     if about.is_dir() {
         stop.check()?;
@@ -126,7 +126,7 @@ fn add(path: &Path, depth: usize, stop: &Stop, found: &mut Listing) -> Result<()
 }
 
 /// Adds what a folder contains or a pattern matches. Broken links, sockets and the like are skipped there.
-fn add_entry(path: &Path, depth: usize, stop: &Stop, found: &mut Listing) -> Result<(), Error> {
+fn add_entry(path: &Path, depth: usize, stop: &Stop, found: &mut InputFiles) -> Result<(), Error> {
     match fs::metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => found.skipped.add(path, "broken link"),
         Ok(about) if !about.is_dir() && !about.is_file() => found.skipped.add(path, "not a regular file"),
@@ -200,7 +200,7 @@ mod tests {
             fs::write(path, name).unwrap();
         }
         let names = |wanted: &str| {
-            let mut found = Listing::default();
+            let mut found = InputFiles::default();
             find(&folder.path().join(wanted), &Stop::default(), &mut found)?;
             let name = |found: Found| found.path.strip_prefix(folder.path()).unwrap().display().to_string();
             Ok::<Vec<String>, Error>(found.files.into_iter().map(name).collect())
@@ -221,7 +221,7 @@ mod tests {
         }
         std::os::unix::fs::symlink("gone", folder.path().join("d")).unwrap();
         for wanted in ["", "*"] {
-            let mut found = Listing::default();
+            let mut found = InputFiles::default();
             find(&folder.path().join(wanted), &Stop::default(), &mut found).unwrap();
             let report = found.skipped.describe(&Default::default()).join("\n");
             let expected = "skipped 1 file: broken link: /d\nskipped 1 file: empty: /c\n\

@@ -5,7 +5,7 @@
 
 use crate::model::State;
 use crate::schedule::{Schedule, Target, check_name, refused};
-use crate::status::{ActiveRun, Phase};
+use crate::status::{ActiveRun, RunPhase};
 use crate::store::{
     Found, SCHEDULES, SPACE, Schedules, committed, holder, job, name_in, read, replacing, schedule_key,
     state_key, text, timeline_key,
@@ -23,7 +23,7 @@ const CHAIN_MAX: usize = 16;
 /// What [`Schedules::apply`] did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Applied {
+pub enum ApplyOutcome {
     /// No schedule had the name.
     Created,
     /// The schedule of that name was different.
@@ -45,14 +45,14 @@ impl Schedules {
     ///
     /// # Errors
     /// [`Error::Rejected`] with the reason if the schedule is invalid or refers to something that does not exist.
-    pub async fn apply(&self, name: &str, schedule: &Schedule) -> Result<Applied, Error> {
+    pub async fn apply(&self, name: &str, schedule: &Schedule) -> Result<ApplyOutcome, Error> {
         check_name(name)?;
         let schedule = &Schedule { when: schedule.when.normalized(), ..schedule.clone() };
         let (holder, files) = (holder(name), schedule.target.files());
         loop {
             let found = self.find(name).await?;
             if found.as_ref().is_some_and(|found| found.schedule == *schedule) {
-                return Ok(Applied::Unchanged);
+                return Ok(ApplyOutcome::Unchanged);
             }
             let time = self.root.fresh_time().await?;
             // Times that stay may have passed.
@@ -77,7 +77,7 @@ impl Schedules {
             let replaced: Vec<&Sent> = before_files.iter().filter(is_replaced).collect();
             let changed = changed.put(schedule_key(name), text(schedule));
             if committed(Orders::let_go_of(changed, &holder, &replaced).commit().await).await? {
-                return Ok(if found.is_some() { Applied::Changed } else { Applied::Created });
+                return Ok(if found.is_some() { ApplyOutcome::Changed } else { ApplyOutcome::Created });
             }
         }
     }
@@ -185,7 +185,7 @@ impl Schedules {
             }
         }
         let active = active.ok_or(Error::NotFound)?;
-        let begun = active.iter().filter(|run| run.phase != Phase::Queued);
+        let begun = active.iter().filter(|run| run.phase != RunPhase::Queued);
         self.forget_jobs(begun.map(|run| job(name, &run.id)).collect()).await?;
         self.forget(name, 0).await?;
         self.orders.let_go(&holder(name)).await?;

@@ -39,12 +39,12 @@ mod timeline;
 mod times;
 
 pub use crontab::{CronJob, Crontab, Diagnostic, Format, shell_quote};
-pub use definition::Applied;
+pub use definition::ApplyOutcome;
 pub use model::{Ended, Ending, Outcome, Run, State};
 pub use page::{next_time, outcome, what, when};
 pub use preview::{Change, Preview};
 pub use schedule::{Message, Missed, Overlap, Program, Request, Schedule, Target};
-pub use status::{ActiveRun, Phase, RunStatus, Status};
+pub use status::{ActiveRun, RunPhase, RunStatus, Status};
 pub use store::{Known, SPACE, Schedules};
 pub use times::When;
 

@@ -4,7 +4,7 @@ use crate::crontab::shell_quote;
 use crate::model::{Ended, Outcome};
 use crate::preview::shown;
 use crate::schedule::{Program, Target};
-use crate::status::{ActiveRun, Phase, Status};
+use crate::status::{ActiveRun, RunPhase, Status};
 use crate::store::{Known, SPACE, Schedules, job};
 use crate::times::{Times, When};
 use maud::html;
@@ -161,7 +161,7 @@ fn under_way(name: &str, runs: &[ActiveRun]) -> Markup {
     html! {
         ul { @for run in runs {
             li {
-                @if run.phase == Phase::Queued { (run.id) } @else { a href=(log(name, &run.id)) { (run.id) } }
+                @if run.phase == RunPhase::Queued { (run.id) } @else { a href=(log(name, &run.id)) { (run.id) } }
                 " " (run.status)
                 (deed(&format!("{name}/runs/{}/cancel", encoded(&run.id)), "Cancel"))
             }

@@ -40,7 +40,7 @@ pub struct ActiveRun {
     /// See [`Run::id`].
     pub id: String,
     /// How far it is.
-    pub phase: Phase,
+    pub phase: RunPhase,
     /// The same for people, with the worker or the reason.
     pub status: String,
 }
@@ -49,7 +49,7 @@ pub struct ActiveRun {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
-pub enum Phase {
+pub enum RunPhase {
     /// It waits for an earlier run of its schedule.
     Queued,
     /// It waits for a worker, or for its next attempt.
@@ -125,7 +125,7 @@ impl Schedules {
         let runs =
             active.into_iter().rev().map(RunStatus::Active).chain(ended.into_iter().map(RunStatus::Ended));
         let is_left_out = |run: &RunStatus| match run {
-            RunStatus::Active(run) => run.phase == Phase::Queued,
+            RunStatus::Active(run) => run.phase == RunPhase::Queued,
             RunStatus::Ended(run) => !run.had_turn(),
         };
         let run = runs.filter(|run| id.is_none_or(|id| id == run.id())).min_by_key(is_left_out);
@@ -207,45 +207,45 @@ impl Schedules {
 
     async fn active_run(&self, name: &str, run: &Run, roster: &Roster) -> Result<ActiveRun, Error> {
         let (phase, status) = match run.ending {
-            _ if run.is_waiting => (Phase::Queued, "waits for an earlier run to end".to_owned()),
-            Some(Ending::Cancelled) => (Phase::Ending, "stopping: cancelled".to_owned()),
-            Some(Ending::Replaced) => (Phase::Ending, "stopping: the next run replaces it".to_owned()),
-            Some(Ending::Late) => (Phase::Ending, "stopping: timed out".to_owned()),
+            _ if run.is_waiting => (RunPhase::Queued, "waits for an earlier run to end".to_owned()),
+            Some(Ending::Cancelled) => (RunPhase::Ending, "stopping: cancelled".to_owned()),
+            Some(Ending::Replaced) => (RunPhase::Ending, "stopping: the next run replaces it".to_owned()),
+            Some(Ending::Late) => (RunPhase::Ending, "stopping: timed out".to_owned()),
             None => match self.task(name, &run.id).await? {
                 Some(task) => self.task_status(&task, roster).await?,
-                None => (Phase::Waiting, "waiting for a node to hand it to a worker".to_owned()),
+                None => (RunPhase::Waiting, "waiting for a node to hand it to a worker".to_owned()),
             },
         };
         Ok(ActiveRun { id: run.id.clone(), phase, status })
     }
 
-    async fn task_status(&self, task: &Task, roster: &Roster) -> Result<(Phase, String), Error> {
+    async fn task_status(&self, task: &Task, roster: &Roster) -> Result<(RunPhase, String), Error> {
         Ok(match task.state {
-            TaskState::Waiting => (Phase::Waiting, roster.status(task)),
+            TaskState::Waiting => (RunPhase::Waiting, roster.status(task)),
             TaskState::Running { .. } if task.order.kind == "mapreduce" => {
                 self.job_status(task, roster).await?
             }
-            TaskState::Running { .. } => (Phase::Running, roster.status(task)),
+            TaskState::Running { .. } => (RunPhase::Running, roster.status(task)),
             // The outcome shows only once the history has it, so that a script that waits for it finds it there.
-            _ => (Phase::Ending, "ending".to_owned()),
+            _ => (RunPhase::Ending, "ending".to_owned()),
         })
     }
 
     /// The task of a MapReduce run only waits for the job, so the job's own tasks say whether anything runs.
-    async fn job_status(&self, waiter: &Task, roster: &Roster) -> Result<(Phase, String), Error> {
+    async fn job_status(&self, waiter: &Task, roster: &Roster) -> Result<(RunPhase, String), Error> {
         for attempt in (1..=waiter.attempt).rev() {
             let id = mapreduce_job_id(&waiter.order.job, attempt);
             let tasks = Jobs::new(&self.root).tasks(&id).await?;
             let is_running = tasks.iter().any(|task| matches!(task.state, TaskState::Running { .. }));
             match tasks.iter().find(|task| task.state == TaskState::Waiting) {
-                Some(task) if !is_running => return Ok((Phase::Waiting, roster.status(task))),
+                Some(task) if !is_running => return Ok((RunPhase::Waiting, roster.status(task))),
                 _ if !tasks.is_empty() => {
-                    return Ok((Phase::Running, format!("running as MapReduce job {id}")));
+                    return Ok((RunPhase::Running, format!("running as MapReduce job {id}")));
                 }
                 _ => {}
             }
         }
-        Ok((Phase::Waiting, "waiting for its MapReduce job to start".to_owned()))
+        Ok((RunPhase::Waiting, "waiting for its MapReduce job to start".to_owned()))
     }
 }
 

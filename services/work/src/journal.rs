@@ -4,7 +4,7 @@
 //! their successors are stored: whenever the worker dies, a reader can tell how much is missing. The journal never blocks the program.
 
 use crate::names::{self, Place};
-use crate::piece::{ENTRY_OVERHEAD_BYTES_MAX, Encoder, Entry, Stream, Totals};
+use crate::piece::{ENTRY_OVERHEAD_BYTES_MAX, Encoder, OutputFragment, OutputSize, Stream};
 use bytes::Bytes;
 use client::Transaction;
 use std::collections::VecDeque;
@@ -36,7 +36,7 @@ pub(crate) struct Journal {
     tails: [Tail; 2],
     /// How many entries there are, and the output in them.
     entries: u64,
-    totals: Totals,
+    totals: OutputSize,
     /// The piece that is being filled, and the number of entries that precede it.
     open: Encoder,
     sealed_entries: u64,
@@ -81,7 +81,7 @@ impl Journal {
             piece_bytes_max: (value_bytes_max / 2).clamp(2 * ENTRY_OVERHEAD_BYTES_MAX, PIECE_BYTES_MAX),
             tails: Default::default(),
             entries: 0,
-            totals: Totals::default(),
+            totals: OutputSize::default(),
             open: Encoder::default(),
             sealed_entries: 0,
             pieces: VecDeque::new(),
@@ -151,7 +151,8 @@ impl Journal {
                 self.seal();
             }
             let line = part.strip_suffix(b"\n");
-            let entry = Entry { at_ms, stream, bytes: line.unwrap_or(part), ends_line: line.is_some() };
+            let entry =
+                OutputFragment { at_ms, stream, bytes: line.unwrap_or(part), ends_line: line.is_some() };
             self.open.push(&entry, self.totals);
             self.totals.add(&entry);
             self.entries += 1;

@@ -5,7 +5,7 @@ mod tests;
 
 use crate::journal::OUTPUT_BYTES_MAX;
 use crate::names::{self, Place};
-use crate::piece::{self, Stream, Totals};
+use crate::piece::{self, OutputSize, Stream};
 use bytes::Bytes;
 use client::{Client, Code, Error, Range};
 use serde::Serialize;
@@ -128,7 +128,7 @@ impl Output {
         let (preceding, entries_before) = (piece::preceding(value), first_entry.saturating_sub(1));
         if entries_before > next.entries {
             self.truncations.push(match preceding {
-                Some(Totals { bytes, .. }) => {
+                Some(OutputSize { bytes, .. }) => {
                     Truncation::Bytes { offset: next.bytes, count: bytes.saturating_sub(next.bytes) }
                 }
                 None => Truncation::Lines { offset: next.entries, count: entries_before - next.entries },

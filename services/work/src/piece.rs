@@ -29,7 +29,7 @@ pub enum Stream {
 
 /// An amount of output, both streams together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Totals {
+pub(crate) struct OutputSize {
     pub(crate) bytes: u64,
     /// Lines that a line feed has ended.
     pub(crate) lines: u64,
@@ -37,7 +37,7 @@ pub(crate) struct Totals {
 
 /// A line of output, or part of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Entry<'a> {
+pub(crate) struct OutputFragment<'a> {
     pub(crate) at_ms: u64,
     pub(crate) stream: Stream,
     /// Never contains a line feed.
@@ -46,8 +46,8 @@ pub(crate) struct Entry<'a> {
     pub(crate) ends_line: bool,
 }
 
-impl Totals {
-    pub(crate) fn add(&mut self, entry: &Entry<'_>) {
+impl OutputSize {
+    pub(crate) fn add(&mut self, entry: &OutputFragment<'_>) {
         self.bytes = self.bytes.saturating_add(entry.bytes.len() as u64 + u64::from(entry.ends_line));
         self.lines = self.lines.saturating_add(entry.ends_line.into());
     }
@@ -62,7 +62,7 @@ pub(crate) struct Encoder {
 
 impl Encoder {
     /// Appends an entry; `before` is all output that precedes it.
-    pub(crate) fn push(&mut self, entry: &Entry<'_>, before: Totals) {
+    pub(crate) fn push(&mut self, entry: &OutputFragment<'_>, before: OutputSize) {
         let previous_ms = self.at_ms.replace(entry.at_ms);
         if previous_ms != Some(entry.at_ms) {
             self.value.extend_from_slice(entry.at_ms.to_string().as_bytes());
@@ -83,14 +83,14 @@ impl Encoder {
 }
 
 /// How much output precedes a piece; `None` for version 1.
-pub(crate) fn preceding(piece: &[u8]) -> Option<Totals> {
+pub(crate) fn preceding(piece: &[u8]) -> Option<OutputSize> {
     let (header, _) = split_at_first(piece, b' ');
     let mut numbers = str::from_utf8(header).ok()?.split(';').skip(2).map(|number| number.parse().ok());
-    Some(Totals { bytes: numbers.next()??, lines: numbers.next()?? })
+    Some(OutputSize { bytes: numbers.next()??, lines: numbers.next()?? })
 }
 
 /// The entries of a piece of either version. Any bytes decode to something.
-pub(crate) fn entries(piece: &[u8]) -> impl Iterator<Item = Entry<'_>> {
+pub(crate) fn entries(piece: &[u8]) -> impl Iterator<Item = OutputFragment<'_>> {
     let mut at_ms = 0;
     piece.split_inclusive(|byte| *byte == b'\n').map(move |entry| {
         let (header, bytes) = split_at_first(entry.strip_suffix(b"\n").unwrap_or(entry), b' ');
@@ -98,7 +98,7 @@ pub(crate) fn entries(piece: &[u8]) -> impl Iterator<Item = Entry<'_>> {
         let (time, flags) = header.split_at(header.iter().take_while(|byte| byte.is_ascii_digit()).count());
         at_ms = str::from_utf8(time).ok().and_then(|time| time.parse().ok()).unwrap_or(at_ms);
         let stream = if flags.contains(&b'e') { Stream::Stderr } else { Stream::Stdout };
-        Entry { at_ms, stream, bytes, ends_line: !flags.contains(&b'c') }
+        OutputFragment { at_ms, stream, bytes, ends_line: !flags.contains(&b'c') }
     })
 }
 
@@ -117,11 +117,11 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let written = [
-            Entry { at_ms: 7, stream: Stream::Stdout, bytes: b"a; b\r", ends_line: true },
-            Entry { at_ms: 7, stream: Stream::Stdout, bytes: b"", ends_line: true },
-            Entry { at_ms: 8, stream: Stream::Stderr, bytes: b"\xff", ends_line: false },
+            OutputFragment { at_ms: 7, stream: Stream::Stdout, bytes: b"a; b\r", ends_line: true },
+            OutputFragment { at_ms: 7, stream: Stream::Stdout, bytes: b"", ends_line: true },
+            OutputFragment { at_ms: 8, stream: Stream::Stderr, bytes: b"\xff", ends_line: false },
         ];
-        let (mut encoder, before) = (Encoder::default(), Totals { bytes: 40, lines: 3 });
+        let (mut encoder, before) = (Encoder::default(), OutputSize { bytes: 40, lines: 3 });
         written.iter().for_each(|entry| encoder.push(entry, before));
         assert_eq!(encoder.value, b"7;2;40;3 a; b\r\n \n8ec \xff\n");
         assert_eq!(entries(&encoder.value).collect::<Vec<_>>(), written);
@@ -135,9 +135,9 @@ mod tests {
     /// The longest header fits the room that writers leave for it.
     #[test]
     fn overhead_is_bounded() {
-        let entry = Entry { at_ms: u64::MAX, stream: Stream::Stderr, bytes: b"", ends_line: false };
+        let entry = OutputFragment { at_ms: u64::MAX, stream: Stream::Stderr, bytes: b"", ends_line: false };
         let mut encoder = Encoder::default();
-        encoder.push(&entry, Totals { bytes: u64::MAX, lines: u64::MAX });
+        encoder.push(&entry, OutputSize { bytes: u64::MAX, lines: u64::MAX });
         assert!(encoder.value.len() <= ENTRY_OVERHEAD_BYTES_MAX);
     }
 }

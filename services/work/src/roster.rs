@@ -12,7 +12,7 @@ use std::fmt;
 
 /// What a worker publishes about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Badge {
+pub(crate) struct WorkerRecord {
     pub(crate) slots: usize,
     pub(crate) kinds: BTreeSet<String>,
     /// The slots in use; older releases do not write it.
@@ -71,7 +71,7 @@ impl Roster {
     /// The workers among the records below [`WORKERS`].
     pub(crate) fn listed(records: &[client::Record]) -> Self {
         let worker = |record: &client::Record| {
-            let Badge { slots, kinds, running, .. } = read(&record.value)?;
+            let WorkerRecord { slots, kinds, running, .. } = read(&record.value)?;
             let name = String::from_utf8_lossy(record.key.get(WORKERS.len()..)?).into_owned();
             Some(WorkerStatus { name, slots, kinds, running })
         };

@@ -9,7 +9,7 @@ use crate::laying::Workshop;
 use crate::names::{Place, WORKERS};
 use crate::queue::{Free, Queue};
 use crate::record::{read, text};
-use crate::roster::Badge;
+use crate::roster::WorkerRecord;
 use crate::tenure::{LEASE_TIME, Tenures};
 use client::{Client, Code, Error, Expect, Value};
 use service_host::Failure;
@@ -172,10 +172,10 @@ async fn say_so(bench: &Bench, key: &str, slots: usize) -> Result<(), Error> {
     let mut lease = space.lease_near(key, LEASE_TIME).await?;
     while lease.keep_alive().await.is_ok() {
         let running = Some(bench.running.load(Ordering::Relaxed));
-        let badge = Badge { slots, kinds: kinds.clone(), running, lease: Some(lease.id().0) };
+        let badge = WorkerRecord { slots, kinds: kinds.clone(), running, lease: Some(lease.id().0) };
         let found = space.get(key).await?;
         // Another worker may have the same name by mistake. Its key must not move to this lease and end with it.
-        let is_own_and_stale = |found: Badge| found.lease == badge.lease && found != badge;
+        let is_own_and_stale = |found: WorkerRecord| found.lease == badge.lease && found != badge;
         if found.as_ref().is_none_or(|found| read(&found.bytes).is_some_and(is_own_and_stale)) {
             let unchanged = space.transaction().when(key, Value::unchanged(found.as_ref()));
             match unchanged.put_leased(key, text(&badge), lease.id()).commit().await {

@@ -3,7 +3,7 @@
 use super::{Attempt, Failure};
 use crate::engine::error::Error;
 use crate::engine::spread::borders;
-use crate::input::{Found, Keys, Listing, Split, find, sample, split};
+use crate::input::{Found, InputFiles, Keys, Split, find, sample, split};
 use crate::job::{Job, Map, Reduce};
 use crate::raw::Raw;
 use crate::record::{Made, Plan, Record, State};
@@ -49,7 +49,7 @@ impl Attempt {
         let (((mut splits, reducers, borders), skipped), _) = self
             .on_thread(move |_, stop| {
                 prepare(&record)?;
-                let mut found = Listing::default();
+                let mut found = InputFiles::default();
                 paths.iter().try_for_each(|path| find(path, stop, &mut found))?;
                 Ok((look(&record.job, &found.files, keys_bytes, sample)?, found.skipped))
             })

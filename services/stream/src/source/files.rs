@@ -9,7 +9,7 @@ use super::{Item, PORTION_BYTES, Portion, Record};
 use crate::position::{FileAt, FilesAt, Mark};
 use crate::skipped::{ReasonCounts, counted};
 use bytes::Bytes;
-use listing::{Found, file_error, look};
+use listing::{MatchedFile, file_error, look};
 use service_work::{TextEncoding, Trouble};
 use std::collections::BTreeMap;
 use std::io::SeekFrom;
@@ -77,7 +77,7 @@ async fn fingerprint(path: &str, bytes: u64) -> Result<u32, Trouble> {
     Ok(crc32fast::hash(&first))
 }
 
-async fn begun(found: &Found) -> Result<FileAt, Trouble> {
+async fn begun(found: &MatchedFile) -> Result<FileAt, Trouble> {
     let first = found.bytes.min(FIRST_BYTES);
     let first = (first, fingerprint(&found.path, first).await?);
     Ok(FileAt { path: found.path.clone(), inode: found.inode, first, next: 0, until: None })
@@ -153,7 +153,7 @@ impl Files {
                 }
             }
             match same.map(|place| found.swap_remove(place)) {
-                Some(Found { bytes, path, .. }) => {
+                Some(MatchedFile { bytes, path, .. }) => {
                     file.bytes = bytes;
                     file.at.path = path;
                     file.gone = None;
@@ -225,7 +225,7 @@ impl Files {
 }
 
 /// Files that have not changed since need not be read again.
-async fn fingerprint_of(file: &Growing, found: &Found, bytes: u64) -> Result<u32, Trouble> {
+async fn fingerprint_of(file: &Growing, found: &MatchedFile, bytes: u64) -> Result<u32, Trouble> {
     match file.bytes > 0 && found.bytes >= file.bytes && found.path == file.at.path && file.open.is_some() {
         true => Ok(file.at.first.1),
         false => fingerprint(&found.path, bytes).await,
@@ -264,7 +264,7 @@ impl Growing {
 
     /// Whether a file that is not among those `found` is still to be read: it may have got another name, and who writes there goes on
     /// until it opens the next one.
-    async fn lingers(&mut self, found: &[Found]) -> Result<bool, Trouble> {
+    async fn lingers(&mut self, found: &[MatchedFile]) -> Result<bool, Trouble> {
         let Some(open) = &self.open else { return Ok(false) };
         // It was emptied.
         if found.iter().any(|found| found.inode == self.at.inode) {

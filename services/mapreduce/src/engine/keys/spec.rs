@@ -5,14 +5,14 @@ use memchr::memmem;
 /// One `-k`: a range of a key, and how it sorts. Fields and characters count from 1; characters are bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct KeySpec {
-    start: Position,
+    start: KeyPosition,
     /// `None` is the end of the key.
-    end: Option<Position>,
+    end: Option<KeyPosition>,
     order: SortOrder,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Position {
+struct KeyPosition {
     field: usize,
     /// 0 is the field's first character in a start, and its last in an end.
     character: usize,
@@ -38,7 +38,7 @@ impl KeySpec {
             }
         }
         if specs.is_empty() && global != SortOrder::default() {
-            specs.push(Self { start: Position { field: 1, character: 0 }, end: None, order: global });
+            specs.push(Self { start: KeyPosition { field: 1, character: 0 }, end: None, order: global });
         }
         specs
             .iter_mut()
@@ -53,7 +53,7 @@ impl KeySpec {
             let numbers = text.trim_end_matches(['n', 'r']);
             order.add(&text[numbers.len()..])?;
             let (field, character) = numbers.split_once('.').unwrap_or((numbers, "0"));
-            Some(Position { field: field.parse().ok()?, character: character.parse().ok()? })
+            Some(KeyPosition { field: field.parse().ok()?, character: character.parse().ok()? })
         };
         let (start, end) = match spec.split_once(',') {
             Some((start, end)) => (position(start)?, Some(position(end)?).filter(|end| end.field > 0)),
@@ -74,7 +74,7 @@ impl KeySpec {
             field => Some(separator_after(field - 1)? + separator.len()),
         };
         let start = field_start(self.start.field)?.saturating_add(self.start.character.saturating_sub(1));
-        let end = self.end.and_then(|Position { field, character }| match character {
+        let end = self.end.and_then(|KeyPosition { field, character }| match character {
             0 => separator_after(field),
             character => Some(field_start(field)?.saturating_add(character)),
         });

@@ -12,7 +12,7 @@ use tokio::fs;
 const FILES_MAX: usize = 1_000;
 
 /// A file that is there.
-pub(super) struct Found {
+pub(super) struct MatchedFile {
     pub(super) path: String,
     pub(super) inode: u64,
     pub(super) bytes: u64,
@@ -24,7 +24,10 @@ pub(super) fn file_error(path: impl AsRef<Path>) -> impl Fn(io::Error) -> Troubl
 }
 
 /// The files that patterns mean, in the order of their names.
-pub(super) async fn look(patterns: &[String], skipped: &mut ReasonCounts) -> Result<Vec<Found>, Trouble> {
+pub(super) async fn look(
+    patterns: &[String],
+    skipped: &mut ReasonCounts,
+) -> Result<Vec<MatchedFile>, Trouble> {
     let mut paths = Vec::new();
     for pattern in patterns {
         let matches = matching(pattern, skipped).await?;
@@ -47,7 +50,7 @@ pub(super) async fn look(patterns: &[String], skipped: &mut ReasonCounts) -> Res
                     skip("empty");
                 }
                 let path = path.to_string_lossy().into_owned();
-                found.push(Found { path, inode: about.ino(), bytes: about.len() });
+                found.push(MatchedFile { path, inode: about.ino(), bytes: about.len() });
             }
             Ok(about) if about.is_dir() => skip("a folder, not a file"),
             Ok(_) => skip("not a regular file"),
