@@ -11,7 +11,7 @@ use rand::Rng;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// See the [module](self).
+/// Connects to a peer address once and reports what answers there.
 pub struct Probe(Arc<Transport>);
 
 impl Probe {
