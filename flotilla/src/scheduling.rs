@@ -43,8 +43,11 @@ enum Command {
     Add(Box<AddArgs>),
     /// Create a schedule for each job of a crontab
     Import(Box<ImportArgs>),
-    /// List the schedules with their next time and last result; `flotilla schedule` alone does the same
+    /// List the schedules' definitions; `flotilla schedule` alone adds their next time and last result
     List,
+    /// `flotilla schedule` alone.
+    #[command(skip)]
+    Overview,
     /// Print the next times, and what happens where clocks are changed
     Next {
         #[command(flatten)]
@@ -90,8 +93,10 @@ struct RunOf {
 }
 
 pub(crate) async fn run(args: ScheduleArgs) -> Result<ExitCode, Unfinished> {
-    let command = args.command.unwrap_or(Command::List);
-    if args.output == Some(OutputFormat::Json) && !matches!(command, Command::List | Command::History(_)) {
+    let command = args.command.unwrap_or(Command::Overview);
+    if args.output == Some(OutputFormat::Json)
+        && !matches!(command, Command::Overview | Command::List | Command::History(_))
+    {
         return Err(Unfinished { code: 2, why: "only list and history have --output json".to_owned() });
     }
     let client = kv::connect(args.nodes.as_deref(), CALL_TIME).await?;
@@ -104,7 +109,8 @@ async fn execute(client: &Client, command: Command, output: OutputFormat) -> Res
     match command {
         Command::Add(args) => args.add(client).await,
         Command::Import(args) => args.import(client).await,
-        Command::List => report::list(&schedules, output).await,
+        Command::List if output == OutputFormat::Text => report::list(&schedules).await,
+        Command::List | Command::Overview => report::overview(&schedules, output).await,
         Command::Next { of: Named { name }, count } => report::next(&schedules, &name, count).await,
         Command::History(Named { name }) => report::history(&schedules, &name, output).await,
         Command::Log(RunOf { name, run }) => report::log(client, &name, run.as_deref()).await,

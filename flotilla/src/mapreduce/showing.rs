@@ -46,6 +46,10 @@ pub(super) async fn list(jobs: &Jobs) -> Result<(), Failure> {
         let (status, output) = (seen.status().to_owned(), seen.job.output.display().to_string());
         vec![seen.id, status, seen.job.title(), output, seen.why.unwrap_or_default()]
     }));
+    // The last column is shown only if a job has a reason.
+    if rows[1..].iter().all(|row| row.last().is_some_and(String::is_empty)) {
+        rows.iter_mut().for_each(|row| drop(row.pop()));
+    }
     say(&columns(&rows))
 }
 

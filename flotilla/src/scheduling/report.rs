@@ -13,7 +13,18 @@ use service_work::{Orders, WaitReason};
 /// A column is padded to at most this many characters; a longer cell moves the rest of its own line.
 const COLUMN_CHARS_MAX: usize = 40;
 
-pub(super) async fn list(schedules: &Schedules, output: OutputFormat) -> Result<(), Refusal> {
+/// One line for each definition. Scripts read this format, which is that of the last release.
+pub(super) async fn list(schedules: &Schedules) -> Result<(), Refusal> {
+    let all = schedules.statuses().await?;
+    print(&text_lines(all.iter().map(|Status { known, .. }| {
+        let paused = if known.state.is_paused { "  paused" } else { "" };
+        format!("{}  {}  {}{paused}", known.name, when(&known.schedule.when), what(&known.schedule.target))
+    })))?;
+    print_warnings(&all)
+}
+
+/// The schedules with their next time and last result.
+pub(super) async fn overview(schedules: &Schedules, output: OutputFormat) -> Result<(), Refusal> {
     let all = schedules.statuses().await?;
     if output == OutputFormat::Json {
         return print(&json_lines(&all));
@@ -27,6 +38,10 @@ pub(super) async fn list(schedules: &Schedules, output: OutputFormat) -> Result<
         format!("{name:names$}  {when:whens$}  {next:nexts$}  {last:lasts$}  {what}\n")
     };
     print(&rows.iter().map(line).collect::<String>())?;
+    print_warnings(&all)
+}
+
+fn print_warnings(all: &[Status]) -> Result<(), Refusal> {
     let warning =
         |status: &Status| Some(format!("warning: {}: {}", status.known.name, status.warning.as_ref()?));
     all.iter().filter_map(warning).try_for_each(|warning| note(&warning))

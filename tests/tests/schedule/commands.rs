@@ -179,7 +179,8 @@ async fn references_are_checked() {
     shell.check("add once --at 2001-01-01T00:00:00Z --topic t", 0, &["unchanged", "has passed"]).await;
     shell.check("add other --at 2001-01-01T00:00:00Z --topic t", 1, &["has passed"]).await;
     shell.store_unchecked("odd", json!({"when": {"cron": "0 0 */2 * 1"}, "do": message})).await;
-    shell.check("list", 0, &["odd: due when either day field matches"]).await;
+    let listed = shell.check("list", 0, &["odd: due when either day field matches"]).await;
+    assert!(!listed.contains("next:"), "scripts read the format of the last release: {listed}");
     shell.check("add odd --cron '0 0 */2 * 1' --topic t", 0, &["was changed", "Mon "]).await;
 }
 
