@@ -27,8 +27,8 @@ pub struct Transaction {
     space: Space,
     leases: Vec<LeaseId>,
     conditions: Vec<(Key, Wanted)>,
-    then: Vec<Doing>,
-    otherwise: Vec<Doing>,
+    then: Vec<ActionKind>,
+    otherwise: Vec<ActionKind>,
     /// Whether what comes next is done where the conditions do not hold.
     turned: bool,
 }
@@ -43,7 +43,7 @@ enum Wanted {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Doing {
+pub(crate) enum ActionKind {
     Get(Key),
     Put(Key, Bytes, Stay),
     Delete(Key),
@@ -101,7 +101,7 @@ impl Transaction {
         Self { turned: true, ..self }
     }
 
-    pub(crate) fn with(mut self, doing: Doing) -> Self {
+    pub(crate) fn with(mut self, doing: ActionKind) -> Self {
         if self.turned { &mut self.otherwise } else { &mut self.then }.push(doing);
         self
     }
@@ -109,31 +109,31 @@ impl Transaction {
     /// Reads a key, as it is before the transaction.
     pub fn get(self, key: impl AsRef<[u8]>) -> Self {
         let key = self.key(key);
-        self.with(Doing::Get(key))
+        self.with(ActionKind::Get(key))
     }
 
     /// Sets a key.
     pub fn put(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
         let key = self.key(key);
-        self.with(Doing::Put(key, owned(value), Stay::Forever))
+        self.with(ActionKind::Put(key, owned(value), Stay::Forever))
     }
 
     /// Removes a key, where it exists.
     pub fn delete(self, key: impl AsRef<[u8]>) -> Self {
         let key = self.key(key);
-        self.with(Doing::Delete(key))
+        self.with(ActionKind::Delete(key))
     }
 
     /// The key is removed when the lease ends, unless it is written again before. Nothing is done unless it is alive.
     pub fn put_leased(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Self {
         let key = self.key(key);
-        self.with(Doing::Put(key, owned(value), Stay::WithLease(lease)))
+        self.with(ActionKind::Put(key, owned(value), Stay::WithLease(lease)))
     }
 
     /// The key is removed after `ttl`, unless it is written again before.
     pub fn put_for(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Self {
         let key = self.key(key);
-        self.with(Doing::Put(key, owned(value), stay_for(ttl)))
+        self.with(ActionKind::Put(key, owned(value), stay_for(ttl)))
     }
 
     /// Nothing is done, and the transaction fails with [`Code::LeaseEnded`](crate::Code), unless this lease is alive.
@@ -177,9 +177,10 @@ impl Transaction {
         deadline: Instant,
     ) -> Result<Bytes, Error> {
         let places = self.conditions.iter().map(|(key, _)| key);
-        let places = places.chain(self.then.iter().chain(&self.otherwise).map(Doing::key));
+        let places = places.chain(self.then.iter().chain(&self.otherwise).map(ActionKind::key));
         places.map(|Key(space, _)| space).chain([&self.terms.space]).try_for_each(Space::check)?;
-        let changes = self.then.iter().chain(&self.otherwise).any(|doing| !matches!(doing, Doing::Get(_)));
+        let changes =
+            self.then.iter().chain(&self.otherwise).any(|doing| !matches!(doing, ActionKind::Get(_)));
         let patience = self.core.shared.config.attempt_timeout;
         let twice = if changes { Twice::Harmful } else { Twice::Harmless(patience) };
         let request_id = self.core.shared.random.request_id();
@@ -192,7 +193,8 @@ impl Transaction {
     fn follow_writes(&self, held: bool) {
         if let Some(following) = &self.terms.following {
             let done = if held { &self.then } else { &self.otherwise };
-            let written = done.iter().filter(|doing| !matches!(doing, Doing::Get(_))).map(Doing::key);
+            let written =
+                done.iter().filter(|doing| !matches!(doing, ActionKind::Get(_))).map(ActionKind::key);
             following.transacted(written.map(|Key(_, key)| self.core.shard_of(key)));
         }
     }
@@ -203,8 +205,8 @@ impl Transaction {
             request_id,
             leases: self.leases.clone(),
             conditions: self.conditions.iter().map(condition).collect(),
-            then: self.then.iter().map(Doing::wire).collect(),
-            otherwise: self.otherwise.iter().map(Doing::wire).collect(),
+            then: self.then.iter().map(ActionKind::wire).collect(),
+            otherwise: self.otherwise.iter().map(ActionKind::wire).collect(),
         }
     }
 }
@@ -233,7 +235,7 @@ impl Key {
     }
 }
 
-impl Doing {
+impl ActionKind {
     fn key(&self) -> &Key {
         match self {
             Self::Get(key) | Self::Put(key, ..) | Self::Delete(key) => key,

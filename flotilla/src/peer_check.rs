@@ -46,7 +46,7 @@ pub(crate) struct PeerProbe {
 
 /// The result of one check.
 #[derive(Debug, Default)]
-pub(crate) struct Diagnosis {
+pub(crate) struct PeerDiagnosis {
     /// The nodes that were not reached, each with address and reason.
     pub(crate) absent: Vec<String>,
     /// Each with what to do.
@@ -80,8 +80,8 @@ impl PeerCheck {
     }
 
     /// What `observations` mean.
-    pub(crate) fn diagnose(&self, observations: &[PeerProbe], situation: PeerCheckContext) -> Diagnosis {
-        let mut diagnosis = Diagnosis::default();
+    pub(crate) fn diagnose(&self, observations: &[PeerProbe], situation: PeerCheckContext) -> PeerDiagnosis {
+        let mut diagnosis = PeerDiagnosis::default();
         for observation in observations {
             if observation.expected == Some(self.config.node) {
                 diagnosis.mistakes.extend(self.own_mistake(observation, situation));
@@ -159,7 +159,7 @@ impl PeerCheck {
     }
 }
 
-impl Diagnosis {
+impl PeerDiagnosis {
     /// `state`, followed by the nodes that are waited for and the mistakes.
     pub(crate) fn describe(&self, state: &str) -> String {
         let mut text = state.to_owned();

@@ -6,7 +6,7 @@ use crate::descriptors;
 use crate::dev::is_of_dev;
 use crate::error::Error;
 use crate::ownership;
-use crate::peer_check::{Diagnosis, PeerCheck, PeerCheckContext};
+use crate::peer_check::{PeerCheck, PeerCheckContext, PeerDiagnosis};
 use crate::reload::{Origin, Reload};
 use crate::running;
 use crate::secured::Secured;
@@ -186,7 +186,7 @@ async fn serve_once(
             Err(Error::Failed(why)) if !config.join.0.is_empty() => {
                 let situation = PeerCheckContext { is_running: false, uses_tls: config.tls.mode.connects_securely() };
                 let found = peer_check.diagnose(&peer_check.observe(None).await, situation);
-                let why = Diagnosis { absent: Vec::new(), ..found }.describe(&why);
+                let why = PeerDiagnosis { absent: Vec::new(), ..found }.describe(&why);
                 return Err(direct(Error::Failed(why), &config.join.0).await);
             }
             Err(Error::Permanent(why)) if why.contains(FOREIGN_DATA) => {

@@ -1,6 +1,6 @@
 //! Reports what a node that is not ready waits for: at `/readyz` all the time, and in the log once a minute.
 
-use crate::peer_check::{Diagnosis, NOT_FORMED, PeerCheck, PeerCheckContext};
+use crate::peer_check::{NOT_FORMED, PeerCheck, PeerCheckContext, PeerDiagnosis};
 use crate::readiness::Readiness;
 use kvserver::Node;
 use std::convert::Infallible;
@@ -28,7 +28,7 @@ pub(crate) async fn report(node: &Node, readiness: &Readiness, check: &PeerCheck
     let mut schedule = ReportSchedule::default();
     loop {
         sleep(CHECK_INTERVAL).await;
-        let mut diagnosis = Diagnosis::default();
+        let mut diagnosis = PeerDiagnosis::default();
         if node.replica_readiness().is_err() {
             let situation = PeerCheckContext { is_running: true, uses_tls: tls.mode().connects_securely() };
             diagnosis = check.diagnose(&check.observe(node.peers()).await, situation);

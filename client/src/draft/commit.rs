@@ -4,7 +4,7 @@ use super::Draft;
 use super::state::{DraftState, Precondition, ScannedRange};
 use crate::call::{Core, Terms};
 use crate::sync::lock;
-use crate::transaction::{Doing, Key, Transaction};
+use crate::transaction::{ActionKind, Key, Transaction};
 use crate::{Error, Value};
 use futures_util::future::try_join_all;
 use proto::{SequenceClaim, SequencePosition, TransactionExtension};
@@ -97,8 +97,8 @@ impl Draft {
         }
         for (key, write) in &state.writes {
             transaction = transaction.with(match state.value(key).expect("appended keys were read") {
-                Some(value) => Doing::Put(key.clone(), value, write.stay()),
-                None => Doing::Delete(key.clone()),
+                Some(value) => ActionKind::Put(key.clone(), value, write.stay()),
+                None => ActionKind::Delete(key.clone()),
             });
         }
         CommitRequest {

@@ -1,6 +1,6 @@
 //! Nobody goes on before all have come.
 
-use super::held::{Aim, acquire};
+use super::held::{AcquireRequest, acquire};
 use super::wakeups::until_some;
 use super::{TTL_DEFAULT, fresh, whoami};
 use crate::{Client, Error, Expect, Range};
@@ -29,7 +29,7 @@ impl Barrier {
         let own = format!("{waiting}{:016x}", rand::random::<u64>());
         loop {
             let mut place = acquire(&self.client, &waiting, TTL_DEFAULT, |lease| {
-                let aim = Aim::free(own.clone());
+                let aim = AcquireRequest::free(own.clone());
                 Box::pin(aim.take(self.client.clone(), whoami(), lease))
             })
             .await?;

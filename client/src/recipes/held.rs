@@ -1,6 +1,6 @@
 //! What is held: a key that goes with a lease, and how it is taken.
 
-use super::keeper::{Keeper, RETRY_PAUSE};
+use super::keeper::{LeaseRenewer, RETRY_PAUSE};
 use super::wait_queue::WaitQueue;
 use super::wakeups::until_some;
 use crate::{Client, Code, Error, Expect, Fence, LeaseId, Record, Revision, Value};
@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 /// Something that this process holds until it lets go, or is cut off for too long. Dropping it lets go, too, a moment later.
 #[derive(Debug)]
 pub struct Held {
-    keeper: Keeper,
+    keeper: LeaseRenewer,
     fence: Fence,
 }
 
@@ -27,7 +27,7 @@ pub struct Holder {
 }
 
 impl Held {
-    pub(super) fn new(client: &Client, keeper: Keeper, (key, revision): (String, Revision)) -> Self {
+    pub(super) fn new(client: &Client, keeper: LeaseRenewer, (key, revision): (String, Revision)) -> Self {
         keeper.rest(key.clone(), revision);
         Self { keeper, fence: Fence { space: client.parts().1.space.clone(), key, token: revision.0 } }
     }
@@ -93,14 +93,14 @@ impl Holder {
 
 /// What is to be taken: a key that does not exist, where some conditions hold.
 #[derive(Clone, Debug)]
-pub(super) struct Aim {
+pub(super) struct AcquireRequest {
     pub(super) key: String,
     pub(super) conditions: Vec<(String, Expect)>,
     /// The queue that the taker leaves in the same transaction.
     pub(super) queue: Option<WaitQueue>,
 }
 
-impl Aim {
+impl AcquireRequest {
     pub(super) fn free(key: String) -> Self {
         Self { key, conditions: Vec::new(), queue: None }
     }
@@ -154,7 +154,7 @@ pub(super) async fn try_acquire<'a>(
     ttl: Duration,
     attempt: impl FnOnce(LeaseId) -> BoxFuture<'a, Result<Option<(String, Revision)>, Error>>,
 ) -> Result<Option<Held>, Error> {
-    let mut keeper = Keeper::begin(client, near, ttl).await?;
+    let mut keeper = LeaseRenewer::begin(client, near, ttl).await?;
     let lease = keeper.lease();
     let taken = tokio::select! {
         taken = attempt(lease) => taken?,
@@ -189,7 +189,7 @@ where
     F: Future<Output = Result<(String, Revision), Error>>,
 {
     loop {
-        let mut keeper = Keeper::begin(client, near, ttl).await?;
+        let mut keeper = LeaseRenewer::begin(client, near, ttl).await?;
         let taken = tokio::select! {
             taken = wait(keeper.lease()) => taken,
             // Somebody else may have taken it by the time that another lease is there.

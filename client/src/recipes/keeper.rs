@@ -46,14 +46,14 @@ type Ended = oneshot::Sender<Result<(), Error>>;
 
 /// See the [module](self). Dropped, it ends its lease, soon and in the background.
 #[derive(Debug)]
-pub(super) struct Keeper {
+pub(super) struct LeaseRenewer {
     lease: LeaseId,
     outlook: watch::Receiver<Outlook>,
     rests: Rests,
     end: oneshot::Sender<Ended>,
 }
 
-impl Keeper {
+impl LeaseRenewer {
     /// A lease near a key.
     pub(super) async fn begin(client: &Client, key: &str, ttl: Duration) -> Result<Self, Error> {
         let lease = client.lease_near(key, ttl).await?;
@@ -182,7 +182,7 @@ mod tests {
         let after = |seconds| Instant::now() + Duration::from_secs(seconds);
         let (_task, outlook) = watch::channel(Outlook { lost: false, until: after(8), warn_at: after(6) });
         let mut keeper =
-            Keeper { lease: LeaseId(1), outlook, rests: Rests::default(), end: oneshot::channel().0 };
+            LeaseRenewer { lease: LeaseId(1), outlook, rests: Rests::default(), end: oneshot::channel().0 };
         let mut lost = pin!(keeper.lost());
         assert_eq!((&mut lost).now_or_never(), None);
         tokio::time::advance(Duration::from_secs(6)).await;

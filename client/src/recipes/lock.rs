@@ -1,6 +1,6 @@
 //! One holder at a time.
 
-use super::held::{Aim, acquire_with, try_acquire};
+use super::held::{AcquireRequest, acquire_with, try_acquire};
 use super::wait_queue::WaitQueue;
 use super::{Held, Holder, TTL_DEFAULT, fresh, whoami};
 use crate::{Client, Error, Fence, LeaseId, Revision};
@@ -73,7 +73,7 @@ impl Lock {
     /// Where the cluster cannot be asked for as long as a call may take.
     pub async fn acquire(&self) -> Result<Held, Error> {
         let queue = WaitQueue::new(&self.prefix, self.key());
-        let aim = &Aim { queue: Some(queue.clone()), ..Aim::free(self.key()) };
+        let aim = &AcquireRequest { queue: Some(queue.clone()), ..AcquireRequest::free(self.key()) };
         acquire_with(&self.client, &aim.key, self.ttl, |lease| {
             queue.wait(&self.client, lease, move || {
                 Box::pin(aim.clone().take_if_absent(self.client.clone(), self.name.clone(), lease))
@@ -83,6 +83,6 @@ impl Lock {
     }
 
     fn take(&self, lease: LeaseId) -> BoxFuture<'static, Result<Option<(String, Revision)>, Error>> {
-        Box::pin(Aim::free(self.key()).take(self.client.clone(), self.name.clone(), lease))
+        Box::pin(AcquireRequest::free(self.key()).take(self.client.clone(), self.name.clone(), lease))
     }
 }

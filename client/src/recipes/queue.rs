@@ -1,6 +1,6 @@
 //! Items that come out in the order in which they went in.
 
-use super::held::{Aim, try_acquire};
+use super::held::{AcquireRequest, try_acquire};
 use super::wakeups::until_some;
 use super::{Held, TTL_DEFAULT, fresh, whoami};
 use crate::{Client, Error, Expect, Range, Record, Scan};
@@ -122,7 +122,10 @@ impl Queue {
     pub async fn try_take(&self) -> Result<Option<Taken>, Error> {
         let mut free = self.free().await?;
         while let Some(Free { key, claim, expect, item }) = free.next().await? {
-            let aim = Aim { conditions: vec![(key.clone(), expect)], ..Aim::free(claim.clone()) };
+            let aim = AcquireRequest {
+                conditions: vec![(key.clone(), expect)],
+                ..AcquireRequest::free(claim.clone())
+            };
             let taken = try_acquire(&self.client, &claim, self.ttl, |lease| {
                 Box::pin(aim.take(self.client.clone(), whoami(), lease))
             });

@@ -1,6 +1,6 @@
 //! One writer, or any number of readers.
 
-use super::held::{Aim, acquire};
+use super::held::{AcquireRequest, acquire};
 use super::wakeups::until_some;
 use super::{Held, Lock, TTL_DEFAULT, fresh, whoami};
 use crate::{Client, Error, Expect, Range};
@@ -43,7 +43,10 @@ impl RwLock {
         let writer = self.writers().key();
         acquire(&self.client, &writer, self.ttl, |lease| {
             let key = format!("{}{lease}", self.readers());
-            let aim = Aim { conditions: vec![(writer.clone(), Expect::Absent)], ..Aim::free(key) };
+            let aim = AcquireRequest {
+                conditions: vec![(writer.clone(), Expect::Absent)],
+                ..AcquireRequest::free(key)
+            };
             Box::pin(aim.take(self.client.clone(), whoami(), lease))
         })
         .await

@@ -1,6 +1,6 @@
 //! So many holders at a time.
 
-use super::held::{Aim, acquire_with, try_acquire};
+use super::held::{AcquireRequest, acquire_with, try_acquire};
 use super::wait_queue::{WAITERS, WaitQueue};
 use super::{Held, Holder, TTL_DEFAULT, fresh, whoami};
 use crate::{Client, Error, LeaseId, Range, Record, Revision};
@@ -80,7 +80,7 @@ impl Semaphore {
         let held: BTreeSet<&[u8]> = held.iter().map(|record| &*record.key).collect();
         let places = (0..self.places).map(|place| format!("{}{place}", self.prefix));
         for key in places.filter(|key| !held.contains(key.as_bytes())) {
-            let aim = Aim { queue: Some(self.queue()), ..Aim::free(key) };
+            let aim = AcquireRequest { queue: Some(self.queue()), ..AcquireRequest::free(key) };
             let taken = aim.take(self.client.clone(), whoami(), lease).await?;
             if taken.is_some() {
                 return Ok(taken);

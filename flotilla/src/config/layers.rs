@@ -1,7 +1,7 @@
 //! One configuration out of three layers: the file, over it the environment, over that the flags. This owns the
 //! order and the errors, which say where the wrong word stands; it reads the file and nothing else.
 
-use super::precedence::{self, Layer};
+use super::precedence::{self, SettingSource};
 use super::schema::{self, Field, fields};
 use super::{Config, Members, standard};
 use crate::error::Error;
@@ -64,18 +64,18 @@ pub(crate) fn load(file: Option<&Path>, layers: &Layers<'_>) -> Result<(Config, 
 }
 
 /// The last layer that sets the field at `path`.
-fn layer_of(path: &str, file: &Table, fields: &[Field], layers: &Layers<'_>) -> Layer {
+fn layer_of(path: &str, file: &Table, fields: &[Field], layers: &Layers<'_>) -> SettingSource {
     let variable = fields.iter().find(|field| field.path == path).map(Field::variable);
     let mut names = path.split('.');
     let section = names.next().and_then(|name| file.get(name));
     if layers.flags.iter().any(|flag| flag.split_once('=').is_some_and(|(name, _)| name.trim() == path)) {
-        Layer::Flag
+        SettingSource::Flag
     } else if layers.environment.iter().any(|(name, _)| Some(name) == variable.as_ref()) {
-        Layer::Environment
+        SettingSource::Environment
     } else if section.and_then(|section| names.try_fold(section, |at, name| at.get(name))).is_some() {
-        Layer::File
+        SettingSource::File
     } else {
-        Layer::Default
+        SettingSource::Default
     }
 }
 

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 /// Where a setting comes from, in ascending precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Layer {
+pub(super) enum SettingSource {
     Default,
     File,
     Environment,
@@ -17,11 +17,11 @@ pub(super) enum Layer {
 }
 
 /// Finds the layer of a field by its path.
-pub(super) type LayerOf<'a> = &'a dyn Fn(&str) -> Layer;
+pub(super) type LayerOf<'a> = &'a dyn Fn(&str) -> SettingSource;
 
 /// One of a node's two addresses.
 #[derive(Clone, Copy)]
-struct Endpoint {
+struct AddressFields {
     listen: &'static str,
     advertise: &'static str,
     /// The values of `listen` and `advertise`.
@@ -29,14 +29,14 @@ struct Endpoint {
     of_member: fn(&mut Address) -> &mut String,
 }
 
-const ENDPOINTS: [Endpoint; 2] = [
-    Endpoint {
+const ENDPOINTS: [AddressFields; 2] = [
+    AddressFields {
         listen: "peer_listen",
         advertise: "peer_advertise",
         settings: |config| (&config.peer_listen, &mut config.peer_advertise),
         of_member: |address| &mut address.peer,
     },
-    Endpoint {
+    AddressFields {
         listen: "http_listen",
         advertise: "http_advertise",
         settings: |config| (&config.http_listen, &mut config.http_advertise),
@@ -69,7 +69,7 @@ pub(super) fn resolve(config: &mut Config, layer_of: LayerOf<'_>) -> Vec<String>
     warnings
 }
 
-impl Endpoint {
+impl AddressFields {
     fn resolve(&self, config: &mut Config, layer_of: LayerOf<'_>) -> Option<String> {
         let (node, joins) = (NodeId(config.node), !config.join.0.is_empty());
         let (listen, advertise) = (self.settings)(config);
@@ -175,7 +175,7 @@ fn disabled_services(config: &Config, layer_of: LayerOf<'_>) -> Vec<String> {
     let disabled = config.services.0.iter().filter(|(_, settings)| !settings.is_enabled);
     let warning = |name: &String| {
         let (listen, enabled) = (format!("services.{name}.listen"), format!("services.{name}.enabled"));
-        (layer_of(&listen) > layer_of(&enabled).max(Layer::File))
+        (layer_of(&listen) > layer_of(&enabled).max(SettingSource::File))
             .then(|| format!("{listen} has no effect while the service is off: set {enabled} = true"))
     };
     disabled.filter_map(|(name, _)| warning(name)).collect()

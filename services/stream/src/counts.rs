@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// What has become of records. Older releases neither write nor keep the counts by reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Counts {
+pub(crate) struct RecordCounts {
     pub(crate) records: u64,
     /// Came after all or some of their windows were over.
     pub(crate) late: u64,
@@ -25,7 +25,7 @@ pub(crate) struct Counts {
     pub(crate) file_notes: Vec<String>,
 }
 
-impl Counts {
+impl RecordCounts {
     /// Adds the counts of another part or layer.
     pub(crate) fn merge(&mut self, other: Self) {
         self.records += other.records;

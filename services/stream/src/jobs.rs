@@ -1,6 +1,6 @@
 //! Jobs as people handle them: begun, looked at, stopped, removed. Any program with a client can.
 
-use crate::counts::Counts;
+use crate::counts::RecordCounts;
 use crate::description::Description;
 use crate::hand::What;
 use crate::machine::{Cell, CellKey, Stage};
@@ -428,14 +428,14 @@ impl Jobs {
     /// # Errors
     /// As [`show`](Self::show).
     pub async fn skipped(&self, name: &str) -> Result<Vec<String>, Refusal> {
-        let mut counts = Counts::default();
+        let mut counts = RecordCounts::default();
         for part in 0..self.job(name).await?.description.parts {
             for layer in view::layers(view::base_of(&self.space, name, part).await?) {
                 let head = self.space.get(Place { job: name.to_owned(), part, layer }.head()).await?;
                 if let Some(head) = head.and_then(|head| serde_json::from_slice::<Head>(&head.bytes).ok()) {
                     // Every part reads the whole topic, and misses the same messages.
                     let missing = if part == 0 { head.counts.missing } else { 0 };
-                    counts.merge(Counts { missing, ..head.counts });
+                    counts.merge(RecordCounts { missing, ..head.counts });
                 }
             }
         }

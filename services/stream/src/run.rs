@@ -2,7 +2,7 @@
 //! got. Whoever goes on from a commit is given the source's entries from its position on again, and passes over what was taken.
 
 use crate::clock::Clock;
-use crate::counts::Counts;
+use crate::counts::RecordCounts;
 use crate::fields::Fields;
 use crate::machine::{Cell, CellKey, Changes, Event, Machine, Rules, TooMany};
 use crate::position::{Mark, Position};
@@ -49,7 +49,7 @@ pub(crate) struct Head {
     /// first when it is asked again.
     pub(crate) begun: Vec<Begun>,
     pub(crate) clock: Clock,
-    pub(crate) counts: Counts,
+    pub(crate) counts: RecordCounts,
     /// The numbers of what was put aside: the first that is still there, and the next one.
     pub(crate) asides: (u64, u64),
     /// The same of results on their way to a topic or a file.
@@ -115,7 +115,7 @@ impl Head {
             position,
             begun: Vec::new(),
             clock: Clock::default(),
-            counts: Counts::default(),
+            counts: RecordCounts::default(),
             asides: (0, 0),
             outbox: (0, 0),
             file_bytes: 0,

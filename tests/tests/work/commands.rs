@@ -11,7 +11,7 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 /// A `flotilla work` that is running, with its output in files.
-struct Attached {
+struct RunningCommand {
     child: Child,
     stdout: PathBuf,
     stderr: PathBuf,
@@ -29,7 +29,7 @@ impl Site {
         String::from_utf8(done.stdout).expect("text")
     }
 
-    fn attach(&self, name: &str, words: &[&str]) -> Attached {
+    fn attach(&self, name: &str, words: &[&str]) -> RunningCommand {
         let [stdout, stderr] = ["out", "err"].map(|ending| self.path(&format!("{name}.{ending}")));
         let mut command = Command::new(binary());
         command.args(["work", "--nodes", &self.cluster.seeds().join(",")]).args(words);
@@ -37,11 +37,11 @@ impl Site {
             .stdout(File::create(&stdout).expect("writable"))
             .stderr(File::create(&stderr).expect("writable"));
         let child = command.stdin(Stdio::null()).kill_on_drop(true).spawn().expect("the binary starts");
-        Attached { child, stdout, stderr }
+        RunningCommand { child, stdout, stderr }
     }
 }
 
-impl Attached {
+impl RunningCommand {
     /// Stdout and stderr so far.
     fn printed(&self) -> [String; 2] {
         [&self.stdout, &self.stderr].map(|path| std::fs::read_to_string(path).expect("text"))
