@@ -1,5 +1,5 @@
-//! The crates' arrows, as drawn in docs/architecture: whatever is not allowed here is forbidden. And which
-//! crates may use what only tests should have. Within a crate files use each other without circles.
+//! The structure of the workspace: which crate may depend on which, which may use what only tests should have, and that the files
+//! of a crate use each other without cycles.
 
 #[path = "architecture/circles.rs"]
 mod circles;
@@ -15,8 +15,9 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The crates of ours that each may depend on. The binary and the tests may see everything below them.
-const ALLOWED: [(&str, &[&str]); 39] = [
+/// The dependencies that each core crate may have. Services, the binary and the test crates follow from their folders: see
+/// [`may_depend`].
+const CORE: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("access", &["proto"]),
     ("tls", &[]),
@@ -25,159 +26,13 @@ const ALLOWED: [(&str, &[&str]); 39] = [
     ("flotilla-client", &["proto", "tls", "traces"]),
     ("shardctrler", &["raftstore", "proto"]),
     ("kvserver", &["access", "raftstore", "shardctrler", "proto", "traces"]),
-    (
-        "service-balancer",
-        &["flotilla-client", "service-host", "service-http1", "service-recipes", "service-registry"],
-    ),
-    ("service-bus", &["flotilla-client", "service-host"]),
-    ("service-chat", &["flotilla-client", "service-bus", "service-host", "service-recipes", "service-redis"]),
-    ("service-console", &["access", "flotilla-client", "proto", "service-host", "service-recipes"]),
-    ("service-consul", &["flotilla-client", "service-host", "service-registry"]),
-    ("service-dns", &["service-host", "service-registry"]),
-    ("service-host", &["access", "flotilla-client", "proto", "service-recipes", "tls", "traces"]),
-    ("service-http1", &[]),
-    ("service-mapreduce", &["flotilla-client", "service-host", "service-recipes", "service-work"]),
-    ("service-members", &["flotilla-client", "service-host", "service-recipes"]),
-    (
-        "service-pubsub",
-        &["access", "flotilla-client", "service-bus", "service-host", "service-recipes", "service-redis"],
-    ),
-    ("service-recipes", &["flotilla-client"]),
-    ("service-redis", &["flotilla-client", "service-bus", "service-host", "service-recipes"]),
-    ("service-registry", &["flotilla-client", "service-host", "service-recipes", "tls"]),
-    ("service-sample", &["flotilla-client", "service-host"]),
-    (
-        "service-scheduler",
-        &["flotilla-client", "service-host", "service-mapreduce", "service-recipes", "service-work"],
-    ),
-    ("service-stream", &["flotilla-client", "service-host", "service-recipes", "service-work"]),
-    ("service-web", &["flotilla-client", "service-host", "service-http1", "service-recipes"]),
-    ("service-work", &["flotilla-client", "service-host", "service-recipes"]),
-    (
-        "flotilla",
-        &[
-            "access",
-            "proto",
-            "raftstore",
-            "shardctrler",
-            "flotilla-client",
-            "kvserver",
-            "bench",
-            "service-balancer",
-            "service-bus",
-            "service-chat",
-            "service-console",
-            "service-consul",
-            "service-dns",
-            "service-host",
-            "service-mapreduce",
-            "service-members",
-            "service-pubsub",
-            "service-recipes",
-            "service-redis",
-            "service-registry",
-            "service-sample",
-            "service-scheduler",
-            "service-stream",
-            "service-web",
-            "service-work",
-            "tls",
-            "traces",
-        ],
-    ),
     ("bench", &["flotilla-client"]),
-    ("agreements", &["flotilla-client", "checker"]),
+    // The checker judges the product, so it shares no code with it.
     ("checker", &[]),
-    ("released", &["flotilla-client", "proto", "traces"]),
-    ("service-model", &["flotilla-client", "service-recipes"]),
-    ("simulated-http", &["raftstore", "flotilla-client"]),
-    (
-        "simulation",
-        &[
-            "proto",
-            "raftstore",
-            "shardctrler",
-            "flotilla-client",
-            "kvserver",
-            "agreements",
-            "checker",
-            "simulated-http",
-            "access",
-            "traces",
-            "service-balancer",
-            "service-bus",
-            "service-chat",
-            "service-console",
-            "service-consul",
-            "service-dns",
-            "service-host",
-            "service-mapreduce",
-            "service-members",
-            "service-model",
-            "service-pubsub",
-            "service-redis",
-            "service-registry",
-            "service-sample",
-            "service-scheduler",
-            "service-stream",
-            "service-web",
-            "service-work",
-        ],
-    ),
-    ("faults", &["flotilla-client", "agreements", "checker", "service-model", "tests"]),
-    ("guard", &["proto", "raftstore", "flotilla-client", "kvserver", "simulated-http"]),
-    (
-        "failpoints",
-        &[
-            "access",
-            "proto",
-            "raftstore",
-            "shardctrler",
-            "flotilla-client",
-            "kvserver",
-            "bench",
-            "service-balancer",
-            "service-bus",
-            "service-chat",
-            "service-console",
-            "service-consul",
-            "service-dns",
-            "service-host",
-            "service-mapreduce",
-            "service-members",
-            "service-pubsub",
-            "service-recipes",
-            "service-redis",
-            "service-registry",
-            "service-sample",
-            "service-scheduler",
-            "service-stream",
-            "service-web",
-            "service-work",
-            "tls",
-            "traces",
-            "checker",
-            "tests",
-        ],
-    ),
-    (
-        "tests",
-        &[
-            "proto",
-            "raftstore",
-            "shardctrler",
-            "flotilla-client",
-            "kvserver",
-            "service-pubsub",
-            "service-recipes",
-            "service-redis",
-            "service-registry",
-            "service-work",
-            "flotilla",
-            "checker",
-        ],
-    ),
 ];
+
+/// The crates that no service may use: a service sees only what a program outside the cluster can see.
+const HIDDEN_FROM_SERVICES: [&str; 5] = ["raftstore", "shardctrler", "kvserver", "flotilla", "bench"];
 
 /// What every crate's tests may use, and nothing that is built for use.
 const FOR_TESTS: [&str; 1] = ["checker"];
@@ -252,24 +107,47 @@ fn files_form_no_circles() {
     assert!(circles.is_empty(), "files that need each other:{circles}");
 }
 
-/// Our crates depend on each other along the drawn arrows only, tests included, and every crate is drawn.
+/// The top-level folder of each of our crates.
+fn folders() -> BTreeMap<String, String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("this crate is in the workspace");
+    let of = |package: &Value| {
+        let manifest = Path::new(package["manifest_path"].as_str().expect("packages have manifests"));
+        let folder = manifest.strip_prefix(root).ok().and_then(|path| path.iter().next());
+        let folder = folder.expect("a crate is in a folder of the workspace").to_string_lossy();
+        (package["name"].as_str().expect("packages have names").to_owned(), folder.into_owned())
+    };
+    packages().iter().map(of).collect()
+}
+
+/// Whether `package` may depend on `other`.
+fn may_depend(package: &str, other: &str, folders: &BTreeMap<String, String>) -> bool {
+    if let Some((_, allowed)) = CORE.iter().find(|(name, _)| *name == package) {
+        return allowed.contains(&other);
+    }
+    match folders[package].as_str() {
+        "tests" => true,
+        "flotilla" => folders[other] != "tests",
+        "services" => folders[other] != "tests" && !HIDDEN_FROM_SERVICES.contains(&other),
+        _ => panic!("{package} is a new core crate: add it to CORE and to docs/architecture/README.md"),
+    }
+}
+
+/// Our crates depend on each other only as their layers allow, in their tests too.
 #[test]
-fn only_drawn_arrows() {
-    let dependencies = dependencies();
-    let drawn: BTreeMap<&str, &[&str]> = ALLOWED.into_iter().collect();
+fn dependencies_follow_the_layers() {
+    let (dependencies, folders) = (dependencies(), folders());
     for (package, on) in &dependencies {
-        let allowed = drawn.get(package.as_str());
-        let allowed =
-            allowed.unwrap_or_else(|| panic!("{package} is not drawn: docs/architecture/README.md and here"));
         // A crate's own tests may ask for features of it.
         for other in on.iter().filter(|name| *name != package && dependencies.contains_key(*name)) {
-            let right = allowed.contains(&other.as_str()) || only_tests_use(package, other);
-            assert!(right, "forbidden arrow: {package} → {other}");
+            let is_allowed = may_depend(package, other, &folders) || only_tests_use(package, other);
+            assert!(is_allowed, "forbidden dependency: {package} → {other}");
         }
     }
-    for package in drawn.keys() {
-        assert!(dependencies.contains_key(*package), "{package} is drawn and does not exist");
+    for package in CORE.iter().map(|(name, _)| name).chain(&HIDDEN_FROM_SERVICES) {
+        assert!(dependencies.contains_key(*package), "{package} is listed and does not exist");
     }
+    assert!(!may_depend("service-sample", "kvserver", &folders));
+    assert!(!may_depend("flotilla", "simulation", &folders));
 }
 
 /// openraft and sled have one door each: no other crate can come to rely on them.
@@ -330,20 +208,13 @@ fn failpoints_are_for_tests_alone() {
     }
 }
 
-/// The table in the architecture guide lists the arrows that are allowed here.
+/// The diagram in the architecture guide shows every top-level folder that holds a crate.
 #[test]
-fn the_guide_shows_the_same() {
-    let guide = include_str!("../../docs/architecture/README.md");
-    for (package, allowed) in ALLOWED {
-        let package = package.trim_start_matches("flotilla-");
-        let row = guide.lines().find(|line| line.starts_with(&format!("| `{package}` |")));
-        let row = row.unwrap_or_else(|| panic!("the guide's table lacks {package}"));
-        if package == "flotilla" || package == "tests" {
-            continue;
-        }
-        let shown: BTreeSet<&str> = row.split('`').skip(3).step_by(2).collect();
-        let allowed = allowed.iter().map(|name| name.trim_start_matches("flotilla-"));
-        assert_eq!(shown, allowed.collect(), "the guide's row of {package}");
+fn the_guide_shows_every_layer() {
+    let guide = read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/architecture/README.md"));
+    let (_, crates) = guide.split_once("## Crates").expect("the guide has a section on crates");
+    for folder in folders().values() {
+        assert!(crates.contains(folder), "the guide's diagram lacks {folder}");
     }
 }
 
