@@ -52,7 +52,7 @@ mod tests;
 mod transactions;
 mod usage;
 
-pub(crate) use author::{Author, LastChange, encode_authored};
+pub(crate) use author::{Author, encode_authored};
 pub use backup::{BackupRecord, KeyStay, backup_records};
 pub(crate) use contention::LockKey;
 pub use copy::EXPORT_BYTES_MAX;

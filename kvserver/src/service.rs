@@ -5,7 +5,6 @@
 //! served beside this one.
 
 mod admin;
-mod answer;
 mod backup;
 mod last_change;
 mod leadership;
@@ -16,31 +15,31 @@ mod tokens;
 mod transaction;
 mod upgrade;
 mod view;
-mod watch;
 
 pub use admin::{
     ChangedJson, GroupJson, MapJson, MoveJson, NodeJson, PlanJson, PlannedMoveJson, SetbackJson,
     SettingsJson, ShardMapJson,
 };
-pub use answer::{Answer, Answers, LeaseView, Operation, Record, Reply};
 pub use backup::{BACKUP_PIECE_BYTES_MAX, BackupAsk, BackupQuestion, BackupWord, HOLD_MS_MAX};
 pub use last_change::LastChangeJson;
 pub use leadership::{LeaderJson, TransferError};
 pub use metrics::{MetricKind, MetricsText, MoreMetrics};
 pub use optimistic::ExtendedTransaction;
 pub(crate) use optimistic::{NumberClaim, ScannedRange};
+pub use proto::request::item::{Answer, Operation, Record, Reply};
+pub use proto::request::{
+    Answers, BatchAnswer, FreshnessCheck, IdempotencyKey, KeyAction, KeyChange, KeyFound, KeyNumbered,
+    KeyPlace, KeyTest, LeaseAsk, LeaseTerms, LeaseView, SEQUENCE_NUMBER_MAX, Told, Transacted, Watch,
+    Watched,
+};
 pub use spaces::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
 pub use tokens::{AuditJson, DeedJson, MadeTokenJson, NewTokenJson, TokenJson, TokensJson};
-pub use transaction::{
-    BULK_ACTIONS_MAX, BULK_BYTES_MAX, KeyAction, KeyFound, KeyNumbered, KeyPlace, KeyTest, LeaseAsk,
-    LeaseTerms, SEQUENCE_NUMBER_MAX, TRANSACTION_ACTIONS_MAX, Transacted, Transaction,
-};
+pub use transaction::{BULK_ACTIONS_MAX, BULK_BYTES_MAX, TRANSACTION_ACTIONS_MAX, Transaction};
 pub use upgrade::{NodeBuildJson, UpgradeJson};
 pub use view::{
     ClusterGroup, ClusterLimits, ClusterNode, ClusterView, DiskRoomStatus, EndedMoveStatus, FollowerStatus,
     GroupStatus, LeaseStatus, MoveStatus, NodeStatus, Role, SnapshotStatus, WatchStatus,
 };
-pub use watch::{FreshnessCheck, KeyChange, Told, Wanted, Watch, Watched};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -50,7 +49,6 @@ use proto::{
 };
 use shardctrler::{ExecuteError, Plan};
 use std::collections::BTreeMap;
-use std::fmt;
 use std::future::ready;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
@@ -403,18 +401,6 @@ pub(crate) fn unknown_space(name: &str) -> proto::Error {
     proto::Error::new(Code::UnknownSpace, format!("there is no space {name}"))
 }
 
-/// What comes back for an encoded batch.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BatchAnswer {
-    /// An encoded [`proto::BatchReply`].
-    pub reply: Bytes,
-    /// The version of the map that this node knows; none where it knows none yet.
-    pub epoch: Option<Epoch>,
-    /// How many of the operations on single keys were sent on to another node, which leads their groups: a sender
-    /// with a fresh view of the cluster would have gone there.
-    pub forwarded: usize,
-}
-
 /// Operations to carry out for one caller.
 #[derive(Clone, Debug)]
 pub struct Call {
@@ -442,46 +428,13 @@ pub struct ReadAfterWrite {
     pub until: Instant,
 }
 
-/// A caller's own name for a request: 1 to 128 visible ASCII characters.
-#[derive(Clone, PartialEq, Eq, Hash)]
-pub struct IdempotencyKey(Box<str>);
-
-impl IdempotencyKey {
-    /// The longest key, in bytes.
-    pub const BYTES_MAX: usize = 128;
-
-    /// The key in `bytes`, unless it is empty, too long, or holds anything but visible ASCII.
-    pub fn new(bytes: &[u8]) -> Option<Self> {
-        let visible = bytes.iter().all(u8::is_ascii_graphic);
-        if bytes.is_empty() || bytes.len() > Self::BYTES_MAX || !visible {
-            return None;
-        }
-        std::str::from_utf8(bytes).ok().map(|text| Self(text.into()))
-    }
-
-    /// The key as it was given.
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Debug for IdempotencyKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "IdempotencyKey({})", self.0)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A key is 1 to 128 visible ASCII characters and nothing else.
-    #[test]
-    fn idempotency_keys_are_visible_ascii() {
-        assert_eq!(IdempotencyKey::new(b"order-17").unwrap().as_str(), "order-17");
-        assert!(IdempotencyKey::new(&[b'x'; 128]).is_some());
-        for bad in [&b""[..], &[b'x'; 129], b"two words", b"tab\t", b"\x7f", "ä".as_bytes(), b"\xff"] {
-            assert!(IdempotencyKey::new(bad).is_none(), "{bad:?}");
-        }
-    }
+/// What a caller wants to be told.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wanted<'a> {
+    /// Of which keys.
+    pub watched: Watched,
+    /// Whether values are told as well.
+    pub values: bool,
+    /// Where an earlier watch of the same keys stood; `None` for what changes from now on.
+    pub token: Option<&'a [u8]>,
 }

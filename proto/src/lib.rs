@@ -9,6 +9,8 @@
 //!                       ◀── BatchReply ───                ◀── Answer ──────────────┘
 //! ```
 //!
+//! What a caller asks of a node is a [`request::Request`].
+//!
 //! Everything here is plain data: no tokio, no sockets, no clocks. Every message that leaves a process starts
 //! with a format version, and its bytes are held fast by tests.
 
@@ -27,10 +29,12 @@ mod lifecycle;
 mod limits;
 mod operation;
 mod optimistic;
+pub mod request;
 mod shard;
 mod space;
 mod standing;
 mod token;
+pub mod trace;
 mod transaction;
 
 pub use access::{Access, Caller, Right, permit};

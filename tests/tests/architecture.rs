@@ -21,7 +21,7 @@ const CORE: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("access", &["proto"]),
     ("tls", &[]),
-    ("traces", &[]),
+    ("traces", &["proto"]),
     ("raftstore", &["proto"]),
     ("flotilla-client", &["proto", "tls", "traces"]),
     ("shardctrler", &["raftstore", "proto"]),

@@ -1,6 +1,6 @@
 //! The context of what a task works on, so that what it asks of others is in the same trace without being handed anything.
 
-use crate::context::Context;
+use proto::trace::Context;
 
 tokio::task_local! {
     static CURRENT: Context;

@@ -1,9 +1,9 @@
 //! Requests by HTTP, under the names that OpenTelemetry's conventions have for them.
 
-use crate::context::Context;
 use crate::record::Kind;
 use crate::span::Span;
 use crate::tracer::Tracer;
+use proto::trace::Context;
 use std::borrow::Cow;
 use tokio::time::Instant;
 

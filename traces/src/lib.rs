@@ -37,7 +37,6 @@
 //! - Links between traces: what is done for several at once is in the trace of one of them.
 //! - Baggage, and headers of other systems (B3, `uber-trace-id`).
 
-mod context;
 mod current;
 #[cfg(feature = "export")]
 pub mod export;
@@ -45,13 +44,11 @@ mod http;
 mod record;
 mod recorder;
 mod span;
-mod state;
 mod tracer;
 
-pub use context::{Context, NoContext, SpanId, TRACEPARENT, TRACESTATE, TraceId};
 pub use current::{current, within};
+pub use proto::trace::{Context, NoContext, SpanId, State, TRACEPARENT, TRACESTATE, TraceId};
 pub use record::{Kind, Parent, Record, Value};
 pub use recorder::{Counts, Ended};
 pub use span::Span;
-pub use state::State;
 pub use tracer::Tracer;

@@ -1,7 +1,6 @@
 //! What is told of a span once it has ended.
 
-use crate::context::{SpanId, TraceId};
-use crate::state::State;
+use proto::trace::{SpanId, State, TraceId};
 use std::borrow::Cow;
 
 /// What a span is to those on its other end.

@@ -1,7 +1,7 @@
 //! From spans that end to whoever takes them away: a queue that never makes anybody wait, and what became of them all.
 
-use crate::context::{SpanId, TraceId};
 use crate::record::Record;
+use proto::trace::{SpanId, TraceId};
 use std::num::{NonZeroU64, NonZeroU128};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,9 +1,8 @@
 //! Something that is done for a request that is traced. It ends when it is dropped, also where its request was given up.
 
-use crate::context::{Context, SpanId, TraceId};
 use crate::record::{Kind, Parent, Record, Value};
 use crate::recorder::Recorder;
-use crate::state::State;
+use proto::trace::{Context, SpanId, State, TraceId};
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,10 +1,10 @@
 //! Decides which requests are traced. Where a request brings a context, its sampled bit decides; of the others, a share is
 //! traced.
 
-use crate::context::Context;
 use crate::record::Kind;
 use crate::recorder::{Counts, Ended, Recorder};
 use crate::span::Span;
+use proto::trace::Context;
 use std::borrow::Cow;
 use std::sync::Arc;
 use tokio::time::Instant;

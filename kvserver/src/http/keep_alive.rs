@@ -49,7 +49,7 @@ impl KeepAliveTimer {
     pub(crate) async fn tick(&mut self) {
         let Some(is_current_since) = &self.check else { return pending().await };
         sleep_until(self.last_at + INTERVAL).await;
-        while !is_current_since(self.last_at) {
+        while !is_current_since(self.last_at.into_std()) {
             sleep(RECHECK_INTERVAL).await;
         }
         self.last_at = Instant::now();

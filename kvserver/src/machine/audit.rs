@@ -3,13 +3,14 @@
 //! A write with an [`Author`] replaces the record, and every other change removes it. A write that is refused, or answered from its
 //! session, changes no key and so no record. The records are among the shard's own keys, so snapshots and moves carry them.
 
-use super::author::{Author, LastChange};
+use super::author::Author;
 use super::bookkeeping::keep;
 use super::bounds::DELETIONS_AUDITED_MAX;
 use super::copy::Copies;
 use super::outcome::Outcome;
 use super::records::{AUTHOR, last_change_key, record_key};
 use super::shard::Shard;
+use proto::request::LastChange;
 use proto::{ShardId, SpaceId, TransactionId};
 
 /// Updates the record of a key that has just changed with `outcome`.

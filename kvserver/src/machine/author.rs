@@ -6,7 +6,7 @@
 //! Both need [`Level::AUDIT`](proto::Level::AUDIT). An earlier build takes the first byte for a format that it does not read.
 
 use bincode::{Decode, Encode};
-use proto::{Command, DecodeError, Revision, SpaceId, Version};
+use proto::{Command, DecodeError, SpaceId};
 
 /// The first byte of a log entry with an author. No version of a plain command may ever be this.
 const MARK: u8 = 0xA1;
@@ -20,16 +20,6 @@ pub(crate) struct Author {
     pub(crate) at_ms: u64,
     /// The audited spaces among those that the write changes.
     pub(crate) spaces: Vec<SpaceId>,
-}
-
-/// A key's last change. The machine replaces or removes it with each change of the key, so it is never that of an earlier one.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct LastChange {
-    pub(crate) token: String,
-    pub(crate) at_ms: u64,
-    /// The key's version after the change; `None` where it was deleted.
-    pub(crate) version: Option<Version>,
-    pub(crate) revision: Revision,
 }
 
 /// Appends the log entry of `command` by `author`.
@@ -49,7 +39,8 @@ pub(super) fn decode_entry(entry: &[u8]) -> Result<(Option<Author>, Command<'_>)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::{Expect, Operation, ShardId, Write};
+    use proto::request::LastChange;
+    use proto::{Expect, Operation, Revision, ShardId, Version, Write};
 
     /// The bytes in logs and snapshots do not drift, and a truncated entry is refused.
     #[test]

@@ -1,9 +1,9 @@
 //! What follows from a shard's [own records](super::records), kept up as they come and go: which keys are held, what time brings,
 //! and which spaces they are about.
 
-use super::author::LastChange;
 use super::locks::Locks;
 use super::records::{BOND, Due, LAST_CHANGE, Open, Timed, space_in, timed};
+use proto::request::LastChange;
 use proto::{Revision, SpaceId};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,9 +4,10 @@
 //! Owns the format of these records, which are copied and move with their shard like all its keys. What begins a record's key
 //! says of which kind it is.
 
-use super::author::{Author, LastChange};
+use super::author::Author;
 use super::bounds::{KEY_BYTES_MAX, SESSION_IDLE_MIN_MS};
 use bincode::{Decode, Encode};
+use proto::request::LastChange;
 use proto::{Effect, LeaseId, Part, ShardId, SpaceId, Step, Tally, TransactionId};
 
 /// Then the transaction. The record is when it was prepared, and the step that prepared it.

@@ -1,11 +1,12 @@
 //! Looks up the record of a key's last change, which the key's shard keeps among its own keys.
 
 use super::frontend::Frontend;
-use crate::machine::{LastChange, last_change_key};
+use crate::machine::last_change_key;
 use crate::routing::settlement::settle_in;
 use crate::service::{Answer, Call, LastChangeJson, Operation, Reply};
 use access::display_key;
 use bytes::Bytes;
+use proto::request::LastChange;
 use proto::{Code, Consistency, Error, Level, SpaceId};
 use tokio::time::Instant;
 

@@ -1,6 +1,6 @@
 //! Transactions that rely on scans and sequences, as the front end asks for them. See [`proto::TransactionExtension`].
 
-use super::transaction::{KeyPlace, Transaction};
+use super::{KeyPlace, Transaction};
 use bytes::Bytes;
 use proto::{Place, RangeDigest, ShardId, TransactionExtension, TransactionRequest};
 

@@ -1,10 +1,8 @@
 //! Transactions, as the front end asks for them.
 
 use bytes::Bytes;
-use proto::{
-    Action, Code, Condition, Expect, Found, LeaseId, Place, Revision, Stay, Test, TransactionReply,
-    TransactionRequest, Version,
-};
+use proto::request::{KeyAction, KeyPlace, KeyTest};
+use proto::{Action, Code, Condition, LeaseId, Place, Test, TransactionRequest};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -16,38 +14,6 @@ pub const BULK_ACTIONS_MAX: usize = 1 << 18;
 
 /// The most bytes of keys and values in the actions of such a transaction, unless `batch_bytes_max` is higher.
 pub const BULK_BYTES_MAX: usize = 24 << 20;
-
-/// The highest number of a sequence: numbers have ten digits.
-pub const SEQUENCE_NUMBER_MAX: u64 = 9_999_999_999;
-
-/// Where a key is. Its space is named by callers, where it is not that of the call, and known by its id inside.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyPlace<S = Option<String>> {
-    /// The space.
-    pub space: S,
-    /// The key.
-    pub key: Bytes,
-}
-
-/// What must hold of a key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeyTest {
-    /// It exists or not, or is at a version.
-    Is(Expect),
-    /// It has this value.
-    Holds(Bytes),
-}
-
-/// One thing that a transaction does.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeyAction<S = Option<String>> {
-    /// Reads a value, as it was before the transaction.
-    Get(KeyPlace<S>),
-    /// Replaces a value, or creates it, and says until when the key stays.
-    Put(KeyPlace<S>, Bytes, Stay),
-    /// Removes a key, where it exists.
-    Delete(KeyPlace<S>),
-}
 
 /// A transaction to carry out: where all conditions hold, `then`, else `otherwise`, at one moment.
 #[derive(Clone, Debug)]
@@ -64,103 +30,6 @@ pub struct Transaction<S = Option<String>> {
     pub deadline: Instant,
     /// The id that goes through answers, logs and traces of every node that it touches.
     pub request_id: u128,
-}
-
-/// What is asked of leases.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LeaseAsk {
-    /// A new one.
-    Grant {
-        /// How long it lasts each time that it is kept alive.
-        ttl_ms: u64,
-        /// It is best in the shard of this key: a write of the key that rests on it costs no more than any other.
-        near: Option<Bytes>,
-    },
-    /// That it has all its time again.
-    KeepAlive(LeaseId),
-    /// How much time it has left.
-    Look(LeaseId),
-    /// That it ends at once.
-    Revoke(LeaseId),
-}
-
-/// What a write has to do with leases.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LeaseTerms {
-    /// It takes effect only while this one is alive.
-    pub demands: Option<LeaseId>,
-    /// Until when the key stays.
-    pub stay: Stay,
-}
-
-/// What was written under the next number of a sequence.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyNumbered {
-    /// The whole key.
-    pub key: Bytes,
-    /// The number, from 1.
-    pub number: u64,
-    /// The shard's revision after the write.
-    pub revision: Revision,
-    /// The value's length, in bytes.
-    pub length: u64,
-}
-
-/// What a transaction came to.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Transacted {
-    /// Whether all conditions held.
-    pub held: bool,
-    /// For each action that was carried out, in their order, what it read.
-    pub results: Vec<Option<KeyFound>>,
-}
-
-/// What was read of a key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyFound {
-    /// The bytes.
-    pub value: Bytes,
-    /// The key's version.
-    pub version: Version,
-    /// The shard's revision at the key's last change.
-    pub revision: Revision,
-}
-
-impl Transacted {
-    /// What a client is answered.
-    pub fn message(&self) -> Vec<u8> {
-        let results = self.results.iter().map(|read| read.as_ref().map(KeyFound::wire)).collect();
-        proto::encode(&TransactionReply { held: self.held, results })
-    }
-}
-
-impl KeyFound {
-    fn wire(&self) -> Found<'_> {
-        Found { value: &self.value, version: self.version, revision: self.revision }
-    }
-}
-
-impl<S> KeyAction<S> {
-    /// The key that it concerns.
-    pub fn place(&self) -> &KeyPlace<S> {
-        match self {
-            Self::Get(place) | Self::Put(place, ..) | Self::Delete(place) => place,
-        }
-    }
-
-    fn within<T>(self, space: &impl Fn(S) -> T) -> KeyAction<T> {
-        match self {
-            Self::Get(place) => KeyAction::Get(place.within(space)),
-            Self::Put(place, value, stay) => KeyAction::Put(place.within(space), value, stay),
-            Self::Delete(place) => KeyAction::Delete(place.within(space)),
-        }
-    }
-}
-
-impl<S> KeyPlace<S> {
-    pub(super) fn within<T>(self, space: &impl Fn(S) -> T) -> KeyPlace<T> {
-        KeyPlace { space: space(self.space), key: self.key }
-    }
 }
 
 impl<S> Transaction<S> {

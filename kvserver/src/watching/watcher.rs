@@ -179,7 +179,7 @@ impl Watch for Watcher {
     fn freshness_check(&self) -> Option<FreshnessCheck> {
         let hub = self.hub.clone();
         let shards: Vec<ShardId> = self.positions.iter().map(|(shard, _)| *shard).collect();
-        Some(Box::new(move |since| hub.is_current(&shards, since)))
+        Some(Box::new(move |since| hub.is_current(&shards, since.into())))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::super::bounds::DELETIONS_AUDITED_MAX;
 use super::*;
+use proto::request::LastChange;
 use proto::{Effect, Part, Stay, Word};
 
 const DEFAULT: SpaceId = SpaceId::DEFAULT;

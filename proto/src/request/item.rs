@@ -1,9 +1,42 @@
-//! Operations and answers as owned values: the mirror of `proto`'s borrowed ones. Clones share their bytes.
-//!
-//! It must stay a mirror: what it cannot express, `proto` cannot either.
+//! Items and their answers as owned values: the mirror of the borrowed [`crate::Operation`] and [`crate::Reply`]. Clones share their
+//! bytes.
 
+use crate::{
+    Consistency, Epoch, Error, Expect, LeaseId, LeaseWord, NodeId, Revision, Standing, TransactionId,
+    Version, Word, WriteToken,
+};
 use bytes::Bytes;
-use proto::{Error, Expect, LeaseId, LeaseWord, NodeId, Revision, Standing, TransactionId, Version, Word};
+use std::fmt;
+
+/// The items of a caller without sessions. The node stamps each write under a session of its own and retries it under that stamp
+/// until the deadline, so it takes effect at most once.
+#[derive(Clone, Debug)]
+pub struct Items {
+    /// Independent of each other, executed in any order, answered one by one. Never empty; a scan stands alone.
+    pub operations: Vec<Operation>,
+    /// For the reads among them.
+    pub consistency: Consistency,
+    /// The writes that stale reads must see. A replica that lacks them for too long answers `too_stale`.
+    pub after: Vec<WriteToken>,
+    /// Makes the same request take effect once, however often the caller sends it.
+    pub idempotency_key: Option<IdempotencyKey>,
+    /// The most bytes of values to answer in all; reads beyond it are answered `batch_too_large`.
+    pub answer_bytes_max: usize,
+}
+
+impl Items {
+    /// Linearizable items without an idempotency key or a limit on their answers.
+    pub fn new(operations: Vec<Operation>) -> Self {
+        let consistency = Consistency::Linearizable;
+        Self {
+            operations,
+            consistency,
+            after: Vec::new(),
+            idempotency_key: None,
+            answer_bytes_max: usize::MAX,
+        }
+    }
+}
 
 /// One thing asked of the key/value machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +90,7 @@ pub enum Operation {
         key: Bytes,
         /// Whether it may leave more data than there was.
         adds_data: bool,
-        /// An encoded [`proto::Step`].
+        /// An encoded [`crate::Step`].
         step: Bytes,
     },
     /// Ends a transaction. Only nodes ask this of each other.
@@ -85,13 +118,13 @@ pub enum Operation {
 
 impl Operation {
     /// The same, borrowed: what goes on the wire and into the log.
-    pub fn wire(&self) -> proto::Operation<'_> {
+    pub fn wire(&self) -> crate::Operation<'_> {
         match self {
-            Self::Get { key } => proto::Operation::Get { key },
-            Self::Put { key, value, expect } => proto::Operation::Put { key, value, expect: *expect },
-            Self::Append { key, value, expect } => proto::Operation::Append { key, value, expect: *expect },
-            Self::Delete { key, expect } => proto::Operation::Delete { key, expect: *expect },
-            Self::Scan { prefix, after, start, limit, bytes_max } => proto::Operation::Scan {
+            Self::Get { key } => crate::Operation::Get { key },
+            Self::Put { key, value, expect } => crate::Operation::Put { key, value, expect: *expect },
+            Self::Append { key, value, expect } => crate::Operation::Append { key, value, expect: *expect },
+            Self::Delete { key, expect } => crate::Operation::Delete { key, expect: *expect },
+            Self::Scan { prefix, after, start, limit, bytes_max } => crate::Operation::Scan {
                 prefix,
                 after: after.as_deref(),
                 start,
@@ -99,12 +132,12 @@ impl Operation {
                 bytes_max: *bytes_max,
             },
             Self::Transact { key, adds_data, step } => {
-                proto::Operation::Transact { key, adds_data: *adds_data, step }
+                crate::Operation::Transact { key, adds_data: *adds_data, step }
             }
-            Self::Lease { key, word } => proto::Operation::Lease { key, word: *word },
-            Self::Expire { key } => proto::Operation::Expire { key },
+            Self::Lease { key, word } => crate::Operation::Lease { key, word: *word },
+            Self::Expire { key } => crate::Operation::Expire { key },
             Self::Conclude { key, transaction, word } => {
-                proto::Operation::Conclude { key, transaction: transaction.0.to_le_bytes(), word: *word }
+                crate::Operation::Conclude { key, transaction: transaction.0.to_le_bytes(), word: *word }
             }
         }
     }
@@ -128,7 +161,7 @@ pub struct Record {
     pub revision: Revision,
 }
 
-/// What an operation that was carried out answers; see [`proto::Reply`].
+/// What an operation that was carried out answers; see [`crate::Reply`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// `Get`: the value as it stands.
@@ -193,25 +226,25 @@ impl Reply {
     ///
     /// # Panics
     /// If `reply` does not borrow from `message`.
-    pub fn sharing(message: &Bytes, reply: &proto::Reply<'_>) -> Self {
+    pub fn sharing(message: &Bytes, reply: &crate::Reply<'_>) -> Self {
         match reply {
-            proto::Reply::Value { value, version, revision } => {
+            crate::Reply::Value { value, version, revision } => {
                 Self::Value { value: message.slice_ref(value), version: *version, revision: *revision }
             }
-            proto::Reply::Written { version, revision, length } => {
+            crate::Reply::Written { version, revision, length } => {
                 Self::Written { version: *version, revision: *revision, length: *length }
             }
-            proto::Reply::Deleted { revision } => Self::Deleted { revision: *revision },
-            proto::Reply::Transaction { standing, revision } => {
+            crate::Reply::Deleted { revision } => Self::Deleted { revision: *revision },
+            crate::Reply::Transaction { standing, revision } => {
                 Self::Transaction { standing: *standing, revision: *revision }
             }
-            proto::Reply::Lease { lease, ttl_ms, left_ms } => {
+            crate::Reply::Lease { lease, ttl_ms, left_ms } => {
                 Self::Lease(LeaseView { lease: *lease, ttl_ms: *ttl_ms, left_ms: *left_ms })
             }
-            proto::Reply::Released { more } => Self::Released { more: *more },
+            crate::Reply::Released { more } => Self::Released { more: *more },
             // A share passes for no page where it is made one of: whoever merges shares knows whether they
             // are all.
-            proto::Reply::Page { records, more } | proto::Reply::Share { records, more, .. } => {
+            crate::Reply::Page { records, more } | crate::Reply::Share { records, more, .. } => {
                 let records = records.iter().map(|record| Record {
                     key: message.slice_ref(record.key),
                     value: message.slice_ref(record.value),
@@ -227,7 +260,7 @@ impl Reply {
 /// What comes back for one operation.
 pub type Answer = Result<Reply, Error>;
 
-/// What comes back for a [`Call`](super::Call).
+/// What comes back for [`Items`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answers {
     /// One for each operation, in their order.
@@ -238,6 +271,47 @@ pub struct Answers {
     pub node: NodeId,
 }
 
+/// What comes back for an encoded batch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BatchAnswer {
+    /// An encoded [`crate::BatchReply`].
+    pub reply: Bytes,
+    /// The version of the map that this node knows; none where it knows none yet.
+    pub epoch: Option<Epoch>,
+    /// How many of the operations on single keys were sent on to another node, which leads their groups: a sender
+    /// with a fresh view of the cluster would have gone there.
+    pub forwarded: usize,
+}
+
+/// A caller's own name for a request: 1 to 128 visible ASCII characters.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct IdempotencyKey(Box<str>);
+
+impl IdempotencyKey {
+    /// The longest key, in bytes.
+    pub const BYTES_MAX: usize = 128;
+
+    /// The key in `bytes`, unless it is empty, too long, or holds anything but visible ASCII.
+    pub fn new(bytes: &[u8]) -> Option<Self> {
+        let visible = bytes.iter().all(u8::is_ascii_graphic);
+        if bytes.is_empty() || bytes.len() > Self::BYTES_MAX || !visible {
+            return None;
+        }
+        std::str::from_utf8(bytes).ok().map(|text| Self(text.into()))
+    }
+
+    /// The key as it was given.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Debug for IdempotencyKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "IdempotencyKey({})", self.0)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -245,14 +319,14 @@ mod tests {
     /// Owned replies equal the borrowed ones that they are made of, and share their message's memory.
     #[test]
     fn owned_replies_share_memory() {
-        let record = proto::Record { key: b"k", value: b"vv", version: Version(2), revision: Revision(9) };
-        let message = Bytes::from(proto::encode(&vec![
-            proto::Reply::Value { value: b"value", version: Version(1), revision: Revision(3) },
-            proto::Reply::Written { version: Version(4), revision: Revision(5), length: 6 },
-            proto::Reply::Deleted { revision: Revision(8) },
-            proto::Reply::Page { records: vec![record], more: true },
+        let record = crate::Record { key: b"k", value: b"vv", version: Version(2), revision: Revision(9) };
+        let message = Bytes::from(crate::encode(&vec![
+            crate::Reply::Value { value: b"value", version: Version(1), revision: Revision(3) },
+            crate::Reply::Written { version: Version(4), revision: Revision(5), length: 6 },
+            crate::Reply::Deleted { revision: Revision(8) },
+            crate::Reply::Page { records: vec![record], more: true },
         ]));
-        let replies: Vec<proto::Reply<'_>> = proto::decode(&message).unwrap();
+        let replies: Vec<crate::Reply<'_>> = crate::decode(&message).unwrap();
         let owned: Vec<Reply> = replies.iter().map(|reply| Reply::sharing(&message, reply)).collect();
         let text = Bytes::from_static;
         let record =
@@ -269,6 +343,16 @@ mod tests {
         };
         for part in [value, &records[0].key, &records[0].value] {
             assert!(message.as_ptr_range().contains(&part.as_ptr()), "{part:?}");
+        }
+    }
+
+    /// A key is 1 to 128 visible ASCII characters and nothing else.
+    #[test]
+    fn idempotency_keys_are_visible_ascii() {
+        assert_eq!(IdempotencyKey::new(b"order-17").unwrap().as_str(), "order-17");
+        assert!(IdempotencyKey::new(&[b'x'; 128]).is_some());
+        for bad in [&b""[..], &[b'x'; 129], b"two words", b"tab\t", b"\x7f", "ä".as_bytes(), b"\xff"] {
+            assert!(IdempotencyKey::new(bad).is_none(), "{bad:?}");
         }
     }
 }

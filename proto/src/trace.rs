@@ -1,7 +1,10 @@
 //! W3C's trace context: which trace a request belongs to, and which span of it asks. Owns how the header `traceparent` is
 //! read and written.
 
-use crate::state::State;
+mod state;
+
+pub use state::State;
+
 use std::fmt;
 use std::num::{NonZeroU64, NonZeroU128};
 use std::str::FromStr;
@@ -30,10 +33,10 @@ pub struct SpanId(pub NonZeroU64);
 ///
 /// ```
 /// let header = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-/// let context: traces::Context = header.parse()?;
+/// let context: proto::trace::Context = header.parse()?;
 /// assert!(context.is_sampled);
 /// assert_eq!(context.to_string(), header);
-/// # Ok::<(), traces::NoContext>(())
+/// # Ok::<(), proto::trace::NoContext>(())
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Context {

@@ -1,10 +1,11 @@
-//! Watches, as the front end asks for them.
+//! Watches: which keys a caller watches, and the changes that it receives.
 
+use crate::{Error, Revision, ShardId, Version};
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use proto::{Error, Revision, ShardId, Version};
+use std::fmt;
+use std::pin::Pin;
 use std::sync::Arc;
-use tokio::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Which keys a watch is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,15 +16,28 @@ pub enum Watched {
     Prefix(Bytes),
 }
 
-/// What a caller wants to be told.
+/// The keys to watch, and from where.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted<'a> {
-    /// Of which keys.
+pub struct WatchRequest {
+    /// The keys.
     pub watched: Watched,
-    /// Whether values are told as well.
+    /// Whether the caller wants values. A change may have one all the same, if another watcher wants it.
     pub values: bool,
-    /// Where an earlier watch of the same keys stood; `None` for what changes from now on.
-    pub token: Option<&'a [u8]>,
+    /// The token of an earlier watch of the same keys; `None` for the changes from now on.
+    pub token: Option<Bytes>,
+    /// Makes it a long poll, which waits so long for a change. The request's deadline then bounds only the start of the watch.
+    pub wait: Option<Duration>,
+}
+
+/// The result of a long poll.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Changes {
+    /// The changes of each shard in order; none if the wait has ended first.
+    pub changes: Vec<Arc<KeyChange>>,
+    /// See [`Told::Compacted`].
+    pub compacted: bool,
+    /// Where the next poll continues.
+    pub token: String,
 }
 
 /// A change of a key. All who watch it share it.
@@ -63,7 +77,7 @@ pub trait Watch: Send {
     ///
     /// # Errors
     /// Why the watch may not go on.
-    fn next(&mut self) -> BoxFuture<'_, Result<Told, Error>>;
+    fn next(&mut self) -> Pin<Box<dyn Future<Output = Result<Told, Error>> + Send + '_>>;
 
     /// Where it stands: another watch of the same keys goes on from here, at any node.
     fn token(&self) -> String;
@@ -71,5 +85,11 @@ pub trait Watch: Send {
     /// What decides whether a long poll may send a keep-alive; without it none is sent.
     fn freshness_check(&self) -> Option<FreshnessCheck> {
         None
+    }
+}
+
+impl fmt::Debug for dyn Watch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Watch({})", self.token())
     }
 }

@@ -1,0 +1,260 @@
+//! What a caller asks of a node, and what the node replies.
+//!
+//! ```text
+//!   client method ── Request ──▶ transport ── HTTP ──▶ kvserver::api ── Request ──▶ permissions ──▶ Service::send
+//!   service in a node ── Request ─────────────────────────────────────────────────▶ permissions ──▶ Service::send
+//! ```
+//!
+//! A new operation is a variant of [`Operation`] with its arm in [`Request::for_each_need`]; the compiler then asks for its effect in
+//! the node and its encoding in the client. These values never go on the wire as they are, so they need no cluster level.
+
+pub mod item;
+mod need;
+mod transaction;
+mod watch;
+
+pub use item::{Answers, BatchAnswer, IdempotencyKey, Items, LeaseView};
+pub use need::{KeyAccess, LeaseClaim, Need};
+pub use transaction::{
+    KeyAction, KeyFound, KeyPlace, KeyTest, NumberClaim, ScannedRange, Transacted, Transaction,
+    TransactionReliance,
+};
+pub use watch::{Changes, FreshnessCheck, KeyChange, Told, Watch, WatchRequest, Watched};
+
+use crate::{Code, Error, ExtendedReply, LeaseId, Revision, SpaceId, Stay, Version, WriteToken, trace};
+use bincode::{Decode, Encode};
+use bytes::Bytes;
+use std::time::Instant;
+
+/// The highest number of a sequence: numbers have ten digits.
+pub const SEQUENCE_NUMBER_MAX: u64 = 9_999_999_999;
+
+/// One request to a node.
+#[derive(Clone, Debug)]
+pub struct Request<'a> {
+    /// The name of the space of its keys.
+    pub space: &'a str,
+    /// When the reply is due, by the caller's monotonic clock (`tokio::time::Instant::into_std`).
+    pub deadline: Instant,
+    /// The id in the replies, logs and traces of every node that the request touches.
+    pub request_id: u128,
+    /// The trace that the request is a part of.
+    pub trace: Option<trace::Context>,
+    /// What the node is to do.
+    pub operation: Operation,
+}
+
+/// What a node can do for a caller. Each variant names its [`Reply`].
+#[derive(Clone, Debug)]
+pub enum Operation {
+    /// Executes the items of a client that has sessions of its own: [`Reply::Batch`].
+    Batch {
+        /// An encoded [`BatchRequest`](crate::BatchRequest), whose deadline and request id count. It stays encoded, so that a node
+        /// forwards it without encoding it again.
+        message: Bytes,
+        /// The writes that its stale reads must see. A replica that lacks them for too long answers `too_stale`.
+        after: Vec<WriteToken>,
+    },
+    /// Executes the items of a caller without sessions: [`Reply::Items`].
+    Items(Items),
+    /// Executes a transaction: [`Reply::Transaction`], or [`Reply::Extended`] if it has a [`TransactionReliance`].
+    Transaction(Transaction),
+    /// Grants, renews, reads or revokes a lease: [`Reply::Lease`]; `not_found` if the lease has ended.
+    Lease(LeaseAsk),
+    /// Lists the keys that are attached to a lease: [`Reply::Keys`].
+    LeaseKeys {
+        /// The lease.
+        lease: LeaseId,
+        /// The most keys to list.
+        limit: u32,
+    },
+    /// Writes one key under a lease or with a TTL: [`Reply::Item`].
+    LeasedWrite {
+        /// A put, an append or a delete.
+        write: item::Operation,
+        /// The leases that it involves.
+        terms: LeaseTerms,
+    },
+    /// Writes a value under a prefix and the next number of its sequence: [`Reply::Numbered`].
+    PutNext {
+        /// The prefix of the sequence.
+        prefix: Bytes,
+        /// The value.
+        value: Bytes,
+        /// The leases that it involves.
+        terms: LeaseTerms,
+    },
+    /// Forgets the last number of a sequence, which then continues after its highest key: [`Reply::Done`].
+    ForgetSequence {
+        /// The prefix of the sequence.
+        prefix: Bytes,
+    },
+    /// Raises the last number of a sequence, and never lowers it: [`Reply::Number`], the last number from then on.
+    RaiseSequence {
+        /// The prefix of the sequence.
+        prefix: Bytes,
+        /// From 1 to [`SEQUENCE_NUMBER_MAX`].
+        last: u64,
+    },
+    /// Watches keys: [`Reply::Changes`] for a long poll, otherwise [`Reply::Watch`].
+    Watch(WatchRequest),
+    /// Looks up who changed a key last: [`Reply::LastChange`]; `not_found` if that change was not recorded.
+    LastChange {
+        /// The key.
+        key: Bytes,
+    },
+    /// Looks up the id of the request's space: [`Reply::Space`].
+    ResolveSpace,
+    /// Passes an encoded message of `flotilla backup` to the replica that it names: [`Reply::Backup`].
+    Backup(Bytes),
+}
+
+impl<'a> Request<'a> {
+    /// A request that is part of no trace.
+    pub fn new(space: &'a str, deadline: impl Into<Instant>, request_id: u128, operation: Operation) -> Self {
+        Self { space, deadline: deadline.into(), request_id, trace: None, operation }
+    }
+
+    /// Calls `check` with each permission that the request needs. Access control and the audit log derive from this list alone.
+    ///
+    /// # Errors
+    /// The first error of `check`.
+    pub fn for_each_need(&self, mut check: impl FnMut(Need<'_>) -> Result<(), Error>) -> Result<(), Error> {
+        let key = |key| KeyAccess::key(self.space, key);
+        let prefix = |prefix| KeyAccess::prefix(self.space, prefix);
+        match &self.operation {
+            Operation::Batch { message, .. } => check(Need::Batch(message)),
+            Operation::Items(Items { operations, .. }) => operations
+                .iter()
+                .try_for_each(|item| check(Need::of_item(self.space, &item.wire(), Stay::Forever))),
+            Operation::Transaction(transaction) => transaction.needs(self.space).try_for_each(check),
+            Operation::Lease(LeaseAsk::Grant { near, .. }) => check(Need::NewLease { near: near.as_deref() }),
+            Operation::Lease(LeaseAsk::Look(lease)) => check(Need::Lease(*lease, LeaseClaim::Read)),
+            Operation::Lease(LeaseAsk::KeepAlive(lease)) => check(Need::Lease(*lease, LeaseClaim::Use)),
+            Operation::Lease(LeaseAsk::Revoke(lease)) => check(Need::Lease(*lease, LeaseClaim::Revoke)),
+            Operation::LeasedWrite { write, terms } => {
+                check(Need::of_item(self.space, &write.wire(), terms.stay))
+            }
+            Operation::PutNext { prefix: of, terms, .. } => check(prefix(of).write("put next", terms.stay)),
+            Operation::ForgetSequence { prefix: of } => {
+                check(prefix(of).write("forget the last number of", Stay::Forever))
+            }
+            Operation::RaiseSequence { prefix: of, .. } => {
+                check(prefix(of).write("raise the last number of", Stay::Forever))
+            }
+            Operation::Watch(WatchRequest { watched: Watched::Prefix(of), .. }) => check(prefix(of).read()),
+            Operation::Watch(WatchRequest { watched: Watched::Key(of), .. })
+            | Operation::LastChange { key: of } => check(key(of).read()),
+            Operation::Backup(_) => check(Need::Backup),
+            Operation::LeaseKeys { .. } | Operation::ResolveSpace => check(Need::Internal),
+        }
+    }
+}
+
+/// Declares [`Reply`], and `TryFrom<Reply>` for the type of each variant, so that a caller names the reply that it expects by its type.
+macro_rules! replies {
+    ($($(#[$doc:meta])* $variant:ident($content:ty),)*) => {
+        /// What a node replies to a [`Request`] that it has executed.
+        #[derive(Debug)]
+        pub enum Reply {
+            $($(#[$doc])* $variant($content),)*
+        }
+
+        $(impl TryFrom<Reply> for $content {
+            type Error = Error;
+
+            fn try_from(reply: Reply) -> Result<Self, Error> {
+                match reply {
+                    Reply::$variant(content) => Ok(content),
+                    _ => Err(Error::unknown(Code::Internal, "the reply does not match the request")),
+                }
+            }
+        })*
+    };
+}
+
+replies! {
+    /// The encoded answers to a batch.
+    Batch(BatchAnswer),
+    /// One answer for each item.
+    Items(Answers),
+    /// The result of a single write.
+    Item(item::Reply),
+    /// The result of a transaction.
+    Transaction(Transacted),
+    /// The result of a transaction that relies on scans or sequences.
+    Extended(ExtendedReply),
+    /// The state of a lease.
+    Lease(LeaseView),
+    /// Keys, with the names of their spaces.
+    Keys(Vec<KeyPlace<String>>),
+    /// The key that was created in a sequence.
+    Numbered(KeyNumbered),
+    /// A number of a sequence.
+    Number(u64),
+    /// The result of a long poll.
+    Changes(Changes),
+    /// An open watch.
+    Watch(Box<dyn Watch>),
+    /// The record of a key's last change.
+    LastChange(LastChange),
+    /// The id of a space.
+    Space(SpaceId),
+    /// The encoded answer of a replica to `flotilla backup`.
+    Backup(Bytes),
+    /// Success, with nothing to report.
+    Done(()),
+}
+
+/// An operation on a lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LeaseAsk {
+    /// A new one.
+    Grant {
+        /// How long it lasts each time that it is kept alive.
+        ttl_ms: u64,
+        /// It is best in the shard of this key: a write of the key that rests on it costs no more than any other.
+        near: Option<Bytes>,
+    },
+    /// That it has all its time again.
+    KeepAlive(LeaseId),
+    /// How much time it has left.
+    Look(LeaseId),
+    /// That it ends at once.
+    Revoke(LeaseId),
+}
+
+/// What a write has to do with leases.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeaseTerms {
+    /// It takes effect only while this one is alive.
+    pub demands: Option<LeaseId>,
+    /// Until when the key stays.
+    pub stay: Stay,
+}
+
+/// What was written under the next number of a sequence.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyNumbered {
+    /// The whole key.
+    pub key: Bytes,
+    /// The number, from 1.
+    pub number: u64,
+    /// The shard's revision after the write.
+    pub revision: Revision,
+    /// The value's length, in bytes.
+    pub length: u64,
+}
+
+/// Who changed a key last, and when. Shards store this encoding.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct LastChange {
+    /// The name of the writer's token.
+    pub token: String,
+    /// When a node received the write, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// The key's version after the change; `None` if the change deleted it.
+    pub version: Option<Version>,
+    /// The revision of the key's shard at the change.
+    pub revision: Revision,
+}

@@ -1,0 +1,95 @@
+//! The permissions that a request needs, whoever sends it. The node compares them with the caller's token.
+
+use crate::{LeaseId, LeaseWord, Operation, Right, Stay};
+use bytes::Bytes;
+
+/// One permission that a [`Request`](super::Request) needs.
+#[derive(Clone, Copy, Debug)]
+pub enum Need<'a> {
+    /// To read or write keys.
+    Keys(KeyAccess<'a>),
+    /// What the items of this encoded batch need, all in the request's space. Most callers may do anything there, so it is not
+    /// decoded here.
+    Batch(&'a Bytes),
+    /// To be granted a lease.
+    NewLease {
+        /// The key in whose shard the lease is to be.
+        near: Option<&'a [u8]>,
+    },
+    /// To do something with an existing lease.
+    Lease(LeaseId, LeaseClaim),
+    /// To copy replicas.
+    Backup,
+    /// No caller has this permission: only the node itself sends the request.
+    Internal,
+}
+
+/// An access to a key, or to the keys under a prefix.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct KeyAccess<'a> {
+    /// Whether it reads or writes.
+    pub right: Right,
+    /// The name of the space.
+    pub space: &'a str,
+    /// The key or the prefix.
+    pub key: &'a [u8],
+    /// Whether `key` is a prefix.
+    pub is_prefix: bool,
+    /// What the audit log calls the change; `None` if there is none.
+    pub verb: Option<&'static str>,
+    /// The lease that the key is attached to.
+    pub lease: Option<LeaseId>,
+}
+
+/// What a caller does with an existing lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseClaim {
+    /// Reads its TTL.
+    Read,
+    /// Renews it, or attaches a key to it.
+    Use,
+    /// Ends it.
+    Revoke,
+}
+
+impl<'a> Need<'a> {
+    /// What one item needs in `space`, where a key that it writes stays as `stay` says.
+    pub fn of_item(space: &'a str, item: &Operation<'a>, stay: Stay) -> Self {
+        let access = |key| KeyAccess::key(space, key);
+        match *item {
+            Operation::Get { key } => access(key).read(),
+            Operation::Scan { prefix, .. } | Operation::Last { prefix, .. } => {
+                KeyAccess::prefix(space, prefix).read()
+            }
+            Operation::Put { key, .. } => access(key).write("put", stay),
+            Operation::Append { key, .. } => access(key).write("append to", stay),
+            Operation::Delete { key, .. } => access(key).write("delete", stay),
+            Operation::Lease { word: LeaseWord::KeepAlive(lease), .. } => Self::Lease(lease, LeaseClaim::Use),
+            // The node refuses the remaining items from any caller, as a bad request.
+            Operation::Lease { .. } => Self::NewLease { near: None },
+            Operation::Transact { key, .. } | Operation::Conclude { key, .. } | Operation::Expire { key } => {
+                Self::Keys(KeyAccess { right: Right::Write, ..access(key) })
+            }
+        }
+    }
+}
+
+impl<'a> KeyAccess<'a> {
+    pub(super) fn key(space: &'a str, key: &'a [u8]) -> Self {
+        Self { right: Right::Read, space, key, is_prefix: false, verb: None, lease: None }
+    }
+
+    pub(super) fn prefix(space: &'a str, prefix: &'a [u8]) -> Self {
+        Self { is_prefix: true, ..Self::key(space, prefix) }
+    }
+
+    pub(super) fn read(self) -> Need<'a> {
+        Need::Keys(self)
+    }
+
+    pub(super) fn write(self, verb: &'static str, stay: Stay) -> Need<'a> {
+        let lease = if let Stay::WithLease(lease) = stay { Some(lease) } else { None };
+        Need::Keys(Self { right: Right::Write, verb: Some(verb), lease, ..self })
+    }
+}
