@@ -13,8 +13,10 @@
 
 mod identity;
 pub(crate) mod log;
+mod manifest;
 pub(crate) mod shared;
 pub(crate) mod snapshot;
+mod snapshot_tables;
 mod stats;
 
 #[cfg(test)]
@@ -34,7 +36,8 @@ use log::recovery::{Recovered, recover};
 use log::writer::Writer;
 use proto::GroupId;
 use shared::{Handle, Shared};
-use snapshot::{Bin, SnapshotStore};
+use snapshot::SnapshotStore;
+use snapshot_tables::Bin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::watch;

@@ -45,9 +45,6 @@ const ONE_DOOR: [(&str, &str); 4] = [
     ("sled", "raftstore"),
 ];
 
-/// Where files are in circles yet. None may come to be elsewhere.
-const LEFT: [&str; 1] = ["raftstore::"];
-
 /// Each of our crates with everything that it depends on, for building and for its tests.
 fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
     let name = |dependency: &Value| dependency["name"].as_str().expect("packages have names").to_owned();
@@ -89,8 +86,6 @@ fn only_tests_use(package: &str, other: &str) -> bool {
 fn files_form_no_circles() {
     let mut circles = String::new();
     for package in packages() {
-        let name = package["name"].as_str().expect("packages have names");
-        let is_left = |file: String| LEFT.iter().any(|left| format!("{name}::{file}").starts_with(left));
         let targets = package["targets"].as_array().expect("targets are a list");
         for target in targets.iter().filter(|target| target["kind"][0] == "lib" || target["kind"][0] == "bin")
         {
@@ -98,9 +93,7 @@ fn files_form_no_circles() {
             let (folder, root) = root.rsplit_once('/').expect("a root lies in a folder");
             let file = |path: &str| std::fs::read_to_string(format!("{folder}/{path}")).ok();
             for circle in Circle::all(root, &file) {
-                if !circle.files().all(is_left) {
-                    write!(circles, "\nin {folder}:\n{circle}").expect("text can be written to a string");
-                }
+                write!(circles, "\nin {folder}:\n{circle}").expect("text can be written to a string");
             }
         }
     }

@@ -2,10 +2,10 @@
 
 use crate::files::{Error, Files, certificates, key, trusted};
 use crate::mode::Mode;
-use crate::peers::{Peers, check};
+use crate::peers::{PeerVerifier, check};
 use crate::trial::{Flaw, Trial};
 use crate::validity::{Validity, validity};
-use crate::verifier::{self, Trust};
+use crate::verifier::{self, ServerVerifier};
 use crate::{client, provider};
 use rustls::client::WebPkiServerVerifier;
 use rustls::server::WebPkiClientVerifier;
@@ -157,7 +157,8 @@ impl Tls {
 
     /// For a client of HTTP that goes on as the files change.
     pub fn client_config(self: &Arc<Self>) -> ClientConfig {
-        verifier::trusting(self.clone())
+        let tls = self.clone();
+        verifier::trusting(move || Some(tls.state().identity.as_ref()?.trusted.clone()))
     }
 
     fn state(&self) -> RwLockReadGuard<'_, State> {
@@ -201,12 +202,6 @@ impl State {
     }
 }
 
-impl Trust for Arc<Tls> {
-    fn trusted(&self) -> Option<Arc<WebPkiServerVerifier>> {
-        Some(self.state().identity.as_ref()?.trusted.clone())
-    }
-}
-
 /// For a client of HTTP that trusts whom a file names.
 ///
 /// # Errors
@@ -236,8 +231,10 @@ impl Identity {
         let trusted = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider()).build();
         let trusted = trusted.map_err(|error| unusable(&error))?;
         let trial = Trial { chain: chain.clone(), roots, nodes: nodes.clone() };
-        let nodes = Arc::new(Peers { hostnames: peer_hostnames.clone(), verifier: nodes });
-        let to_nodes = Arc::new(Peers { hostnames: peer_hostnames.clone(), verifier: trusted.clone() });
+        let nodes = Arc::new(PeerVerifier { hostnames: peer_hostnames.clone(), verifier: nodes });
+        let own_authorities = trusted.clone();
+        let authorities = move || Some(own_authorities.clone());
+        let to_nodes = Arc::new(ServerVerifier { authorities, hostnames: peer_hostnames.clone() });
         let client = client().dangerous().with_custom_certificate_verifier(to_nodes);
         let for_clients = server().with_no_client_auth().with_single_cert(chain.clone(), own.clone_key());
         let for_nodes =

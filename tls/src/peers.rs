@@ -3,8 +3,7 @@
 //!
 //! Relies on webpki for what the names of a certificate are, and for whom it is good.
 
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, DnsName, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
@@ -58,14 +57,14 @@ fn has(certificate: &EndEntityCert<'_>, name: &str) -> bool {
     }
 }
 
-/// Checks what `verifier` does, and then the names.
+/// Verifies the certificate of a node that connects: its chain with `verifier`, then its names.
 #[derive(Debug)]
-pub(crate) struct Peers<V: ?Sized> {
+pub(crate) struct PeerVerifier {
     pub(crate) hostnames: Vec<String>,
-    pub(crate) verifier: Arc<V>,
+    pub(crate) verifier: Arc<dyn ClientCertVerifier>,
 }
 
-impl ClientCertVerifier for Peers<dyn ClientCertVerifier> {
+impl ClientCertVerifier for PeerVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.verifier.root_hint_subjects()
     }
@@ -77,42 +76,6 @@ impl ClientCertVerifier for Peers<dyn ClientCertVerifier> {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.verifier.verify_client_cert(certificate, between, now)?;
-        check(certificate, &self.hostnames).map(|()| verified)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifier.supported_verify_schemes()
-    }
-}
-
-impl ServerCertVerifier for Peers<WebPkiServerVerifier> {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let verified = self.verifier.verify_server_cert(certificate, between, name, ocsp, now)?;
         check(certificate, &self.hostnames).map(|()| verified)
     }
 

@@ -1,6 +1,7 @@
-//! Trusts whoever is trusted at the moment: clients of HTTP keep their settings for as long as they live.
+//! Verifies servers' certificates. The verifier looks up the trusted authorities at each handshake, because HTTP clients
+//! keep their settings for as long as they live.
 
-use crate::{client, provider};
+use crate::{client, peers, provider};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -8,60 +9,47 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, Signatur
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-/// Knows whom to trust.
-pub(crate) trait Trust: fmt::Debug + Send + Sync + 'static {
-    /// `None` where that is nobody.
-    fn trusted(&self) -> Option<Arc<WebPkiServerVerifier>>;
+/// Verifies a certificate chain against the trusted authorities; `None` if no authority is trusted.
+type Authorities = Option<Arc<WebPkiServerVerifier>>;
+
+/// Verifies a server's chain, then its names.
+pub(crate) struct ServerVerifier<F> {
+    pub(crate) authorities: F,
+    /// The certificate must have one of these names, unless the list is empty.
+    pub(crate) hostnames: Vec<String>,
 }
 
-/// See the module.
-#[derive(Debug)]
-struct Verifier<T>(T);
-
-/// Trusts nobody: for connections that are never encrypted.
-#[derive(Debug)]
-struct Nobody;
-
-/// Trusts whom this machine trusts, which is looked up when it is first asked.
-#[derive(Debug)]
-struct Machine;
-
-/// For a client of HTTP that trusts whom `trust` says, each time that it connects.
-pub(crate) fn trusting(trust: impl Trust) -> ClientConfig {
-    let verifier = Arc::new(Verifier(trust));
+/// For an HTTP client that calls `authorities` each time it connects.
+pub(crate) fn trusting(authorities: impl Fn() -> Authorities + Send + Sync + 'static) -> ClientConfig {
+    let verifier = Arc::new(ServerVerifier { authorities, hostnames: Vec::new() });
     client().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()
 }
 
 /// For a client of HTTP that encrypts nothing.
 pub fn plain() -> ClientConfig {
-    trusting(Nobody)
+    trusting(|| None)
 }
 
 /// For a client of HTTP that asks programs of others, and encrypts where a URL says so.
 pub fn of_this_machine() -> ClientConfig {
-    trusting(Machine)
+    static LOADED: OnceLock<Authorities> = OnceLock::new();
+    trusting(|| LOADED.get_or_init(system_authorities).clone())
 }
 
-impl Trust for Nobody {
-    fn trusted(&self) -> Option<Arc<WebPkiServerVerifier>> {
-        None
+fn system_authorities() -> Authorities {
+    let mut roots = RootCertStore::empty();
+    // Some systems ship certificates that do not parse.
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build().ok()
+}
+
+impl<F> fmt::Debug for ServerVerifier<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "server verifier for {:?}", self.hostnames)
     }
 }
 
-impl Trust for Machine {
-    fn trusted(&self) -> Option<Arc<WebPkiServerVerifier>> {
-        static FOUND: OnceLock<Option<Arc<WebPkiServerVerifier>>> = OnceLock::new();
-        let find = || {
-            let mut roots = RootCertStore::empty();
-            // Machines come with some certificates that are none.
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build().ok()
-        };
-        FOUND.get_or_init(find).clone()
-    }
-}
-
-impl<T: Trust> ServerCertVerifier for Verifier<T> {
+impl<F: Fn() -> Authorities + Send + Sync> ServerCertVerifier for ServerVerifier<F> {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -70,8 +58,10 @@ impl<T: Trust> ServerCertVerifier for Verifier<T> {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let nobody = || Error::General("no authority is known here that could be trusted".to_owned());
-        self.0.trusted().ok_or_else(nobody)?.verify_server_cert(certificate, between, name, ocsp, now)
+        let untrusted = || Error::General("no authority is known here that could be trusted".to_owned());
+        let authorities = (self.authorities)().ok_or_else(untrusted)?;
+        let verified = authorities.verify_server_cert(certificate, between, name, ocsp, now)?;
+        peers::check(certificate, &self.hostnames).map(|()| verified)
     }
 
     fn verify_tls12_signature(

@@ -4,7 +4,7 @@
 use super::log::queue::{Item, Queue};
 use super::log::segment::OpenSegments;
 use super::log::state::{Group, State};
-use super::snapshot::Bin;
+use super::snapshot_tables::Bin;
 use super::stats::Counters;
 use crate::capacity::reserve::Reserve;
 use crate::config::StorageConfig;

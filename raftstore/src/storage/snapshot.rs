@@ -12,17 +12,14 @@
 //! same queue, never reaches the disk without it. Tables that no current manifest names are leftovers, and go
 //! when the storage is next opened; a superseded snapshot's go with its last reader.
 
-mod manifest;
 mod pieces;
 mod reader;
 mod slot;
-mod stored;
 mod writer;
 
-pub(crate) use manifest::{Manifest, parse_table_name};
+pub(crate) use super::snapshot_tables::Snapshot;
 pub(crate) use reader::SnapshotReader;
 pub(crate) use slot::{CopySlot, ReceiveSlot, SnapshotSlot};
-pub(crate) use stored::{Bin, Snapshot, Stored, Tables};
 pub(crate) use writer::SnapshotWriter;
 
 use crate::capacity::reserve::Reserve;
@@ -32,6 +29,7 @@ use crate::storage::log::queue::{Done, Item};
 use crate::storage::log::record::Operation;
 use crate::storage::log::state::{Group, State};
 use crate::storage::shared::Handle;
+use crate::storage::snapshot_tables::Stored;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;

@@ -29,11 +29,6 @@ impl Circle {
         }
         circles.into_values().map(Self).collect()
     }
-
-    /// The files in it, by the modules that they hold.
-    pub(crate) fn files(&self) -> impl Iterator<Item = String> {
-        self.0.keys().map(|file| file.join("::"))
-    }
 }
 
 /// What `from` uses, and what that uses in turn; itself only where the way leads back.

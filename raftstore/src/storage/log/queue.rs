@@ -9,7 +9,7 @@ use super::record::{OPERATION_OVERHEAD, Operation, entry_bytes};
 use super::state::Group;
 use crate::error::StorageError;
 use crate::locks::lock;
-use crate::storage::snapshot::Snapshot;
+use crate::storage::snapshot_tables::Snapshot;
 use crate::types::TypeConfig;
 use openraft::storage::IOFlushed;
 use std::collections::VecDeque;

@@ -26,8 +26,7 @@ use crate::codec::{
     take_log_id, take_option, take_u8, take_u16, take_u32, take_u64, take_vote,
 };
 use crate::disk::VALUE_BYTES_MAX;
-use crate::storage::log::state::next_index;
-use crate::storage::snapshot::Manifest;
+use crate::storage::manifest::Manifest;
 use crate::types::{Entry, LogId, Payload, Vote};
 use bytes::{BufMut, Bytes};
 use proto::GroupId;
@@ -308,6 +307,11 @@ impl Iterator for Operations {
     fn next(&mut self) -> Option<Self::Item> {
         (!self.body.is_empty()).then(|| self.take_operation())
     }
+}
+
+/// The first index after a log id.
+pub(crate) fn next_index(id: Option<&LogId>) -> u64 {
+    id.map_or(0, |id| id.index() + 1)
 }
 
 #[cfg(test)]

@@ -13,13 +13,14 @@
 //! follows.
 
 use super::index::Ledger;
-use super::record::{Operation, Operations};
+use super::record::{Operation, Operations, next_index};
 use super::segment::{Record, RecordReader, Unreadable, parse_segment_name, segment_name};
-use super::state::{Durable, Group, State, View, level_tails, next_index};
+use super::state::{Durable, Group, State, View, level_tails};
 use crate::config::StorageConfig;
 use crate::disk::Disk;
 use crate::error::StorageError;
-use crate::storage::snapshot::{Bin, Snapshot, Tables, parse_table_name};
+use crate::storage::manifest::parse_table_name;
+use crate::storage::snapshot_tables::{Bin, Snapshot, Tables};
 use proto::GroupId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -5,10 +5,10 @@
 //! before it starts), in the order of the records.
 
 use super::index::{Index, Ledger, Run, runs_of};
-use super::record::{Checkpoint, Operation, entry_bytes};
+use super::record::{Checkpoint, Operation, entry_bytes, next_index};
 use super::tail::{Tail, common_level};
 use crate::locks::lock;
-use crate::storage::snapshot::{Snapshot, Stored};
+use crate::storage::snapshot_tables::{Snapshot, Stored};
 use crate::types::{Entry, LogId, Vote};
 use proto::GroupId;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -55,11 +55,6 @@ pub(crate) struct Durable {
     pub(crate) snapshot: Option<Snapshot>,
     /// Those that it named before and a reader may still hold.
     pub(crate) retired: Vec<Weak<Stored>>,
-}
-
-/// The first index after a log id.
-pub(crate) fn next_index(id: Option<&LogId>) -> u64 {
-    id.map_or(0, |id| id.index() + 1)
 }
 
 impl Group {

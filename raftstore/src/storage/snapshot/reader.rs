@@ -1,7 +1,7 @@
 //! Reads a snapshot's pieces in order.
 
+use super::Snapshot;
 use super::pieces::Unpacker;
-use super::stored::Snapshot;
 use crate::disk::{OpenTable, offload};
 use crate::error::StorageError;
 use bytes::Bytes;

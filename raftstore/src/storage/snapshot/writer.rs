@@ -1,10 +1,12 @@
 //! Writes a snapshot: pieces in, a finished snapshot out.
 
 use super::pieces::Packer;
-use super::{Manifest, PIECE_BYTES_MAX, Snapshot, SnapshotStore, Tables};
+use super::{PIECE_BYTES_MAX, Snapshot, SnapshotStore};
 use crate::capacity::reserve::Loan;
 use crate::disk::{OpenTable, offload};
 use crate::error::StorageError;
+use crate::storage::manifest::Manifest;
+use crate::storage::snapshot_tables::Tables;
 use crate::types::SnapshotMeta;
 use std::sync::Arc;
 
