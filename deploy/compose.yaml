@@ -1,5 +1,5 @@
 # Three nodes with all services and a worker, their data in named volumes. The nodes answer at http://127.0.0.1:7101 to 7103, and
-# the services at the ports that `flotilla dev` uses (docs/reference/containers.md lists them):
+# the services at the ports that `flotilla dev` uses (docs/reference/deployment.md lists them):
 #
 #   docker compose -f deploy/compose.yaml up -d --wait
 #   docker compose -f deploy/compose.yaml down             stops them; `down -v` takes their data, too

@@ -95,7 +95,7 @@ spec:
             - { name: data, mountPath: /var/lib/flotilla }
             - { name: credentials, mountPath: /etc/flotilla, readOnly: true }
       volumes:
-        # docs/reference/containers.md shows how to create it.
+        # docs/reference/deployment.md shows how to create it.
         - { name: credentials, secret: { secretName: flotilla } }
   volumeClaimTemplates:
     - metadata:

@@ -66,7 +66,7 @@ impl FromStr for Counts {
 
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "# Instructions for one operation: docs/reference/performance.md, \"The guard\".")?;
+        writeln!(f, "# Instructions for one operation: bench/README.md, \"Instruction guard\".")?;
         writeln!(f, "# Written by: cargo run --profile dist -p guard -- --write")?;
         writeln!(f, "{WITH} {}", self.with)?;
         self.per_operation.iter().try_for_each(|(name, count)| writeln!(f, "{name} {count}"))

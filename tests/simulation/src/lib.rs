@@ -42,7 +42,7 @@
 //! # Whether it would notice
 //!
 //! [`mutants`] leaves out one guarantee of the product after the other, and a run must fail: see
-//! docs/reference/testing.md.
+//! tests/README.md.
 
 pub mod aftermath;
 pub mod agreed;

@@ -1,4 +1,4 @@
-//! Guarantees that are left out are noticed: the short form of what docs/reference/testing.md tells of all.
+//! Guarantees that are left out are noticed: the short form of what tests/README.md tells of all.
 //! `tests/tests/architecture.rs` holds that only this program leaves one out.
 
 #![expect(clippy::print_stdout, reason = "which seed it was, and what noticed")]
@@ -140,7 +140,7 @@ fn old_answers_are_noticed() {
 /// The reference names every mutation, as caught.
 #[test]
 fn every_mutation_is_caught_in_the_reference() {
-    let page = include_str!("../../../docs/reference/testing.md");
+    let page = include_str!("../../README.md");
     for mutation in Mutation::ALL {
         let row = page.lines().find(|line| line.starts_with(&format!("| `{mutation}` | ")));
         let row = row.unwrap_or_else(|| panic!("{mutation} is missing: run the simulator with --page"));
