@@ -74,3 +74,23 @@ impl Error {
         Self::Rejected { code, message: message.into() }
     }
 }
+
+impl proto::IntoError for Error {
+    fn into_error(self) -> proto::Error {
+        let (outcome, text) = (self.outcome(), self.to_string());
+        let (code, outcome, message) = match self {
+            Self::NotFound => (Code::NotFound, outcome, text),
+            Self::VersionMismatch { current } => (Code::VersionMismatch { current }, outcome, text),
+            Self::Rejected { code, message } => (code, outcome, message),
+            Self::Unavailable { .. } => (Code::Unavailable, outcome, text),
+            Self::Indeterminate { .. } => (Code::Timeout, outcome, text),
+            Self::Config { .. } => (Code::Internal, Outcome::Unknown, text),
+        };
+        proto::Error { code, outcome, message }
+    }
+
+    /// Repeating a write whose outcome is unknown would be another write.
+    fn is_safe_to_repeat(&self) -> bool {
+        self.outcome() == Outcome::None
+    }
+}

@@ -206,3 +206,20 @@ impl Error {
         }
     }
 }
+
+/// An error that a server can pass on to its own caller, as an [`Error`].
+pub trait IntoError {
+    /// The code, outcome and message for that caller.
+    fn into_error(self) -> Error;
+
+    /// `false` if the caller must not repeat its request, even where the code is [retryable](Error::retryable).
+    fn is_safe_to_repeat(&self) -> bool {
+        true
+    }
+}
+
+impl IntoError for Error {
+    fn into_error(self) -> Error {
+        self
+    }
+}

@@ -47,7 +47,7 @@ pub use controller::{
     NewGroups, NodeSpec, NodeState, NodeView, PlannedMove, SetbackView, ShardMap, ShardRun, UPGRADE_FIRST,
 };
 pub use empty_body::{EMPTY_BODY_BYTES_MAX, is_empty_body};
-pub use error::{Code, Error, Outcome};
+pub use error::{Code, Error, IntoError, Outcome};
 pub use headers::PROGRAM_HEADER;
 pub use ids::{ClientId, Epoch, GroupId, LeaseId, NodeId, Revision, Sequence, ShardId, SpaceId, Version};
 pub use lease::{LEASE_TTL_MS_MAX, LeaseWord, Stay, Tie};

@@ -20,12 +20,13 @@ use std::process::Command;
 const CORE: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("access", &["proto"]),
+    ("http-routes", &["access", "proto"]),
     ("tls", &[]),
     ("traces", &["proto"]),
     ("raftstore", &["proto"]),
     ("flotilla-client", &["proto", "tls", "traces"]),
     ("shardctrler", &["raftstore", "proto"]),
-    ("kvserver", &["access", "raftstore", "shardctrler", "proto", "traces"]),
+    ("kvserver", &["access", "http-routes", "raftstore", "shardctrler", "proto", "traces"]),
     ("bench", &["flotilla-client"]),
     // The checker judges the product, so it shares no code with it.
     ("checker", &[]),

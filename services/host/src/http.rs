@@ -5,8 +5,6 @@ use crate::door::Door;
 use crate::entrance::Pass;
 use crate::error::Failure;
 use crate::host::Host;
-use crate::problem::status_of;
-use crate::route_table::paths_of;
 use crate::routes::BODY_BYTES_MAX;
 use crate::supervisor::caught;
 use access::{Caller, StreamOwner, StreamPermit, StreamQuota};
@@ -19,6 +17,7 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use client::Principal;
 use futures_util::StreamExt;
+use http_routes::{Problem, paths_of};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -99,6 +98,12 @@ async fn serve(host: Host, connection: Connection, door: Arc<HttpDoor>) -> Resul
     Ok(server.serve_connection(TokioIo::new(connection), answer).with_upgrades().await?)
 }
 
+/// An error as its status and message: other systems' clients read no problem documents.
+fn plain_text(error: Error) -> (StatusCode, String) {
+    let problem = Problem::from(error);
+    (problem.status, problem.detail)
+}
+
 /// Answers a request, in its caller's trace where it has one.
 async fn traced(host: &Host, door: &HttpDoor, who: (Visitor, Pass), request: Request<Incoming>) -> Response {
     let header = |name| request.headers().get_all(name).iter().map(HeaderValue::as_bytes);
@@ -124,11 +129,11 @@ async fn answer(
     }
     visitor.caller = match identify(&pass, &head) {
         Ok(caller) => caller,
-        Err(error) => return closing((status_of(&error.code), error.message)),
+        Err(error) => return closing(plain_text(error)),
     };
     let _permit = match door.count_request(host, &visitor.caller) {
         Ok(permit) => permit,
-        Err(error) => return closing((status_of(&error.code), error.message)),
+        Err(error) => return closing(plain_text(error)),
     };
     let caller = visitor.caller.clone();
     let principal = host.principal_of_request(&caller, &head.method);

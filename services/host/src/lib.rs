@@ -53,8 +53,6 @@ mod http;
 mod log_tail;
 mod pause;
 mod playground;
-mod problem;
-mod relative_url;
 mod route_table;
 mod routes;
 mod service;
@@ -79,14 +77,16 @@ pub use error::{Failure, deepest};
 pub use guard::Guard;
 pub use host::{Host, NodeContext, Page, PageRequest, ServicePage};
 pub use http::Visitor;
+pub use http_routes::{
+    Content, Header, Parameter, Problem, ResponseDoc, RouteDoc, SIGN_IN, ServiceRoute, into_router,
+    relative_url, with_relative_urls,
+};
 pub use log_tail::{LogLine, LogTail};
 pub use maud::Markup;
 pub use pause::{Paused, WallClock};
 pub use playground::{Action, NodeState, Playground, PlaygroundNode};
-pub use problem::Problem;
 pub use proto::{NodeId, PROGRAM_HEADER, Right};
-pub use relative_url::{relative_url, with_relative_urls};
-pub use routes::{BODY_BYTES_MAX, Routes, SIGN_IN};
+pub use routes::{BODY_BYTES_MAX, Routes};
 pub use service::{Parts, Service};
 pub use services::Services;
 pub use settings::{DoorSettings, Settings};

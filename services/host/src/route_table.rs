@@ -4,9 +4,9 @@
 //! `tests/tests/processes` reads it.
 
 use crate::host::Host;
+use axum::Json;
 use axum::extract::State;
 use axum::routing::MethodFilter;
-use axum::{Json, Router};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -70,28 +70,4 @@ impl RouteTable {
 pub(crate) async fn list(State(host): State<Host>) -> Json<RouteList> {
     let routes = host.shared::<RouteTable>().lock().clone();
     Json(RouteList { routes, pages: host.pages().iter().map(|page| page.service()).collect() })
-}
-
-/// The path patterns of `router`. axum shows them only in its `Debug` output; the test below notices if that changes.
-pub(crate) fn paths_of(router: &Router) -> Vec<String> {
-    let description = format!("{router:?}");
-    let routes = description.split("fallback_router").next().unwrap_or_default();
-    routes.split('"').filter(|part| part.starts_with('/')).map(str::to_owned).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use axum::routing::get;
-
-    /// The paths of a router are those of its routes, merged and nested ones included, and not those of its fallback.
-    #[test]
-    fn routers_show_their_paths() {
-        let inner = Router::new().route("/{id}", get(""));
-        let router =
-            Router::new().route("/a/{*rest}", get("").put("")).merge(inner.clone()).nest("/b", inner);
-        let mut paths = paths_of(&router.fallback(""));
-        paths.sort();
-        assert_eq!(paths, ["/a/{*rest}", "/b/{id}", "/{id}"]);
-    }
 }

@@ -2,8 +2,6 @@
 
 use crate::entrance::Entrance;
 use crate::host::Host;
-use crate::problem::Problem;
-use crate::relative_url::relative_url;
 use crate::route_table::RouteTable;
 use crate::supervisor::caught;
 use crate::unread_input::AcceptedInput;
@@ -19,15 +17,13 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{MethodFilter, MethodRouter, any, on};
 use client::Principal;
 use http_body_util::Limited;
+use http_routes::{Problem, SIGN_IN, relative_url};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use proto::{Code, Right};
 use std::collections::BTreeMap;
 
 /// How long a body may be where its route does not say, in bytes.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
-
-/// Where the console asks for a token.
-pub const SIGN_IN: &str = "/sign-in";
 
 /// Paths, methods and their handlers: functions of axum's extractors. `State<Host>` gives them the host,
 /// `Extension<Caller>` who asks. A request with a body or a query that no extractor of its handler reads is answered 400.
@@ -130,7 +126,9 @@ impl Routes {
 /// What a service would serve that is off.
 pub(crate) fn switched_off(service: &'static str) -> Router {
     let paths = [format!("/v1/{service}"), format!("/v1/{service}/{{*path}}")];
-    let off = || any(async move || Problem::switched_off(service));
+    let detail =
+        format!("the service {service} is off on this node: services.{service}.enabled = true turns it on");
+    let off = || any(Problem::with_code(StatusCode::NOT_FOUND, "unknown_path", detail.clone()));
     paths.iter().fold(Router::new(), |router, path| router.route(path, off()))
 }
 

@@ -4,9 +4,9 @@
 //! the type parameter `T` of `Handler<T, S>`: a tuple of a marker and the extractors. This module reads that type's name; its
 //! test notices if the name changes. An extractor that is not known here is assumed to read the query.
 
-use crate::problem::Problem;
 use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::Request;
+use http_routes::Problem;
 use proto::{EMPTY_BODY_BYTES_MAX, is_empty_body};
 use std::any::type_name;
 

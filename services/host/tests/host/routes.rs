@@ -168,3 +168,20 @@ async fn protocols_are_switched() {
     served.expect("done");
     assert!(heard.starts_with("HTTP/1.1 101") && heard.ends_with("\r\n\r\nword"), "{heard}");
 }
+
+/// A problem never makes a write's outcome sound better, and is retryable only if the request had no effect.
+#[test]
+fn outcomes_are_kept() {
+    use proto::{Outcome, Version};
+    let answered = |error: client::Error| {
+        let problem = Problem::from(error);
+        (problem.status.as_u16(), problem.retryable, problem.outcome)
+    };
+    let unavailable = client::Error::Unavailable { attempts: 1, last: String::new() };
+    assert_eq!(answered(unavailable), (503, true, Outcome::None));
+    let indeterminate = client::Error::Indeterminate { attempts: 1, last: String::new() };
+    assert_eq!(answered(indeterminate), (504, false, Outcome::Unknown));
+    assert_eq!(answered(client::Error::NotFound), (404, false, Outcome::None));
+    let mismatch = client::Error::VersionMismatch { current: Version(7) };
+    assert_eq!(Problem::from(mismatch).current, Some(Version(7)));
+}

@@ -1,0 +1,278 @@
+//! A route's documentation, from which `/openapi.json` is generated. The node's own routes also validate requests against it: they
+//! reject a query parameter or a body that is not documented.
+
+use crate::problem::{Document, Problem};
+use crate::schemas::{SchemaDirection, Schemas};
+use schemars::JsonSchema;
+use serde_json::{Value, json};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+/// What a route takes and returns.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct RouteDoc {
+    /// The operation's name in generated clients; unique in the document.
+    pub id: Cow<'static, str>,
+    /// One line.
+    pub summary: Cow<'static, str>,
+    /// May be empty.
+    pub details: Cow<'static, str>,
+    /// The service that has the route; empty for the node. It also prefixes the names of the route's schemas.
+    pub tag: &'static str,
+    /// A path parameter that is missing here is documented as a string.
+    pub parameters: Vec<Parameter>,
+    /// The body, and whether it is required.
+    pub body: Option<(Content, bool)>,
+    /// By status.
+    pub responses: BTreeMap<u16, ResponseDoc>,
+    /// Members that the route adds to the top level of the document; their names start with `x-`.
+    pub extensions: Vec<(&'static str, Value)>,
+    /// The schemas of structs whose fields are further query parameters.
+    pub(crate) queries: Vec<fn(&mut Schemas) -> Value>,
+}
+
+impl RouteDoc {
+    /// An operation without parameters, body or responses.
+    pub fn new(id: impl Into<Cow<'static, str>>, summary: impl Into<Cow<'static, str>>) -> Self {
+        Self { id: id.into(), summary: summary.into(), ..Self::default() }
+    }
+
+    /// Sets what the summary leaves open.
+    pub fn details(self, details: impl Into<Cow<'static, str>>) -> Self {
+        Self { details: details.into(), ..self }
+    }
+
+    /// Sets the service that has the route.
+    pub fn tag(self, tag: &'static str) -> Self {
+        Self { tag, ..self }
+    }
+
+    /// Adds parameters.
+    pub fn parameters(mut self, parameters: &[Parameter]) -> Self {
+        self.parameters.extend(parameters);
+        self
+    }
+
+    /// Adds a query parameter for each field of the struct `T`.
+    pub fn query<T: JsonSchema>(mut self) -> Self {
+        self.queries.push(|_| Schemas::inline::<T>());
+        self
+    }
+
+    /// Sets a required body.
+    pub fn body(self, content: Content) -> Self {
+        Self { body: Some((content, true)), ..self }
+    }
+
+    /// Sets a body that may be left out.
+    pub fn optional_body(self, content: Content) -> Self {
+        Self { body: Some((content, false)), ..self }
+    }
+
+    /// Adds a response whose body is the JSON of a `T`.
+    pub fn json<T: JsonSchema>(self, status: u16, description: &'static str) -> Self {
+        self.responses(&[ResponseDoc::json::<T>(status, description)])
+    }
+
+    /// Adds responses; each replaces an earlier one of its status.
+    pub fn responses(mut self, responses: &[ResponseDoc]) -> Self {
+        self.responses.extend(responses.iter().map(|response| (response.status, *response)));
+        self
+    }
+
+    /// Adds those of `responses` whose status has none yet.
+    pub fn default_responses(mut self, responses: &[ResponseDoc]) -> Self {
+        for response in responses {
+            self.responses.entry(response.status).or_insert(*response);
+        }
+        self
+    }
+
+    /// The names of the query parameters in [`parameters`](Self::parameters).
+    #[inline]
+    pub fn query_names(&self) -> impl Iterator<Item = &'static str> + Clone {
+        let in_query = self.parameters.iter().filter(|parameter| parameter.location == Location::Query);
+        in_query.map(|parameter| parameter.name)
+    }
+}
+
+/// The part of a request that holds a parameter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Location {
+    Path,
+    Query,
+    Header,
+}
+
+/// A parameter of a request.
+#[derive(Clone, Copy, Debug)]
+pub struct Parameter {
+    pub(crate) name: &'static str,
+    pub(crate) location: Location,
+    pub(crate) description: &'static str,
+    pub(crate) schema: fn() -> Value,
+    pub(crate) example: Option<(&'static str, &'static str)>,
+    pub(crate) component: Option<&'static str>,
+    pub(crate) is_required: bool,
+}
+
+impl Parameter {
+    /// An optional parameter in the query.
+    pub const fn query(name: &'static str, description: &'static str, schema: fn() -> Value) -> Self {
+        let location = Location::Query;
+        Self { name, location, description, schema, example: None, component: None, is_required: false }
+    }
+
+    /// A placeholder of the path.
+    pub const fn path(name: &'static str, description: &'static str, schema: fn() -> Value) -> Self {
+        Self { location: Location::Path, ..Self::query(name, description, schema).required() }
+    }
+
+    /// An optional header.
+    pub const fn header(name: &'static str, description: &'static str, schema: fn() -> Value) -> Self {
+        Self { location: Location::Header, ..Self::query(name, description, schema) }
+    }
+
+    /// Makes generated clients always send it.
+    pub const fn required(self) -> Self {
+        Self { is_required: true, ..self }
+    }
+
+    /// Replaces the description.
+    pub const fn description(self, description: &'static str) -> Self {
+        Self { description, ..self }
+    }
+
+    /// Adds a named example.
+    pub const fn example(self, name: &'static str, value: &'static str) -> Self {
+        Self { example: Some((name, value)), ..self }
+    }
+
+    /// Makes it a component of the document, which several operations refer to by this name.
+    pub const fn shared(self, component: &'static str) -> Self {
+        Self { component: Some(component), ..self }
+    }
+}
+
+/// A body's media type and schema.
+#[derive(Clone, Copy, Debug)]
+pub struct Content {
+    pub(crate) media_type: &'static str,
+    pub(crate) schema: fn(&mut Schemas) -> Value,
+}
+
+impl Content {
+    /// Any bytes. Client generators know no other media type for them.
+    pub const BYTES: Self = Self {
+        media_type: "application/octet-stream",
+        schema: |_| json!({"type": "string", "format": "binary"}),
+    };
+
+    /// Plain text.
+    pub const TEXT: Self = Self::text("text/plain");
+
+    /// Any JSON object.
+    pub const OBJECT: Self = Self { schema: |_| json!({"type": "object"}), ..Self::text("application/json") };
+
+    /// Text of a media type.
+    pub const fn text(media_type: &'static str) -> Self {
+        Self { media_type, schema: |_| json!({"type": "string"}) }
+    }
+
+    /// The JSON that a `T` is deserialised from.
+    pub const fn request<T: JsonSchema>() -> Self {
+        Self { schema: |schemas| schemas.refer::<T>(SchemaDirection::Request), ..Self::OBJECT }
+    }
+
+    /// The JSON that a `T` is serialised to.
+    pub const fn response<T: JsonSchema>() -> Self {
+        Self { schema: |schemas| schemas.refer::<T>(SchemaDirection::Response), ..Self::OBJECT }
+    }
+}
+
+/// One possible response.
+#[derive(Clone, Copy, Debug)]
+pub struct ResponseDoc {
+    pub(crate) status: u16,
+    pub(crate) description: &'static str,
+    pub(crate) headers: &'static [Header],
+    pub(crate) content: Option<Content>,
+    pub(crate) component: Option<&'static str>,
+}
+
+impl ResponseDoc {
+    /// A response without a body.
+    pub const fn new(status: u16, description: &'static str) -> Self {
+        Self { status, description, headers: &[], content: None, component: None }
+    }
+
+    /// A response whose body is the JSON of a `T`.
+    pub const fn json<T: JsonSchema>(status: u16, description: &'static str) -> Self {
+        Self::new(status, description).content(Content::response::<T>())
+    }
+
+    /// A response whose body is a [`Problem`].
+    pub const fn problem(status: u16, description: &'static str) -> Self {
+        Self::new(status, description)
+            .content(Content { media_type: Problem::MEDIA_TYPE, schema: Document::refer })
+    }
+
+    /// Sets the body.
+    pub const fn content(self, content: Content) -> Self {
+        Self { content: Some(content), ..self }
+    }
+
+    /// Sets the headers, other than those of every response.
+    pub const fn headers(self, headers: &'static [Header]) -> Self {
+        Self { headers, ..self }
+    }
+
+    /// Makes it a component of the document, which several operations refer to by this name.
+    pub const fn shared(self, component: &'static str) -> Self {
+        Self { component: Some(component), ..self }
+    }
+
+    /// The name that [`shared`](Self::shared) set.
+    pub fn component(&self) -> Option<&'static str> {
+        self.component
+    }
+}
+
+/// A header of a response.
+#[derive(Clone, Copy, Debug)]
+pub struct Header {
+    pub(crate) name: &'static str,
+    pub(crate) component: &'static str,
+    pub(crate) description: &'static str,
+    pub(crate) schema: fn() -> Value,
+}
+
+impl Header {
+    /// Every response to `GET` and `HEAD` has it.
+    pub const CACHE_CONTROL: Self = Self::new(
+        "Cache-Control",
+        "CacheControl",
+        "A cache asks each time whether what it keeps still holds.",
+        || json!({"type": "string", "enum": ["no-cache"]}),
+    );
+
+    /// Every response to `GET` and `HEAD` has it.
+    pub const CONTENT_TYPE_OPTIONS: Self = Self::new(
+        "X-Content-Type-Options",
+        "ContentTypeOptions",
+        "A value is never run as a script.",
+        || json!({"type": "string", "enum": ["nosniff"]}),
+    );
+
+    /// The header `name`, which responses refer to as `component`.
+    pub const fn new(
+        name: &'static str,
+        component: &'static str,
+        description: &'static str,
+        schema: fn() -> Value,
+    ) -> Self {
+        Self { name, component, description, schema }
+    }
+}

@@ -1,0 +1,31 @@
+//! What the HTTP routes of a node and of its services share.
+//!
+//! A [`Route`] is a path with its methods, the [`Permission`] that callers need, its [`RouteDoc`] and its handler. A node puts its
+//! own routes and its services' into one [`RouteTable`], looks each request up there, and generates `/openapi.json` from the same
+//! table ([`openapi`]). Every error response is a [`Problem`].
+//!
+//! ```text
+//!   kvserver/src/api ──Route──┐                 ┌─▶ kvserver/src/http: lookup, permission, limits, trace, handler
+//!                             ├─▶ RouteTable ───┤
+//!   services/host ─────Route──┘                 └─▶ /openapi.json
+//! ```
+//!
+//! This crate knows no socket, node or service.
+
+mod axum_router;
+mod doc;
+mod openapi;
+mod pattern;
+mod permission;
+mod problem;
+mod relative_url;
+mod schemas;
+mod table;
+
+pub use axum_router::{ServiceRoute, from_router, into_router, paths_of};
+pub use doc::{Content, Header, Parameter, ResponseDoc, RouteDoc};
+pub use openapi::openapi;
+pub use permission::{Permission, SIGN_IN, sign_in_redirect};
+pub use problem::{Problem, VERSION, etag};
+pub use relative_url::{relative_url, with_relative_urls};
+pub use table::{Lookup, PathEntry, Route, RouteTable};

@@ -1,0 +1,222 @@
+//! Generates the OpenAPI document of a route table.
+
+use crate::doc::{Content, Header, Location, Parameter, ResponseDoc, RouteDoc};
+use crate::pattern::Pattern;
+use crate::schemas::{SchemaDirection, Schemas, portable};
+use crate::table::RouteTable;
+use axum::http::Method;
+use serde_json::{Map, Value, json};
+
+/// What holds for all operations.
+const DESCRIPTION: &str = "A replicated key/value store. Besides what is listed for each operation: a path that is not \
+    served is 404 `unknown_path`, a method that a path does not have is 405 with `Allow`, both as problem documents; a head \
+    that is no HTTP is a bare 400, one whose target is too long may be a bare 414, one that does not arrive in time 408, and a \
+    connection that finds no place 503; the connection closes after those. An operation without a request body rejects any but \
+    an empty one or `{}` with 400.";
+
+const REQUEST_ID_PARAMETER: Parameter = Parameter::header(
+    "Flotilla-Request-Id",
+    "32 hexadecimal digits; any other form is replaced. Goes through answers, logs and traces. X-Request-Id is taken, too.",
+    || json!({"type": "string"}),
+)
+.shared("RequestId");
+
+const REQUEST_ID_HEADER: Header = Header::new(
+    "Flotilla-Request-Id",
+    "RequestId",
+    "The request's id.",
+    || json!({"type": "string", "pattern": "^[0-9a-f]{32}$"}),
+);
+
+/// The server sends this before it looks for a route.
+const HEAD_TOO_LARGE: ResponseDoc =
+    ResponseDoc::new(431, "The path, the query and the headers together are too large. No document says so.")
+        .shared("HeadTooLarge");
+
+/// The OpenAPI 3.1 document of the documented routes of `table`.
+pub fn openapi<H>(table: &RouteTable<H>) -> Value {
+    let mut components = Components::default();
+    let mut document = json!({
+        "openapi": "3.1.0",
+        "info": {"title": "flotilla", "version": "1", "description": DESCRIPTION},
+        // A node may or may not require tokens.
+        "security": [{"token": []}, {}],
+    });
+    for entry in table.paths() {
+        let path = entry.label.replace("{*", "{");
+        for route in &entry.routes {
+            let Some(doc) = &route.doc else { continue };
+            for (index, method) in route.methods.iter().enumerate() {
+                let name = method.as_str().to_lowercase();
+                let mut operation = components.operation(doc, &entry.pattern, method);
+                // The first method has the plain id: `list`, `listHead`.
+                let suffix = if index == 0 { String::new() } else { name[..1].to_uppercase() + &name[1..] };
+                operation["operationId"] = format!("{}{suffix}", doc.id).into();
+                document["paths"][&path][name] = operation;
+            }
+            doc.extensions.iter().for_each(|(name, value)| document[name] = value.clone());
+        }
+    }
+    document["components"] = json!({
+        "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
+        "parameters": components.parameters,
+        "headers": components.headers,
+        "responses": components.responses,
+        "schemas": components.schemas.named,
+    });
+    document
+}
+
+/// What several operations refer to, by name.
+#[derive(Default)]
+struct Components {
+    parameters: Map<String, Value>,
+    headers: Map<String, Value>,
+    responses: Map<String, Value>,
+    schemas: Schemas,
+}
+
+impl Components {
+    fn operation(&mut self, doc: &RouteDoc, pattern: &Pattern, method: &Method) -> Value {
+        self.schemas.service = doc.tag;
+        let responses: Map<String, Value> = (doc.responses.values().chain([&HEAD_TOO_LARGE]))
+            .map(|response| (response.status.to_string(), self.response(response, method)))
+            .collect();
+        let parameters = self.parameters(doc, pattern);
+        let mut operation = json!({"summary": doc.summary, "parameters": parameters, "responses": responses});
+        if !doc.details.is_empty() {
+            operation["description"] = json!(doc.details);
+        }
+        if !doc.tag.is_empty() {
+            operation["tags"] = json!([doc.tag]);
+        }
+        if let Some((content, is_required)) = doc.body {
+            operation["requestBody"] = json!({"required": is_required, "content": self.content(content)});
+        }
+        operation
+    }
+
+    /// Those of the path come first, in the path's order: generated clients take them as positional arguments.
+    fn parameters(&mut self, doc: &RouteDoc, pattern: &Pattern) -> Vec<Value> {
+        let (in_path, others): (Vec<&Parameter>, _) =
+            doc.parameters.iter().partition(|parameter| parameter.location == Location::Path);
+        let mut parameters = Vec::new();
+        for name in pattern.names() {
+            parameters.push(match in_path.iter().find(|parameter| parameter.name == name) {
+                Some(parameter) => self.parameter(parameter),
+                None => parameter_object(name, Location::Path, json!({"type": "string"}), true),
+            });
+        }
+        for query in &doc.queries {
+            let schema = query(&mut self.schemas);
+            for (name, field) in schema["properties"].as_object().into_iter().flatten() {
+                let is_required = schema["required"].as_array().is_some_and(|all| all.contains(&json!(name)));
+                parameters.push(parameter_object(name, Location::Query, field.clone(), is_required));
+            }
+        }
+        parameters
+            .extend(others.into_iter().chain([&REQUEST_ID_PARAMETER]).map(|other| self.parameter(other)));
+        parameters
+    }
+
+    fn parameter(&mut self, parameter: &Parameter) -> Value {
+        let mut schema = (parameter.schema)();
+        schema["description"] = parameter.description.into();
+        let mut object = parameter_object(parameter.name, parameter.location, schema, parameter.is_required);
+        if let Some((name, value)) = parameter.example {
+            object["examples"] = json!({name: {"value": value}});
+        }
+        match parameter.component {
+            Some(name) => refer(&mut self.parameters, "parameters", name, object),
+            None => object,
+        }
+    }
+
+    fn response(&mut self, response: &ResponseDoc, method: &Method) -> Value {
+        // A shared response serves several methods, and lists the headers of reads itself.
+        let read_headers: &[Header] = match response.component.is_none() && method.is_safe() {
+            true => &[Header::CACHE_CONTROL, Header::CONTENT_TYPE_OPTIONS],
+            false => &[],
+        };
+        let headers = [REQUEST_ID_HEADER].iter().chain(response.headers).chain(read_headers);
+        let headers: Map<String, Value> =
+            headers.map(|header| (header.name.into(), self.header(header))).collect();
+        let mut object = json!({"description": response.description, "headers": headers});
+        // A generated client would try to parse the body that a response to HEAD does not have.
+        let omits_body = method == Method::HEAD && response.content.is_some();
+        if let Some(content) = response.content.filter(|_| !omits_body) {
+            object["content"] = self.content(content);
+        }
+        match response.component {
+            Some(name) if omits_body => {
+                refer(&mut self.responses, "responses", &format!("{name}Head"), object)
+            }
+            Some(name) => refer(&mut self.responses, "responses", name, object),
+            None => object,
+        }
+    }
+
+    fn header(&mut self, header: &Header) -> Value {
+        let schema = portable((header.schema)(), SchemaDirection::Response);
+        let object = json!({"description": header.description, "schema": schema});
+        refer(&mut self.headers, "headers", header.component, object)
+    }
+
+    fn content(&mut self, content: Content) -> Value {
+        json!({content.media_type: {"schema": (content.schema)(&mut self.schemas)}})
+    }
+}
+
+/// A parameter as OpenAPI writes it; the description moves out of `schema`.
+fn parameter_object(name: &str, location: Location, schema: Value, is_required: bool) -> Value {
+    let mut schema = portable(schema, SchemaDirection::Request);
+    let description = schema.as_object_mut().and_then(|keywords| keywords.remove("description"));
+    let mut object = json!({"name": name, "in": location, "schema": schema});
+    if is_required {
+        object["required"] = true.into();
+    }
+    if let Some(description) = description.filter(|description| description != "") {
+        object["description"] = description;
+    }
+    object
+}
+
+/// Adds a component under its name, and returns a reference to it.
+fn refer(components: &mut Map<String, Value>, kind: &str, name: &str, object: Value) -> Value {
+    components.insert(name.into(), object);
+    json!({"$ref": format!("#/components/{kind}/{name}")})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::permission::Permission;
+    use crate::table::Route;
+    use schemars::JsonSchema;
+
+    #[derive(JsonSchema, serde::Serialize)]
+    struct Filter {
+        /// Only these.
+        zone: String,
+    }
+
+    /// A service's operation has its tag, its path and query parameters, and schemas under the service's name.
+    #[test]
+    fn services_get_their_own_schemas() {
+        let doc =
+            RouteDoc::new("dnsFind", "Find").tag("dns").query::<Filter>().body(Content::request::<Filter>());
+        let doc = doc.json::<Filter>(200, "Found.").responses(&[ResponseDoc::problem(409, "Busy.")]);
+        let route = Route::new(&[Method::POST], "/v1/dns/{*name}", Permission::Public, ()).doc(doc);
+        let document = openapi(&RouteTable::new(vec![], vec![route]));
+        let operation = &document["paths"]["/v1/dns/{name}"]["post"];
+        assert_eq!((&operation["operationId"], &operation["tags"]), (&json!("dnsFind"), &json!(["dns"])));
+        assert_eq!(operation["parameters"][0]["name"], "name");
+        let zone = json!({"name": "zone", "in": "query", "required": true, "description": "Only these.", "schema": {"type": "string"}});
+        assert_eq!(operation["parameters"][1], zone);
+        let schemas = document["components"]["schemas"].as_object().unwrap();
+        assert_eq!(schemas.keys().collect::<Vec<_>>(), ["DnsFilter", "DnsFilterInput", "ServiceProblem"]);
+        let body = &operation["requestBody"]["content"]["application/json"]["schema"];
+        assert_eq!(body["$ref"], "#/components/schemas/DnsFilterInput");
+        assert!(schemas["ServiceProblem"]["properties"]["code"].get("enum").is_none());
+    }
+}

@@ -1,0 +1,82 @@
+//! The permission that a route demands before its handler runs.
+
+use crate::relative_url::relative_url;
+use access::{Caller, What};
+use axum::http::Method;
+use axum::http::header::ACCEPT;
+use axum::http::request::Parts;
+use axum::response::{IntoResponse, Redirect, Response};
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use proto::{Code, Error, Right};
+
+/// Where the console asks for a token.
+pub const SIGN_IN: &str = "/sign-in";
+
+/// What a route demands of its callers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Permission {
+    /// Nothing; a token is not even read. For health probes.
+    Public,
+    /// Any caller, with a valid token or none. The handler decides the rest.
+    Open {
+        /// Whether requests that change something go into the audit log.
+        is_audited: bool,
+    },
+    /// This right for anything. Each key is checked later.
+    Anything(Right),
+    /// This right for some keys of the space in the path. Each key is checked later.
+    Keys(Right),
+    /// This right for the cluster itself.
+    Cluster(Right),
+    /// A right for a service.
+    Service {
+        /// The service's name.
+        name: &'static str,
+        /// The right.
+        right: Right,
+        /// Whether the service exposes all keys, so that the caller needs the right for those, too.
+        reaches_all_keys: bool,
+    },
+}
+
+impl Permission {
+    /// Checks `caller`. `space` returns the space that the request's path names.
+    ///
+    /// # Errors
+    /// [`Code::Unauthorized`] if a token is missing, [`Code::Forbidden`] if it is too narrow.
+    pub fn check<'s>(self, caller: &Caller, space: impl FnOnce() -> &'s str) -> Result<(), Error> {
+        match self {
+            Self::Public | Self::Open { .. } => Ok(()),
+            Self::Anything(right) => caller.may(right, What::Anything),
+            Self::Keys(right) => caller.may(right, What::SomeKeys(space())),
+            Self::Cluster(right) => caller.may(right, What::Cluster),
+            Self::Service { name, right, reaches_all_keys } => {
+                caller.may(right, What::Service(name))?;
+                if reaches_all_keys { caller.may(right, What::AllKeys) } else { Ok(()) }
+            }
+        }
+    }
+
+    /// Whether a request goes into the audit log: every change by an admin does.
+    #[inline]
+    pub fn is_audited(self, method: &Method) -> bool {
+        let is_for_admins = match self {
+            Self::Public | Self::Anything(_) | Self::Keys(_) => false,
+            Self::Open { is_audited } => is_audited,
+            Self::Cluster(right) | Self::Service { right, .. } => right == Right::Admin,
+        };
+        is_for_admins && !method.is_safe()
+    }
+}
+
+/// Redirects a browser that opens a service's page without a token to the sign-in page; `None` for any other `denial`.
+pub fn sign_in_redirect(head: &Parts, denial: &Error) -> Option<Response> {
+    let wants_page =
+        head.method == Method::GET && head.headers.get(ACCEPT)?.to_str().ok()?.contains("text/html");
+    (wants_page && denial.code == Code::Unauthorized).then(|| {
+        let page = head.uri.path_and_query().map_or("/", |page| page.as_str());
+        let to = percent_encode(page.as_bytes(), NON_ALPHANUMERIC);
+        Redirect::to(&relative_url(page, &format!("{SIGN_IN}?to={to}"))).into_response()
+    })
+}

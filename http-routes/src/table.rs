@@ -1,0 +1,214 @@
+//! The route table: which route serves a method and a path, and the 404 or 405 if none does.
+
+use crate::doc::RouteDoc;
+use crate::pattern::Pattern;
+use crate::permission::Permission;
+use crate::problem::Problem;
+use axum::http::Method;
+use proto::Right;
+
+/// Methods of one path, with the permission they need, their documentation and their handler.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Route<H> {
+    /// Empty for every method. `GET` does not imply `HEAD`.
+    pub methods: Vec<Method>,
+    /// A pattern: `{name}` matches a segment, `{*name}` the rest, `{**name}` the rest even if it is empty.
+    pub path: String,
+    /// Checked before the handler runs.
+    pub permission: Permission,
+    /// `None` keeps the route out of `/openapi.json`.
+    pub doc: Option<RouteDoc>,
+    /// Answers the request.
+    pub handler: H,
+}
+
+impl<H> Route<H> {
+    /// An undocumented route.
+    pub fn new(methods: &[Method], path: impl Into<String>, permission: Permission, handler: H) -> Self {
+        Self { methods: methods.to_vec(), path: path.into(), permission, doc: None, handler }
+    }
+
+    /// Documents the route.
+    #[must_use]
+    pub fn doc(self, doc: RouteDoc) -> Self {
+        Self { doc: Some(doc), ..self }
+    }
+
+    /// Wraps the handler.
+    pub fn map_handler<T>(self, wrap: impl FnOnce(H) -> T) -> Route<T> {
+        let Self { methods, path, permission, doc, handler } = self;
+        Route { methods, path, permission, doc, handler: wrap(handler) }
+    }
+
+    fn takes(&self, method: &Method) -> bool {
+        self.methods.is_empty() || self.methods.contains(method)
+    }
+}
+
+/// The routes of one path.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct PathEntry<H> {
+    /// The pattern as metrics, traces and logs show it.
+    pub label: String,
+    /// No two have a method in common.
+    pub routes: Vec<Route<H>>,
+    /// Whether a service serves the path, rather than the node.
+    pub is_service: bool,
+    pub(crate) pattern: Pattern,
+}
+
+impl<H> PathEntry<H> {
+    /// The text of `path` at the placeholder `name`, not decoded; empty if the pattern has no such placeholder.
+    pub fn capture<'p>(&self, path: &'p str, name: &str) -> &'p str {
+        let mut found = "";
+        self.pattern.matches(path, |placeholder, text| {
+            if placeholder == name {
+                found = text;
+            }
+        });
+        found
+    }
+}
+
+/// All routes of one port.
+#[derive(Debug)]
+pub struct RouteTable<H> {
+    /// The first entry that matches a path serves it.
+    paths: Vec<PathEntry<H>>,
+}
+
+/// Where a request's path and method lead in a [`RouteTable`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Lookup {
+    /// The index in [`RouteTable::paths`]; `None` for an unknown path.
+    pub path: Option<usize>,
+    route: Option<usize>,
+}
+
+impl<H> RouteTable<H> {
+    /// The node's paths come first and keep their order, so that it can list the busiest first. Among the services' paths the
+    /// most specific one wins.
+    ///
+    /// # Panics
+    /// If two routes of the node, or two of services, serve the same method and path.
+    pub fn new(node: Vec<Route<H>>, services: Vec<Route<H>>) -> Self {
+        let (mut paths, mut services) = (group_by_path(node, false), group_by_path(services, true));
+        services.retain(|service| paths.iter().all(|own| own.label != service.label));
+        services.sort_by_cached_key(|entry| entry.pattern.precedence());
+        paths.append(&mut services);
+        Self { paths }
+    }
+
+    /// Every path with its routes.
+    pub fn paths(&self) -> &[PathEntry<H>] {
+        &self.paths
+    }
+
+    /// Looks a request up.
+    pub fn find(&self, method: &Method, path: &str) -> Lookup {
+        let path = self.paths.iter().position(|entry| entry.pattern.matches(path, |_, _| {}));
+        let route =
+            path.and_then(|path| self.paths[path].routes.iter().position(|route| route.takes(method)));
+        Lookup { path, route }
+    }
+
+    /// The path that was found.
+    pub fn entry(&self, lookup: Lookup) -> Option<&PathEntry<H>> {
+        Some(&self.paths[lookup.path?])
+    }
+
+    /// The route that was found; without one, the response is [`miss`](Self::miss).
+    pub fn route(&self, lookup: Lookup) -> Option<&Route<H>> {
+        Some(&self.entry(lookup)?.routes[lookup.route?])
+    }
+
+    /// The 404 or 405 for a lookup without a route.
+    pub fn miss(&self, lookup: Lookup) -> Problem {
+        let Some(entry) = self.entry(lookup) else { return Problem::unknown_path() };
+        let methods: Vec<_> =
+            entry.routes.iter().flat_map(|route| &route.methods).map(Method::as_str).collect();
+        Problem::method_not_allowed(methods.join(", "))
+    }
+
+    /// What the caller needs for the route, or to get the 404 or 405. The node reveals its own paths only to callers with a token;
+    /// services also have pages for callers without one.
+    pub fn permission(&self, lookup: Lookup) -> Permission {
+        let is_service = || self.entry(lookup).or(self.paths.last()).is_some_and(|entry| entry.is_service);
+        match self.route(lookup) {
+            Some(route) => route.permission,
+            None if is_service() => Permission::Open { is_audited: false },
+            None => Permission::Anything(Right::Read),
+        }
+    }
+}
+
+fn group_by_path<H>(routes: Vec<Route<H>>, is_service: bool) -> Vec<PathEntry<H>> {
+    let mut paths: Vec<(Vec<u8>, PathEntry<H>)> = Vec::new();
+    for route in routes {
+        let (pattern, label) = (Pattern::parse(&route.path), route.path.replace("{**", "{"));
+        let shape = pattern.precedence();
+        let Some((_, entry)) = paths.iter_mut().find(|(known, _)| *known == shape) else {
+            paths.push((shape, PathEntry { label, routes: vec![route], is_service, pattern }));
+            continue;
+        };
+        let overlaps = |other: &Route<H>| {
+            route.methods.is_empty() || route.methods.iter().any(|method| other.takes(method))
+        };
+        assert!(
+            entry.label == label && !entry.routes.iter().any(overlaps),
+            "two routes serve the path {label}"
+        );
+        entry.routes.push(route);
+    }
+    paths.into_iter().map(|(_, entry)| entry).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn routes(method: Method, paths: &[&'static str]) -> Vec<Route<&'static str>> {
+        let methods = [method];
+        paths.iter().map(|path| Route::new(&methods, *path, Permission::Public, *path)).collect()
+    }
+
+    /// The node's paths win over services', and among those the most specific, whatever their order.
+    #[test]
+    fn the_most_specific_path_wins() {
+        let services =
+            ["/{page}/{*rest}", "/{page}", "/v1/{*path}", "/v1/a/{id}", "/v1/a/new", "/v1/kv/x", "/"];
+        let table = RouteTable::new(routes(Method::GET, &["/v1/kv/{**key}"]), routes(Method::GET, &services));
+        for (path, pattern) in [
+            ("/v1/kv/x", "/v1/kv/{**key}"),
+            ("/v1/a/new", "/v1/a/new"),
+            ("/v1/a/newer", "/v1/a/{id}"),
+            ("/v1/a/new/b", "/v1/{*path}"),
+            ("/v1", "/{page}"),
+            ("/v2/a", "/{page}/{*rest}"),
+            ("/", "/"),
+        ] {
+            assert_eq!(table.route(table.find(&Method::GET, path)).unwrap().handler, pattern);
+        }
+    }
+
+    /// An unknown path is a 404, and an unknown method a 405 that names the methods of all routes of the path.
+    #[test]
+    fn misses_are_problems() {
+        let table =
+            RouteTable::new([routes(Method::GET, &["/a"]), routes(Method::PUT, &["/a"])].concat(), vec![]);
+        assert_eq!(table.miss(table.find(&Method::GET, "/b")), Problem::unknown_path());
+        let lookup = table.find(&Method::POST, "/a");
+        assert!(table.route(lookup).is_none());
+        assert_eq!(table.miss(lookup), Problem::method_not_allowed("GET, PUT".into()));
+    }
+
+    /// Two routes that match the same requests are rejected when the table is built.
+    #[test]
+    #[should_panic(expected = "two routes serve the path")]
+    fn duplicates_are_rejected() {
+        RouteTable::new(vec![], routes(Method::GET, &["/a/{id}", "/a/{id}"]));
+    }
+}
