@@ -9,6 +9,7 @@
 mod driver;
 mod fleet;
 mod place;
+pub(crate) mod services;
 mod switch;
 
 #[cfg(test)]
@@ -29,15 +30,13 @@ use kvserver::NodeConfig;
 use proto::NodeId;
 use raftstore::Address;
 use service_host::{Access, LogTail, Playground};
+use services::PEER_PORTS_ABOVE;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-
-/// Peers listen this far above the HTTP ports.
-const PEER_PORTS_ABOVE: u16 = 100;
 
 /// Runs a whole cluster in this process, on loopback, to try things out.
 ///
@@ -49,6 +48,7 @@ const PEER_PORTS_ABOVE: u16 = 100;
   flotilla dev                            three nodes on 127.0.0.1:7101 to 7103
   curl -T README.md http://127.0.0.1:7101/v1/kv/readme
   curl http://127.0.0.1:7102/v1/kv/readme
+  flotilla dev --only redis               Redis on 127.0.0.1:7171 to 7173, and no other port of a service
   flotilla dev --nodes 5 --groups 4 --data ./dev-data
 
 Ctrl-C stops all nodes and exits with 0; a second Ctrl-C exits at once. The end of the terminal is a first Ctrl-C, unless
@@ -70,6 +70,9 @@ pub(crate) struct DevArgs {
     /// Shows all requests to a collector of traces, as http://127.0.0.1:4318.
     #[arg(long, value_name = "URL")]
     traces: Option<String>,
+    /// Runs only these services and those that they need, on their usual ports [default: all].
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = services::names())]
+    only: Vec<String>,
 }
 
 impl DevArgs {
@@ -83,7 +86,7 @@ impl DevArgs {
 
     /// What rides on node `node`.
     fn services(&self, node: u16) -> Services {
-        Services::for_dev(self.port, node)
+        services::settings(self.port + node, &self.only)
     }
 
     /// A cluster to play with has few requests, and each is worth a look.
@@ -242,6 +245,12 @@ fn greeting(args: &DevArgs, data: &Path) -> String {
         let addresses = services.iter().filter_map(|services| Some(services.addresses().nth(index)?.1));
         text.push_str(&format!("{name}: {}\n", addresses.collect::<Vec<_>>().join(" ")));
     }
-    text.push_str(&format!("open {}/ in a browser\n", urls[0]));
+    let settings = &services[0].0;
+    for name in args.only.iter().filter(|name| settings[*name].doors.is_none()) {
+        text.push_str(&format!("{name}: {}/v1/{name}\n", urls[0]));
+    }
+    if settings["console"].is_enabled {
+        text.push_str(&format!("open {}/ in a browser\n", urls[0]));
+    }
     text
 }

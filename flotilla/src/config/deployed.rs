@@ -1,6 +1,5 @@
 //! What the files under `deploy/` tell nodes, read as those who start containers read it, and held to what a node takes.
 
-use super::services::Services;
 use super::{Config, Layers, load};
 use proto::NodeId;
 use serde_json::Value;
@@ -78,7 +77,7 @@ fn compose_runs_a_cluster() {
 
 /// The port mappings that publish a node's listeners where `flotilla dev` has them.
 fn ports_as_in_dev(config: &Config) -> BTreeSet<String> {
-    let dev = Services::for_dev(7100, u16::try_from(config.node).expect("a small number"));
+    let dev = crate::dev::services::settings(7100 + u16::try_from(config.node).expect("a small number"), &[]);
     let mut ports = BTreeSet::from([format!("127.0.0.1:710{}:7101", config.node)]);
     assert!(config.services.0.values().all(|service| service.is_enabled));
     for ((name, outside), (_, inside)) in dev.addresses().zip(config.services.addresses()) {

@@ -1,5 +1,5 @@
 //! `[services.<name>]`: which services a node runs, where they listen, and how much they let in. Each service brings its
-//! own defaults; this owns their notation, and the ports that they get in `flotilla dev`.
+//! own defaults; this owns their notation.
 
 use super::list::List;
 use crate::services;
@@ -9,10 +9,6 @@ use service_host::{DoorSettings, Settings};
 use service_web::ProxyAllow;
 use std::collections::BTreeMap;
 use toml::{Table, Value};
-
-/// How far the ports of one address of a service lie above those of the one before, in `flotilla dev`: as many as there
-/// may be nodes, and one.
-const DEV_PORTS_PACE: u16 = 10;
 
 /// The one field that only the web server has.
 const PROXY_ALLOW: &str = "proxy_allow";
@@ -29,25 +25,6 @@ impl Default for Services {
 }
 
 impl Services {
-    /// All services on, as node `node` of `flotilla dev` runs them: the first address is at `port` and ten, the next ten
-    /// ports on, each with a port for every node.
-    pub(crate) fn for_dev(port: u16, node: u16) -> Self {
-        let mut services = Self::default();
-        let mut port = port + node;
-        // In the order of the list, so that a service that is added at its end moves no other.
-        for service in services::all() {
-            let settings = services.0.get_mut(service.name()).expect("all are here");
-            settings.is_enabled = true;
-            let Some(doors) = &mut settings.doors else { continue };
-            let moved = doors.addresses().map(|(door, _)| {
-                port += DEV_PORTS_PACE;
-                format!("{}127.0.0.1:{port}", door.map(|door| format!("{door}=")).unwrap_or_default())
-            });
-            doors.listen = moved.collect::<Vec<_>>().join(",");
-        }
-        services
-    }
-
     /// Where the services that are on listen, each with its name.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (&str, &str)> {
         let on = self.0.iter().filter(|(_, settings)| settings.is_enabled);
@@ -163,22 +140,5 @@ mod tests {
         config.services.0.get_mut("sample").expect("the sample").is_enabled = true;
         let message = config.validate().expect_err("open to all").to_string();
         assert!(message.starts_with("services.sample.listen ") && message.contains("insecure"), "{message}");
-    }
-
-    /// In `flotilla dev` all services are on, and no two ports of nodes and services meet.
-    #[test]
-    fn dev_ports_are_apart() {
-        let all: Vec<String> = (1..=9)
-            .flat_map(|node| {
-                let services = Services::for_dev(7100, node);
-                assert!(services.0.values().all(|settings| settings.is_enabled));
-                services.addresses().map(|(_, address)| address.to_owned()).collect::<Vec<_>>()
-            })
-            .collect();
-        let ports = all.iter().map(|address| proto::split_address(address).expect("an address").1);
-        let distinct: std::collections::BTreeSet<u16> = ports.collect();
-        assert_eq!(distinct.len(), all.len());
-        // The nodes have 7101 to 7109, and 7201 to 7209.
-        assert!(distinct.iter().all(|port| (7111..7200).contains(port) && port % 10 != 0), "{distinct:?}");
     }
 }

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     fn args(data: Option<PathBuf>, nodes: u16) -> DevArgs {
-        DevArgs { nodes, groups: 1, port: 7100, data, traces: None }
+        DevArgs { nodes, groups: 1, port: 7100, data, traces: None, only: Vec::new() }
     }
 
     /// A temporary place goes when it is dropped, with everything in it.

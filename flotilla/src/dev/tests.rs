@@ -48,7 +48,8 @@ impl Trial {
         // Below the ports that the system hands out by itself. Each trial begins its search elsewhere.
         let serial = std::process::id().wrapping_add(TRIALS.fetch_add(17, Ordering::Relaxed));
         let first = 12_000 + u16::try_from(serial % 40).expect("less than 40") * 200;
-        let on_port = |port| DevArgs { nodes: 3, groups: 1, port, data: None, traces: None };
+        let on_port =
+            |port| DevArgs { nodes: 3, groups: 1, port, data: None, traces: None, only: Vec::new() };
         let mut candidates = (first..20_000).chain(12_000..first).step_by(200).map(on_port);
         let args = candidates.find(|args| args.check_ports().is_ok()).expect("there are free ports");
         let place = DevDirectory::prepare(&args).expect("a temporary directory can be made");

@@ -78,6 +78,15 @@ impl Service for Balance {
         SPACE
     }
 
+    fn description(&self) -> &'static str {
+        "Balances requests and connections over the instances in the registry. `listen` is the HTTP port, or \
+         http=host:port,tcp1=host:port and so on up to tcp8 to forward TCP too."
+    }
+
+    fn requires(&self) -> &'static [&'static str] {
+        &[service_registry::SPACE]
+    }
+
     fn settings(&self) -> Settings {
         Settings::listening("127.0.0.1:8080")
     }

@@ -42,6 +42,10 @@ impl Service for Messages {
         "bus"
     }
 
+    fn description(&self) -> &'static str {
+        "Carries live messages between nodes for other services."
+    }
+
     fn parts(&self, _host: &Host) -> Parts {
         // Only nodes ask this of each other. A feed can join consumer groups, so a token that only reads may not have one.
         let routes = Routes::new()

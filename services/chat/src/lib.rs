@@ -33,6 +33,14 @@ impl Service for Chat {
         "chat"
     }
 
+    fn description(&self) -> &'static str {
+        "Serves chat rooms at /chat, and to nc and telnet at `listen`."
+    }
+
+    fn requires(&self) -> &'static [&'static str] {
+        &["bus"]
+    }
+
     fn settings(&self) -> Settings {
         let mut settings = Settings::listening("127.0.0.1:7305");
         if let Some(doors) = &mut settings.doors {

@@ -65,6 +65,10 @@ impl Service for Console {
         "console"
     }
 
+    fn description(&self) -> &'static str {
+        "Serves the web console at /."
+    }
+
     fn reaches_all_keys(&self) -> bool {
         true
     }

@@ -60,6 +60,15 @@ impl Service for Consul {
         "consul"
     }
 
+    fn description(&self) -> &'static str {
+        "Serves Consul's HTTP API for the registry, keys and sessions. Keep `idle_timeout_ms` above the wait of \
+         blocking queries."
+    }
+
+    fn requires(&self) -> &'static [&'static str] {
+        &[service_registry::SPACE]
+    }
+
     fn settings(&self) -> Settings {
         let mut settings = Settings::listening("127.0.0.1:8500");
         if let Some(doors) = &mut settings.doors {

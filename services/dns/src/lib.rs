@@ -30,6 +30,14 @@ impl Service for Dns {
         "dns"
     }
 
+    fn description(&self) -> &'static str {
+        "Answers DNS queries for the instances in the registry, as web.service.consul, over UDP and TCP."
+    }
+
+    fn requires(&self) -> &'static [&'static str] {
+        &[service_registry::SPACE]
+    }
+
     fn settings(&self) -> Settings {
         Settings::listening("127.0.0.1:8600")
     }

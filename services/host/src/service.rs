@@ -13,6 +13,16 @@ pub trait Service: Send + Sync + 'static {
     /// a letter first.
     fn name(&self) -> &'static str;
 
+    /// What it does, in a sentence or two. The sample configuration prints this above its settings.
+    fn description(&self) -> &'static str {
+        ""
+    }
+
+    /// The names of the services that it needs; `flotilla dev --only` runs them too.
+    fn requires(&self) -> &'static [&'static str] {
+        &[]
+    }
+
     /// The settings that hold where the operator says nothing.
     fn settings(&self) -> Settings {
         Settings::default()

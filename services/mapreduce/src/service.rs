@@ -12,6 +12,14 @@ impl Service for MapReduce {
         SPACE
     }
 
+    fn description(&self) -> &'static str {
+        "Coordinates MapReduce jobs, which workers run."
+    }
+
+    fn requires(&self) -> &'static [&'static str] {
+        &[service_work::SPACE]
+    }
+
     fn reaches_all_keys(&self) -> bool {
         true
     }

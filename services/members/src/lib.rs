@@ -87,6 +87,10 @@ impl Service for Membership {
         SPACE
     }
 
+    fn description(&self) -> &'static str {
+        "Tracks members by heartbeats and gossip, both on one UDP port."
+    }
+
     fn settings(&self) -> Settings {
         Settings::listening("127.0.0.1:7400")
     }

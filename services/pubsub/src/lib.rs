@@ -39,6 +39,14 @@ impl Service for PubSub {
         "pubsub"
     }
 
+    fn description(&self) -> &'static str {
+        "Serves publish/subscribe topics over HTTP, and over a line protocol at `listen`."
+    }
+
+    fn requires(&self) -> &'static [&'static str] {
+        &["bus"]
+    }
+
     fn settings(&self) -> Settings {
         let mut settings = Settings::listening("127.0.0.1:7304");
         if let Some(doors) = &mut settings.doors {

@@ -86,6 +86,15 @@ impl Service for Redis {
         "redis"
     }
 
+    fn description(&self) -> &'static str {
+        "Serves Redis clients. `message_bytes_max` bounds a whole command; `message_timeout_ms` also bounds the \
+         time until a valid AUTH where tokens are required."
+    }
+
+    fn requires(&self) -> &'static [&'static str] {
+        &["bus"]
+    }
+
     fn settings(&self) -> Settings {
         let settings = Settings::listening("127.0.0.1:6379");
         // Callers keep connections for hours, and send values of a MiB.

@@ -54,6 +54,10 @@ impl Service for Discovery {
         SPACE
     }
 
+    fn description(&self) -> &'static str {
+        "Serves the service registry under /v1/registry."
+    }
+
     fn command(&self) -> Option<Command> {
         Some(Command::new("Show the programs that serve something, all or those of one service", tell))
     }

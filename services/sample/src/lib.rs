@@ -28,6 +28,10 @@ impl Service for Sample {
         "sample"
     }
 
+    fn description(&self) -> &'static str {
+        "An example service to try or copy: a notice board under /v1/sample, and for nc at `listen`."
+    }
+
     fn settings(&self) -> Settings {
         Settings::listening("127.0.0.1:7301")
     }

@@ -60,6 +60,14 @@ impl Service for Scheduling {
         SPACE
     }
 
+    fn description(&self) -> &'static str {
+        "Starts scheduled jobs, which workers run."
+    }
+
+    fn requires(&self) -> &'static [&'static str] {
+        &[service_work::SPACE, service_mapreduce::SPACE]
+    }
+
     fn reaches_all_keys(&self) -> bool {
         true
     }

@@ -88,6 +88,14 @@ impl Service for Streams {
         SPACE
     }
 
+    fn description(&self) -> &'static str {
+        "Coordinates stream processing jobs, which workers run."
+    }
+
+    fn requires(&self) -> &'static [&'static str] {
+        &[service_work::SPACE]
+    }
+
     fn reaches_all_keys(&self) -> bool {
         true
     }

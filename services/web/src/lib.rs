@@ -76,6 +76,10 @@ impl Service for Web {
         SPACE
     }
 
+    fn description(&self) -> &'static str {
+        "Serves the web sites that are published in the cluster."
+    }
+
     fn settings(&self) -> Settings {
         Settings::listening("127.0.0.1:8081")
     }

@@ -28,6 +28,10 @@ impl Service for Work {
         SPACE
     }
 
+    fn description(&self) -> &'static str {
+        "Serves the task queue of workers. The node runs no tasks itself."
+    }
+
     fn reaches_all_keys(&self) -> bool {
         true
     }

@@ -1,0 +1,89 @@
+//! Which services a dev cluster runs, and on which ports.
+
+use crate::config::Services;
+use crate::services::all;
+use clap::builder::PossibleValuesParser;
+use std::collections::BTreeSet;
+
+/// Peers listen this far above the HTTP ports.
+pub(super) const PEER_PORTS_ABOVE: u16 = 100;
+
+/// Each address of a service takes a block of this many ports, one for each node.
+const PORT_BLOCK: usize = 10;
+
+/// Accepts the name of a service, and lists all names in its error.
+pub(super) fn names() -> PossibleValuesParser {
+    PossibleValuesParser::new(all().iter().map(|service| service.name()))
+}
+
+/// The services of the node that serves HTTP on `http_port`: those in `only` and what they require, or all if `only` is
+/// empty. A service has the same port whichever others run.
+pub(crate) fn settings(http_port: u16, only: &[String]) -> Services {
+    let selected = with_required(only);
+    let mut services = Services::default();
+    let mut offsets =
+        (0..u16::MAX).step_by(PORT_BLOCK).filter(|offset| ![0, PEER_PORTS_ABOVE].contains(offset));
+    // In the order of the list, so that a service that is added at its end moves no other.
+    for service in all() {
+        let settings = services.0.get_mut(service.name()).expect("every service has settings");
+        settings.is_enabled = only.is_empty() || selected.contains(service.name());
+        let Some(doors) = &mut settings.doors else { continue };
+        let addresses = doors.addresses().zip(&mut offsets).map(|((door, _), offset)| {
+            let prefix = door.map(|door| format!("{door}=")).unwrap_or_default();
+            format!("{prefix}127.0.0.1:{}", http_port.saturating_add(offset))
+        });
+        doors.listen = addresses.collect::<Vec<_>>().join(",");
+    }
+    services
+}
+
+/// `names` and the services that they require, directly or through others.
+fn with_required(names: &[String]) -> BTreeSet<&str> {
+    let (services, mut selected) = (all(), BTreeSet::new());
+    let mut pending: Vec<&str> = names.iter().map(String::as_str).collect();
+    while let Some(name) = pending.pop() {
+        if selected.insert(name) {
+            let service = services.iter().filter(|service| service.name() == name);
+            pending.extend(service.flat_map(|service| service.requires()));
+        }
+    }
+    selected
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// In `flotilla dev` all services are on, and no two ports of nodes and services meet.
+    #[test]
+    fn ports_are_apart() {
+        let mut ports: BTreeSet<u16> = (7101..=7109).chain(7201..=7209).collect();
+        for node in 1..=9 {
+            let services = settings(7100 + node, &[]);
+            assert!(services.0.values().all(|settings| settings.is_enabled));
+            for (name, address) in services.addresses() {
+                let (_, port) = proto::split_address(address).unwrap();
+                assert!(ports.insert(port) && port > 7110 && port % 10 == node, "{name} at {address}");
+            }
+        }
+    }
+
+    /// `--only` runs the named services and what they require, each on its usual port.
+    #[test]
+    fn only_selects_services_and_keeps_their_ports() {
+        let services = settings(7101, &["redis".to_owned(), "schedule".to_owned()]);
+        let enabled = services.0.iter().filter(|(_, settings)| settings.is_enabled);
+        let enabled: Vec<&String> = enabled.map(|(name, _)| name).collect();
+        assert_eq!(enabled, ["bus", "mapreduce", "redis", "schedule", "work"]);
+        assert_eq!(services.addresses().collect::<Vec<_>>(), [("redis", "127.0.0.1:7171")]);
+    }
+
+    /// A service requires only services that exist.
+    #[test]
+    fn required_services_exist() {
+        let known = Services::default().0;
+        for service in all() {
+            assert!(service.requires().iter().all(|name| known.contains_key(*name)), "{}", service.name());
+        }
+    }
+}
