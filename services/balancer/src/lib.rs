@@ -56,7 +56,9 @@ use balancer::Balancer;
 use caller::Caller;
 use proxy::{Announced, announced};
 use relay::Relay;
-use service_host::{Connection, Door, Failure, Host, Page, Parts, Right, Service, Settings, Task};
+use service_host::{
+    Connection, Door, Failure, Host, Page, Parts, Right, Service, Settings, Task, with_state,
+};
 use service_http1::Wire;
 use std::sync::Arc;
 
@@ -97,29 +99,20 @@ impl Service for Balance {
 
     fn parts(&self, host: &Host) -> Parts {
         let balancer = Balancer::new(host);
-        let task = |name,
-                    run: fn(
-            Arc<Balancer>,
-        ) -> futures_util::future::BoxFuture<'static, Result<(), Failure>>| {
-            let balancer = balancer.clone();
-            Task::on_every_node(name, move |_| run(balancer.clone()))
-        };
-        let http = {
-            let balancer = balancer.clone();
-            Door::tcp("http", Right::Read, move |_, connection| serve(balancer.clone(), connection))
-                .for_the_public()
-        };
+        let config = with_state(&balancer, async |balancer, _| Err(balancer.follow_config().await.into()));
+        let programs =
+            with_state(&balancer, async |balancer, _| Err(balancer.follow_registry().await.into()));
+        let table = with_state(&balancer, async |balancer, _| balancer.keep_table().await);
+        let checks = with_state(&balancer, async |balancer, _| balancer.check().await);
+        let serving = balancer.clone();
+        let http = Door::tcp("http", Right::Read, move |_, connection| serve(serving.clone(), connection));
         let mut parts = Parts::new()
             .routes(routes::routes(&balancer))
-            .task(task("config", |balancer| {
-                Box::pin(async move { Err(balancer.follow_config().await.into()) })
-            }))
-            .task(task("programs", |balancer| {
-                Box::pin(async move { Err(balancer.follow_registry().await.into()) })
-            }))
-            .task(task("table", |balancer| Box::pin(async move { balancer.keep_table().await })))
-            .task(task("checks", |balancer| Box::pin(async move { balancer.check().await })))
-            .door(http);
+            .task(Task::on_every_node("config", config))
+            .task(Task::on_every_node("programs", programs))
+            .task(Task::on_every_node("table", table))
+            .task(Task::on_every_node("checks", checks))
+            .door(http.for_the_public());
         for port in PORTS.into_iter().filter(|port| host.names_door(port)) {
             let balancer = balancer.clone();
             let door = Door::tcp(port, Right::Read, move |_, connection| {

@@ -3,6 +3,7 @@
 use crate::balancer::Balancer;
 use crate::routes::{Member, Status};
 use maud::html;
+use service_host::html::table;
 use service_host::{Failure, Markup};
 use std::sync::Weak;
 
@@ -15,28 +16,23 @@ pub(crate) async fn page(balancer: Weak<Balancer>) -> Result<Markup, Failure> {
             p.soft { "Nothing is configured. " code { "PUT /v1/balancer" } " does it." }
         } @else {
             p { "Revision " (revision) ", as this node's balancer sees its programs:" }
-            div.wide tabindex="0" role="region" aria-label="Pools and their programs" {
-                table.rows {
-                    thead { tr { th { "pool" } th { "program" } th { "state" } th { "at work" } th { "requests" } th { "failures" } } }
-                    tbody {
-                        @for (pool, members) in &pools {
-                            @if members.is_empty() {
-                                tr { td { (pool) } td colspan="5" { "nobody" } }
-                            }
-                            @for Member { backend, state, at_work, requests, failures, .. } in members {
-                                tr {
-                                    td { (pool) }
-                                    td { (backend) }
-                                    td { (state) }
-                                    td { (at_work) }
-                                    td { (requests) }
-                                    td { (failures) }
-                                }
-                            }
+            (table("Pools and their programs", &["pool", "program", "state", "at work", "requests", "failures"], html! {
+                @for (pool, members) in &pools {
+                    @if members.is_empty() {
+                        tr { td { (pool) } td colspan="5" { "nobody" } }
+                    }
+                    @for Member { backend, state, at_work, requests, failures, .. } in members {
+                        tr {
+                            td { (pool) }
+                            td { (backend) }
+                            td { (state) }
+                            td { (at_work) }
+                            td { (requests) }
+                            td { (failures) }
                         }
                     }
                 }
-            }
+            }))
         }
     })
 }

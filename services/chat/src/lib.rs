@@ -21,7 +21,7 @@ mod rooms;
 mod socket;
 
 use rooms::Rooms;
-use service_host::{Door, Host, Page, Parts, Right, Routes, Service, Settings, Task};
+use service_host::{Door, Host, Page, Parts, Right, Routes, Service, Settings, Task, with_state};
 use std::sync::Arc;
 
 /// The service, which `flotilla/src/services.rs` lists.
@@ -51,20 +51,9 @@ impl Service for Chat {
 
     fn parts(&self, host: &Host) -> Parts {
         let rooms = Arc::new(Rooms::new(host));
-        let follow = {
-            let rooms = rooms.clone();
-            move |_| {
-                let rooms = rooms.clone();
-                async move { Err(rooms.presence.follow().await.into()) }
-            }
-        };
-        let be_there = {
-            let rooms = rooms.clone();
-            move |_| {
-                let rooms = rooms.clone();
-                async move { Err(presence_writer::run(&rooms.presence).await.into()) }
-            }
-        };
+        let follow = with_state(&rooms, async |rooms, _| Err(rooms.presence.follow().await.into()));
+        let be_there =
+            with_state(&rooms, async |rooms, _| Err(presence_writer::run(&rooms.presence).await.into()));
         let [writes, sweep] = rooms.data.tasks();
         let (talk, lines) = (rooms.clone(), rooms);
         let routes = Routes::new()

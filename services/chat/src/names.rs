@@ -1,8 +1,8 @@
 //! What people and rooms may be called, and who somebody is.
 
 use service_host::Problem;
+use service_recipes::to_hex;
 use sha2::{Digest, Sha256};
-use std::fmt::Write;
 
 /// No name has more letters.
 const LETTERS_MAX: usize = 30;
@@ -36,10 +36,7 @@ pub(crate) fn check(what: &str, name: &str) -> Result<(), Problem> {
 /// What others may know of who holds a secret.
 pub(crate) fn identity(secret: &str) -> String {
     let digest = Sha256::digest(secret.as_bytes());
-    digest.iter().take(12).fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("text can be written to a string");
-        text
-    })
+    to_hex(&digest[..12])
 }
 
 /// The room of two people, whoever of them asks.

@@ -45,7 +45,7 @@ use axum::Router;
 use axum::http::Uri;
 use axum::middleware::from_fn;
 use axum::routing::any;
-use service_host::{Door, Host, Parts, Right, Service, Settings, Task};
+use service_host::{Door, Host, Parts, Right, Service, Settings, Task, with_state};
 use state::State;
 
 /// How long a connection may be silent, in ms: longer than callers wait for news.
@@ -79,27 +79,11 @@ impl Service for Consul {
 
     fn parts(&self, host: &Host) -> Parts {
         let state = State::new(host);
-        let follow = {
-            let state = state.clone();
-            move |_| {
-                let state = state.clone();
-                async move { Err(state.follow().await.into()) }
-            }
-        };
-        let sweep = {
-            let state = state.clone();
-            move |_| {
-                let state = state.clone();
-                async move { Ok(sweeper::sweep(&state).await.map_err(|refusal| refusal.to_string())?) }
-            }
-        };
-        let watch = {
-            let state = state.clone();
-            move |_| {
-                let state = state.clone();
-                async move { Ok(state.waiters.follow(&state.keys()).await?) }
-            }
-        };
+        let follow = with_state(&state, async |state, _| Err(state.follow().await.into()));
+        let sweep = with_state(&state, async |state, _| {
+            Ok(sweeper::sweep(&state).await.map_err(|refusal| refusal.to_string())?)
+        });
+        let watch = with_state(&state, async |state, _| Ok(state.waiters.follow(&state.keys()).await?));
         Parts::new()
             .task(Task::on_every_node("follow", follow))
             // The watch resumes from its token and decides nothing; a restart would wake every blocking query.

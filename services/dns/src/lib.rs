@@ -13,7 +13,9 @@ mod node_index;
 mod question;
 mod zone;
 
-use service_host::{Connection, Datagram, Door, Failure, Host, Parts, Right, Service, Settings, Task};
+use service_host::{
+    Connection, Datagram, Door, Failure, Host, Parts, Right, Service, Settings, Task, with_state,
+};
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use zone::Zone;
@@ -44,18 +46,9 @@ impl Service for Dns {
 
     fn parts(&self, _host: &Host) -> Parts {
         let zone = Arc::new(Zone::default());
-        let (by_datagram, by_connection, loading) = (zone.clone(), zone.clone(), zone.clone());
-        let servers = {
-            let zone = zone.clone();
-            move |host: Host| {
-                let zone = zone.clone();
-                async move { zone.follow_servers(&host).await }
-            }
-        };
-        let follow = move |host: Host| {
-            let zone = zone.clone();
-            async move { zone.follow(&host).await }
-        };
+        let (by_datagram, by_connection) = (zone.clone(), zone.clone());
+        let servers = with_state(&zone, async |zone, host| zone.follow_servers(&host).await);
+        let follow = with_state(&zone, async |zone, host| zone.follow(&host).await);
         let tcp = Door::tcp("tcp", Right::Read, move |host, connection| {
             talk(by_connection.clone(), host, connection)
         });
@@ -66,7 +59,7 @@ impl Service for Dns {
                 answer(by_datagram.clone(), host, datagram)
             }))
             .door(tcp.for_the_public())
-            .ready_when(move || loading.is_loaded())
+            .ready_when(move || zone.is_loaded())
     }
 }
 

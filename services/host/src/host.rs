@@ -109,12 +109,6 @@ impl Host {
         self.node.pauses.count()
     }
 
-    /// Ends after the first pause that follows this call.
-    pub fn next_pause(&self) -> BoxFuture<'static, ()> {
-        let (pauses, count) = (self.node.pauses.clone(), self.pause_count());
-        Box::pin(async move { pauses.after(count).await })
-    }
-
     /// The output of `work`, unless the process is paused after this call: then `work` is dropped without being polled again.
     /// A write that it has handed to the client may still take effect, so writes also need a condition.
     ///

@@ -29,6 +29,12 @@ pub struct Task {
     survives_pauses: bool,
 }
 
+/// Adapts `run` for a [`Task`] that shares `state` with other parts of its service: each start gets a clone.
+pub fn with_state<S: Clone, R, F: Fn(S, Host) -> R>(state: &S, run: F) -> impl Fn(Host) -> R + use<S, R, F> {
+    let state = state.clone();
+    move |host| run(state.clone(), host)
+}
+
 impl Task {
     /// A task that runs on every node.
     pub fn on_every_node<F, R>(name: &'static str, run: F) -> Self

@@ -6,8 +6,9 @@ use crate::job::Job;
 use crate::record::{Counters, End, Record, State, Step, TIMED_OUT};
 use crate::skipped::{SKIPPED_FILES, SkippedFiles};
 use crate::store::{Store, work_name};
-use client::{Client, ClusterTime, Code, Error};
+use client::{Client, ClusterTime, Error};
 use serde::Serialize;
+use service_recipes::bad_request;
 use service_work::{Known, Line, Orders, Output, State as Task};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -247,16 +248,12 @@ pub(crate) fn skipped_files(tasks: &[Known]) -> SkippedFiles {
     plan_result(&Told::all(tasks)).unwrap_or_default().skipped
 }
 
-fn refused(message: String) -> Error {
-    Error::Rejected { code: Code::BadRequest, message }
-}
-
 /// An id stands in paths and names of folders.
 fn check_id(id: &str) -> Result<(), Error> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     if id.is_empty() || id.len() > ID_BYTES_MAX || !id.bytes().all(is_plain) {
         let why = format!("a job's id is 1 to {ID_BYTES_MAX} letters, digits and any of ._-: {id:?}");
-        return Err(refused(why));
+        return Err(bad_request(why));
     }
     Ok(())
 }
@@ -293,7 +290,7 @@ impl Job {
         } else {
             return Ok(());
         };
-        Err(refused(problem))
+        Err(bad_request(problem))
     }
 }
 

@@ -4,22 +4,13 @@ use crate::SPACE;
 use crate::jobs::{Jobs, Seen, Share, skipped_files};
 use crate::record::State;
 use maud::html;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use service_host::html::{table, url_encode};
 use service_host::{Failure, Host, Markup, PageRequest};
+use service_work::html::{attempt_links, job_url, live_view, post_button, progress_bar, task_table};
 use service_work::{Known, State as Task, output_section};
 
-/// So many jobs and tasks are shown, the latest.
+/// The page shows only the latest jobs.
 const JOBS_SHOWN: usize = 30;
-const TASKS_SHOWN: usize = 200;
-
-fn encoded(text: &str) -> String {
-    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
-}
-
-fn page_of(id: &str, task: Option<&str>) -> String {
-    let task = task.map(|task| format!("&task={}", encoded(task))).unwrap_or_default();
-    format!("/{SPACE}?job={}{task}", encoded(id))
-}
 
 pub(crate) async fn page(host: Host, request: PageRequest) -> Result<Markup, Failure> {
     let jobs = Jobs::new(host.client());
@@ -39,11 +30,7 @@ pub(crate) async fn page(host: Host, request: PageRequest) -> Result<Markup, Fai
             }
         }
     };
-    Ok(html! {
-        div #mapreduce data-fresh { (fresh) }
-        // It puts fresh views in place of what is marked as such.
-        script type="module" src="/v1/work/live.js" {}
-    })
+    Ok(live_view("mapreduce", fresh))
 }
 
 fn all(jobs: &[Seen]) -> Markup {
@@ -53,19 +40,14 @@ fn all(jobs: &[Seen]) -> Markup {
                 "No job was handed in. " code { "flotilla mapreduce run wordcount --input FOLDER --output FOLDER" } " counts words."
             }
         } @else {
-            div.wide tabindex="0" role="region" aria-label="Jobs" {
-                table.rows {
-                    thead { tr { th { "job" } th { "what" } th { "state" } th { "output" } } }
-                    tbody { @for seen in jobs.iter().take(JOBS_SHOWN) {
-                        tr {
-                            td { a href=(page_of(&seen.id, None)) { (seen.id) } }
-                            td { (seen.job.title()) }
-                            td { (seen.status()) }
-                            td { (seen.job.output.display()) }
-                        }
-                    } }
+            (table("Jobs", &["job", "what", "state", "output"], html! { @for seen in jobs.iter().take(JOBS_SHOWN) {
+                tr {
+                    td { a href=(job_url(SPACE, &seen.id, None)) { (seen.id) } }
+                    td { (seen.job.title()) }
+                    td { (seen.status()) }
+                    td { (seen.job.output.display()) }
                 }
-            }
+            } }))
             @if jobs.len() > JOBS_SHOWN { p.soft { "And " (jobs.len() - JOBS_SHOWN) " older ones." } }
         }
     }
@@ -74,13 +56,9 @@ fn all(jobs: &[Seen]) -> Markup {
 /// How much of something is done.
 fn bar(name: &str, share: Option<Share>) -> Markup {
     let Some(Share { done, all, part }) = share else { return html! {} };
-    let percent = (100.0 * part).floor();
     html! {
         p { (name) " " (done) " of " (all) }
-        svg.bar viewBox="0 0 100 4" preserveAspectRatio="none" role="img" aria-label=(format!("{percent} %")) {
-            rect width="100" height="4" {}
-            rect.done width=(percent) height="4" {}
-        }
+        (progress_bar((100.0 * part) as usize))
     }
 }
 
@@ -88,14 +66,6 @@ fn one_job(id: &str, seen: Option<&Seen>, tasks: &[Known]) -> Markup {
     let Some(seen) = seen else { return html! { p.soft { "There is no such job." } } };
     let (path, word) =
         if seen.state == State::Running { ("cancel", "Cancel") } else { ("again", "Run again") };
-    // What goes on or went wrong comes first.
-    let mut shown: Vec<&Known> = tasks.iter().collect();
-    shown.sort_by_key(|task| match task.state {
-        Task::Failed { .. } => 0,
-        Task::Running { .. } => 1,
-        Task::Waiting => 2,
-        Task::Cancelled | Task::Done { .. } => 3,
-    });
     html! {
         h2 { (id) " " (seen.job.title()) }
         p { a href=(format!("/{SPACE}")) { "All jobs" } }
@@ -109,28 +79,13 @@ fn one_job(id: &str, seen: Option<&Seen>, tasks: &[Known]) -> Markup {
         @for note in skipped_files(tasks).describe(&seen.counters) { p { (note) } }
         (bar("Map tasks", seen.maps))
         (bar("Reduce tasks", seen.reduces))
-        div.deeds {
-            form method="post" action=(format!("/v1/{SPACE}/jobs/{}/{path}", encoded(id))) data-stays { button { (word) } }
-        }
+        div.deeds { (post_button(&format!("/v1/{SPACE}/jobs/{}/{path}", url_encode(id)), word)) }
         @if !seen.counters.is_empty() {
             h2 { "Counters" }
             dl.facts { @for (name, amount) in &seen.counters { div { dt { (name) } dd { (amount) } } } }
         }
         h2 { "Tasks" }
-        div.wide tabindex="0" role="region" aria-label="Tasks" {
-            table.rows {
-                thead { tr { th { "task" } th { "state" } th { "attempt" } th { "" } } }
-                tbody { @for task in shown.iter().take(TASKS_SHOWN) {
-                    tr {
-                        td { a href=(page_of(id, Some(&task.order.name))) { (task.order.name) } }
-                        td { (task.state.word()) }
-                        td { (task.attempt) }
-                        td { (telling(task)) }
-                    }
-                } }
-            }
-        }
-        @if shown.len() > TASKS_SHOWN { p.soft { "And " (shown.len() - TASKS_SHOWN) " more." } }
+        (task_table(SPACE, id, tasks, telling))
     }
 }
 
@@ -148,16 +103,11 @@ fn telling(task: &Known) -> String {
 }
 
 fn one_task(id: &str, known: &Known, attempt: u32, log: Markup) -> Markup {
-    let task = &known.order.name;
     html! {
-        h2 { (task) }
-        p { a href=(page_of(id, None)) { "All tasks of job " (id) } }
+        h2 { (known.order.name) }
+        p { a href=(job_url(SPACE, id, None)) { "All tasks of job " (id) } }
         p { (known.state.word()) " " (telling(known)) }
-        @if known.attempt > 1 {
-            p { "Logs: " @for number in 1..=known.attempt {
-                a href=(format!("{}&attempt={number}", page_of(id, Some(task)))) { "attempt " (number) } " "
-            } }
-        }
+        (attempt_links(SPACE, id, known))
         h2 { "Log of attempt " (attempt) }
         (log)
     }

@@ -16,6 +16,7 @@ use client::{Client, ClusterTime, Code, Error, Expect, Operation, Range, Value};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use service_host::{Host, found_space};
+use service_recipes::{scan_prefix, to_json};
 use service_work::Fence;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -81,10 +82,6 @@ impl Kept {
     }
 }
 
-fn text(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("strings, numbers and lists of them are always JSON")
-}
-
 /// What a key holds; an error where somebody else has written there.
 fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Error> {
     serde_json::from_slice(bytes).map_err(|error| Error::Rejected {
@@ -127,7 +124,7 @@ impl Store {
     /// Adds a job, unless there is one under its id.
     pub(crate) async fn add(&self, id: &str, record: &Record) -> Result<(), Error> {
         loop {
-            match self.space.put_if(job_key(id), text(record), Expect::Absent).await {
+            match self.space.put_if(job_key(id), to_json(record), Expect::Absent).await {
                 Ok(_) | Err(Error::VersionMismatch { .. }) => return Ok(()),
                 Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
                 Err(error) => return Err(error),
@@ -150,10 +147,7 @@ impl Store {
 
     /// All jobs by their ids.
     pub(crate) async fn jobs(&self) -> Result<Vec<(String, Record)>, Error> {
-        let found = match self.space.scan(Range::prefix(JOBS)).collect(usize::MAX).await {
-            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Vec::new(),
-            found => found?,
-        };
+        let found = scan_prefix(&self.space, JOBS).await?;
         let job = |found: &client::Record| {
             let key = str::from_utf8(&found.key).ok()?;
             let id = id_of(key.strip_prefix(JOBS)?.strip_prefix('{')?.strip_suffix('}')?)?;
@@ -171,7 +165,7 @@ impl Store {
         loop {
             let found = self.space.get(job_key(id)).await?.ok_or(Error::NotFound)?;
             let Some(next) = change(&read(&found.bytes)?) else { return Ok(()) };
-            match self.space.put_if(job_key(id), text(&next), Value::unchanged(Some(&found))).await {
+            match self.space.put_if(job_key(id), to_json(&next), Value::unchanged(Some(&found))).await {
                 Ok(_) => return Ok(()),
                 Err(Error::VersionMismatch { .. }) => {}
                 Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
@@ -189,9 +183,9 @@ impl Store {
         borders: &impl Serialize,
     ) -> Result<(), Error> {
         let prefix = format!("{}{attempt}/", own("plans", id));
-        let task = |(number, task): (usize, &T)| (format!("{prefix}{number:05}"), text(task));
+        let task = |(number, task): (usize, &T)| (format!("{prefix}{number:05}"), to_json(task));
         let mut all: Vec<(String, String)> = tasks.iter().enumerate().map(task).collect();
-        all.push((format!("{prefix}borders"), text(borders)));
+        all.push((format!("{prefix}borders"), to_json(borders)));
         for some in all.chunks(KEYS_AT_ONCE) {
             let puts = some.iter().map(|(key, value)| Operation::put(key, value, Expect::Any));
             for written in self.space.batch(puts).await {
@@ -247,7 +241,7 @@ impl Store {
     ) -> Result<Committed<T>, Error> {
         let key = format!("{}{number:05}", kept.prefix(id));
         loop {
-            let transaction = turn().space(SPACE).when(&key, Expect::Absent).put(&key, text(made));
+            let transaction = turn().space(SPACE).when(&key, Expect::Absent).put(&key, to_json(made));
             let found = match transaction.otherwise().get(&key).commit().await {
                 Ok(committed) if committed.held => return Ok(Committed::Own),
                 Ok(found) => found.results.into_iter().next().flatten(),
@@ -278,7 +272,7 @@ impl Store {
             if record.is_whole || record.end.is_some() {
                 return Ok(record.end.is_none());
             }
-            let whole = text(&Record { is_whole: true, ..record });
+            let whole = to_json(&Record { is_whole: true, ..record });
             let unchanged = turn().space(SPACE).when(&key, Value::unchanged(Some(&found)));
             match unchanged.put(&key, whole).otherwise().get(&key).commit().await {
                 Ok(committed) if committed.held => return Ok(true),

@@ -25,7 +25,7 @@ use backlog::Backlog;
 use beats::{Beats, Heartbeat};
 use client::{Client, Error, Range};
 use serde::{Deserialize, Serialize};
-use service_host::{Datagram, Door, Failure, Host, Page, Parts, Right, Service, Settings, Task};
+use service_host::{Datagram, Door, Failure, Host, Page, Parts, Right, Service, Settings, Task, with_state};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -98,11 +98,8 @@ impl Service for Membership {
     fn parts(&self, host: &Host) -> Parts {
         let backlog = Mutex::new(Backlog::new(host.pause_count()));
         let ear = Arc::new(Ear { beats: Mutex::default(), backlog, gossip: Mutex::default() });
-        let (heard, noted, talked) = (ear.clone(), ear.clone(), ear.clone());
-        let note = move |host| {
-            let ear = noted.clone();
-            async move { renewal::note(&ear, &host).await }
-        };
+        let (heard, talked) = (ear.clone(), ear.clone());
+        let note = with_state(&ear, async |ear, host| renewal::note(&ear, &host).await);
         Parts::new()
             .routes(routes::routes(&ear))
             .door(Door::udp("udp", Right::Write, move |host, datagram| hear(heard.clone(), host, datagram)))

@@ -4,6 +4,7 @@ use crate::routes::by_gossip;
 use crate::swim::Standing;
 use crate::{Ear, noted};
 use maud::html;
+use service_host::html::table;
 use service_host::{Failure, Host, Markup};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,27 +24,22 @@ pub(crate) async fn page(host: Host, ear: Arc<Ear>) -> Result<Markup, Failure> {
         @if names.is_empty() {
             p.soft { "Nobody was heard from. " code { r#"echo '{"id":"me"}' > /dev/udp/127.0.0.1/7400"# } " is enough." }
         } @else {
-            div.wide tabindex="0" role="region" aria-label="Who is alive" {
-                table.rows {
-                    thead { tr { th { "name" } th { "alive for" } th { "received" } th { "lost" } th { "jitter" } th { "by gossip" } } }
-                    tbody {
-                        @for name in names {
-                            tr {
-                                td { (name) }
-                                @if let Some(noted) = beats.get(name) {
-                                    td { (format!("{:?}", Duration::from_secs(noted.heard.for_ms / 1_000))) }
-                                    td { (noted.heard.received) }
-                                    td { (noted.heard.lost) }
-                                    td { (format!("{:.1} ms", noted.heard.jitter_ms)) }
-                                } @else {
-                                    td colspan="4" {}
-                                }
-                                td { (standing(name)) }
-                            }
+            (table("Who is alive", &["name", "alive for", "received", "lost", "jitter", "by gossip"], html! {
+                @for name in names {
+                    tr {
+                        td { (name) }
+                        @if let Some(noted) = beats.get(name) {
+                            td { (format!("{:?}", Duration::from_secs(noted.heard.for_ms / 1_000))) }
+                            td { (noted.heard.received) }
+                            td { (noted.heard.lost) }
+                            td { (format!("{:.1} ms", noted.heard.jitter_ms)) }
+                        } @else {
+                            td colspan="4" {}
                         }
+                        td { (standing(name)) }
                     }
                 }
-            }
+            }))
             p.soft { "Who sends no heartbeat in time is gone. What gossip says is this node's view, and a hint." }
         }
     })

@@ -26,7 +26,7 @@ mod talk;
 mod topics;
 mod window;
 
-use service_host::{Command, Door, Host, Page, Parts, Right, Service, Settings, Task};
+use service_host::{Command, Door, Host, Page, Parts, Right, Service, Settings, Task, with_state};
 use std::sync::Arc;
 use topics::Topics;
 
@@ -61,20 +61,8 @@ impl Service for PubSub {
 
     fn parts(&self, host: &Host) -> Parts {
         let topics = Arc::new(Topics::new(host));
-        let follow = {
-            let topics = topics.clone();
-            move |_| {
-                let topics = topics.clone();
-                async move { Err(topics.settings.follow().await.into()) }
-            }
-        };
-        let trim = {
-            let topics = topics.clone();
-            move |_| {
-                let topics = topics.clone();
-                async move { topics.trim().await }
-            }
-        };
+        let follow = with_state(&topics, async |topics, _| Err(topics.settings.follow().await.into()));
+        let trim = with_state(&topics, async |topics, _| topics.trim().await);
         let [writes, sweep] = topics.data.tasks();
         let talk = topics.clone();
         Parts::new()

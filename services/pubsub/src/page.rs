@@ -3,6 +3,7 @@
 use crate::overview::{Overview, TopicSummary};
 use maud::html;
 use serde_json::json;
+use service_host::html::table;
 use service_host::{Failure, Host, Markup, PageRequest};
 
 /// `/pubsub` in the console.
@@ -13,14 +14,11 @@ pub(crate) async fn page(host: Host, _request: PageRequest) -> Result<Markup, Fa
             p.soft { "All topics are live. " code { "PUT /v1/pubsub/settings/{topic}" } " has one be kept." }
         }
         @if !kept.is_empty() {
-            div.wide tabindex="0" role="region" aria-label="Topics that are kept" {
-                table.rows {
-                    thead { tr { th { "topic" } th { "messages" } th { "bytes" } } }
-                    tbody { @for TopicSummary { topic, messages, bytes } in &kept {
-                        tr { td { (topic) } td { (messages) } td { @if let Some(bytes) = bytes { (bytes) } } }
-                    } }
+            (table("Topics that are kept", &["topic", "messages", "bytes"], html! {
+                @for TopicSummary { topic, messages, bytes } in &kept {
+                    tr { td { (topic) } td { (messages) } td { @if let Some(bytes) = bytes { (bytes) } } }
                 }
-            }
+            }))
         }
         @if !settings.is_empty() {
             h2 { "What is kept" }

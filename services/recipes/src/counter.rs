@@ -1,7 +1,8 @@
 //! A number that many add to.
 
 use crate::fresh;
-use client::{Client, Code, Draft, Error};
+use crate::records::bad_request;
+use client::{Client, Draft, Error};
 
 /// A counter. It is the text of a number under a key of the caller's choice.
 #[derive(Clone, Debug)]
@@ -27,7 +28,7 @@ impl Counter {
             let key = key.clone();
             async move {
                 let sum = number(&key, draft.get(&key).await?.as_deref())?.checked_add(amount);
-                let sum = sum.ok_or_else(|| refused(format!("{key} would become too large")))?;
+                let sum = sum.ok_or_else(|| bad_request(format!("{key} would become too large")))?;
                 draft.put(&key, sum.to_string());
                 Ok(sum)
             }
@@ -48,9 +49,5 @@ impl Counter {
 fn number(key: &str, value: Option<&[u8]>) -> Result<i64, Error> {
     let Some(value) = value else { return Ok(0) };
     let number = std::str::from_utf8(value).ok().and_then(|text| text.trim().parse().ok());
-    number.ok_or_else(|| refused(format!("{key} holds no number")))
-}
-
-fn refused(message: String) -> Error {
-    Error::Rejected { code: Code::BadRequest, message }
+    number.ok_or_else(|| bad_request(format!("{key} holds no number")))
 }

@@ -18,6 +18,7 @@ mod draw;
 mod duty;
 mod journal;
 mod mirror;
+mod records;
 
 pub use anywhere::look_anywhere;
 pub use client::recipes::{
@@ -30,6 +31,7 @@ pub use draw::draw;
 pub use duty::{Duty, OnDuty};
 pub use journal::MirrorCursor;
 pub use mirror::{Mirror, Mirrored};
+pub use records::{bad_request, from_json, scan_prefix, to_hex, to_json};
 
 use client::{Client, Consistency};
 

@@ -23,7 +23,7 @@ use crate::unit::{Asked, Commands, Told, Unit, carry_out};
 use crate::view::{View, Viewed};
 use bytes::Bytes;
 use client::{ClusterTime, Error, Expect, Principal, Value};
-use service_host::{Failure, Host, Task};
+use service_host::{Failure, Host, Task, with_state};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -90,11 +90,7 @@ impl Engine {
     /// The task that carries out writes. It survives pauses because its callers wait for the outcome of a transaction that is
     /// under way; the lane itself discards what it computed before a pause.
     pub(crate) fn task(self: &Arc<Self>) -> Task {
-        let engine = self.clone();
-        let run = move |host| {
-            let engine = engine.clone();
-            async move { engine.run(host).await }
-        };
+        let run = with_state(self, async |engine, host| engine.run(host).await);
         Task::on_every_node("writes", run).surviving_pauses()
     }
 

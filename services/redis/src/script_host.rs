@@ -5,10 +5,11 @@ use crate::script_context::{ScriptContext, ScriptInputs, ScriptQuery};
 use crate::store::Store;
 use crate::walk;
 use bytes::Bytes;
-use client::{ClusterTime, Code, Error};
+use client::{ClusterTime, Error};
 use futures_util::future::BoxFuture;
 use service_bus::{Bus, escape_controls};
 use service_host::Host;
+use service_recipes::bad_request;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -74,7 +75,7 @@ impl ScriptHost {
                     if inputs.listings.values().map(|listing| listing.keys.len()).sum::<usize>()
                         > LISTED_KEYS_MAX
                     {
-                        return Err(rejected(format!(
+                        return Err(bad_request(format!(
                             "this script lists too many keys, limit is {LISTED_KEYS_MAX}"
                         )));
                     }
@@ -82,12 +83,12 @@ impl ScriptHost {
                 ScriptQuery::Node(_) if inputs.node_replies.len() >= NODE_REPLIES_MAX => {
                     let why =
                         format!("this script calls too many server commands, limit is {NODE_REPLIES_MAX}");
-                    return Err(rejected(why));
+                    return Err(bad_request(why));
                 }
                 ScriptQuery::Node(command) => {
                     let answer = self.node_commands.lock().unwrap_or_else(PoisonError::into_inner).clone();
                     let answer =
-                        answer.ok_or_else(|| rejected("the Redis service is not enabled".to_owned()))?;
+                        answer.ok_or_else(|| bad_request("the Redis service is not enabled".to_owned()))?;
                     inputs.node_replies.insert(command.clone(), Arc::new(answer(command).await));
                 }
             }
@@ -119,11 +120,6 @@ impl ScriptHost {
 /// `time_us`, or the µs after `last_us` where that is slightly ahead.
 fn after(last_us: u64, time_us: u64) -> u64 {
     if (time_us..time_us + TIME_LEAD_US_MAX).contains(&last_us) { last_us + 1 } else { time_us }
-}
-
-/// The lane splits a batch that is rejected, so only a unit that exceeds a limit by itself fails.
-fn rejected(message: String) -> Error {
-    Error::Rejected { code: Code::BadRequest, message }
 }
 
 #[cfg(test)]

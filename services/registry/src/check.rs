@@ -1,9 +1,9 @@
 //! Whether a program is well: what is asked to find out, and what came of it.
 
-use crate::keys::refused;
 use client::Error;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Map, Value};
+use service_recipes::bad_request;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -175,26 +175,27 @@ impl Check {
     pub(crate) fn validate(&self) -> Result<(), Error> {
         let asked = [self.http.is_some(), self.tcp.is_some(), self.ttl_ms.is_some()];
         if asked.into_iter().filter(|is_asked| *is_asked).count() != 1 {
-            return Err(refused("a check needs one of http, tcp and ttl_ms".to_owned()));
+            return Err(bad_request("a check needs one of http, tcp and ttl_ms".to_owned()));
         }
         if let Some(url) = &self.http
             && !(url.starts_with("http://") || url.starts_with("https://"))
         {
-            return Err(refused(format!("http must be a URL: {url:?}")));
+            return Err(bad_request(format!("http must be a URL: {url:?}")));
         }
         if let Some(address) = &self.tcp
             && !address.rsplit_once(':').is_some_and(|(host, port)| {
                 !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0)
             })
         {
-            return Err(refused(format!("tcp must be host:port: {address:?}")));
+            return Err(bad_request(format!("tcp must be host:port: {address:?}")));
         }
         let times = [("ttl_ms", self.ttl_ms.unwrap_or(1)), ("timeout_ms", self.timeout_ms)];
         match times.into_iter().find(|(_, time)| *time == 0) {
-            Some((field, _)) => Err(refused(format!("{field} must be at least 1"))),
-            None if self.interval_ms < INTERVAL_MS_MIN => {
-                Err(refused(format!("interval_ms must be at least {INTERVAL_MS_MIN}: {}", self.interval_ms)))
-            }
+            Some((field, _)) => Err(bad_request(format!("{field} must be at least 1"))),
+            None if self.interval_ms < INTERVAL_MS_MIN => Err(bad_request(format!(
+                "interval_ms must be at least {INTERVAL_MS_MIN}: {}",
+                self.interval_ms
+            ))),
             None => Ok(()),
         }
     }

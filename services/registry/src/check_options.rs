@@ -3,11 +3,11 @@
 //! They are stored among the check's `more` fields, which nodes of earlier releases preserve when they write a result.
 
 use crate::check::{Check, Finding, OPTIONS_FIELD, Status, Stored};
-use crate::keys::refused;
 use client::Error;
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use service_recipes::bad_request;
 
 /// Further settings of a check. Each has no effect by default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,7 +85,7 @@ impl CheckOptions {
     pub(crate) fn validate(&self, check: &Check) -> Result<(), Error> {
         let Self { failures_before_warning: warning, failures_before_critical: critical, .. } = self;
         if warning > critical {
-            return Err(refused(format!(
+            return Err(bad_request(format!(
                 "failures_before_warning must be at most failures_before_critical: {warning} > {critical}"
             )));
         }
@@ -94,7 +94,7 @@ impl CheckOptions {
             Ok(ServerName::DnsName(_)) => Ok(()),
             // An HTTP client would connect to that address.
             Ok(_) if check.http.as_ref().is_none_or(|url| url.contains(name)) => Ok(()),
-            _ => Err(refused(format!("tls_server_name must be a DNS name or the URL's host: {name:?}"))),
+            _ => Err(bad_request(format!("tls_server_name must be a DNS name or the URL's host: {name:?}"))),
         }
     }
 

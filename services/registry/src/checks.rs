@@ -5,11 +5,11 @@ use crate::check::{Check, Finding, Status, Stored};
 use crate::check_id::{CheckId, Subject};
 use crate::check_options::CheckOptions;
 use crate::instance::Entry;
-use crate::keys::refused;
 use crate::registry::{RETRY_PAUSE, Registry, is_committed};
 use client::{Client, Code, Error, Expect, LeaseId, Transaction, Value};
 use serde_json::Map;
 use service_host::found_space;
+use service_recipes::bad_request;
 use tokio::time::sleep;
 
 /// No program has more checks.
@@ -56,14 +56,14 @@ pub(crate) fn validate_checks(subject: Subject<'_>, checks: &[CheckSpec]) -> Res
     for (at, spec) in checks.iter().enumerate() {
         spec.validate(subject)?;
         if checks[..at].iter().any(|earlier| earlier.name == spec.name) {
-            return Err(refused(format!("two checks have the same ID: {:?}", spec.name)));
+            return Err(bad_request(format!("two checks have the same ID: {:?}", spec.name)));
         }
     }
     Ok(())
 }
 
 fn too_many_checks() -> Error {
-    refused(format!("a program has at most {CHECKS_MAX} checks"))
+    bad_request(format!("a program has at most {CHECKS_MAX} checks"))
 }
 
 impl Registry {

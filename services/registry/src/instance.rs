@@ -1,10 +1,11 @@
 //! One program that serves something: what it says of itself, and how that stands in a key.
 
-use crate::keys::{instance_names, refused};
+use crate::keys::instance_names;
 use crate::machine::without_brackets;
 use client::{Error, Record};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use service_recipes::bad_request;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// For how long a program that is not heard from counts as there, unless it says otherwise, in ms.
@@ -70,11 +71,11 @@ impl Registration {
     /// [`Code::BadRequest`], with the field and its value.
     pub(crate) fn check(&self) -> Result<(), Error> {
         if self.port == 0 {
-            return Err(refused("port must be 1 to 65535: 0".to_owned()));
+            return Err(bad_request("port must be 1 to 65535: 0".to_owned()));
         }
         self.check_address()?;
         match self.tags.iter().find(|tag| !is_word(tag)) {
-            Some(tag) => Err(refused(format!("a tag must be a word: {tag:?}"))),
+            Some(tag) => Err(bad_request(format!("a tag must be a word: {tag:?}"))),
             None => Ok(()),
         }
     }
@@ -82,7 +83,7 @@ impl Registration {
     pub(crate) fn check_address(&self) -> Result<(), Error> {
         match is_word(&self.address) {
             true => Ok(()),
-            false => Err(refused(format!("address must be an IP address or a name: {:?}", self.address))),
+            false => Err(bad_request(format!("address must be an IP address or a name: {:?}", self.address))),
         }
     }
 
@@ -111,7 +112,7 @@ fn is_word(text: &str) -> bool {
 /// Refuses control characters in a name that comes by the registry's own API.
 pub(crate) fn check_printable(what: &str, name: &str) -> Result<(), Error> {
     match name.contains(char::is_control) {
-        true => Err(refused(format!("the name of the {what} must have no control characters: {name:?}"))),
+        true => Err(bad_request(format!("the name of the {what} must have no control characters: {name:?}"))),
         false => Ok(()),
     }
 }

@@ -5,7 +5,8 @@
 //! ```
 //! The braces keep a service's keys in one shard, so that a listing of them is of one moment.
 
-use client::{Code, Error};
+use client::Error;
+use service_recipes::bad_request;
 
 pub(crate) const PREFIX: &str = "services/";
 pub(crate) const CHECKS: &str = "checks/";
@@ -56,12 +57,10 @@ pub(crate) fn unescape(escaped: &str) -> String {
 pub(crate) fn check_name(what: &str, name: &str) -> Result<(), Error> {
     match escape(name).len() {
         1..=NAME_BYTES_MAX => Ok(()),
-        bytes => Err(refused(format!("the name of the {what} must be 1 to {NAME_BYTES_MAX} bytes: {bytes}"))),
+        bytes => {
+            Err(bad_request(format!("the name of the {what} must be 1 to {NAME_BYTES_MAX} bytes: {bytes}")))
+        }
     }
-}
-
-pub(crate) fn refused(message: String) -> Error {
-    Error::Rejected { code: Code::BadRequest, message }
 }
 
 /// The prefix of a service's keys in `section`; of all machines' keys without a service.

@@ -38,7 +38,8 @@ pub use service_recipes::MirrorCursor;
 
 use client::Client;
 use maud::html;
-use service_host::{Command, Failure, Host, Markup, Page, PageRequest, Parts, Service, Task};
+use service_host::html::table;
+use service_host::{Command, Failure, Host, Markup, Page, PageRequest, Parts, Service, Task, with_state};
 use std::fmt::Write as _;
 use std::sync::Arc;
 
@@ -64,14 +65,10 @@ impl Service for Discovery {
 
     fn parts(&self, _host: &Host) -> Parts {
         let catalogue = Arc::new(Catalogue::default());
-        let follow = {
-            let catalogue = catalogue.clone();
-            move |host: Host| {
-                let catalogue = catalogue.clone();
-                // A cluster without programs needs no space for them.
-                async move { Err(catalogue.follow(&host.client().space(SPACE)).await.into()) }
-            }
-        };
+        // A cluster without programs needs no space for them.
+        let follow = with_state(&catalogue, async |catalogue, host| {
+            Err(catalogue.follow(&host.client().space(SPACE)).await.into())
+        });
         Parts::new()
             .routes(routes::routes(&catalogue))
             .task(Task::on_every_node("follow", follow))
@@ -116,27 +113,22 @@ async fn page(host: Host, _request: PageRequest) -> Result<Markup, Failure> {
         @if found.is_empty() {
             p.soft { "No program is registered. " code { "PUT /v1/registry/{service}/{instance}" } " registers one." }
         } @else {
-            div.wide tabindex="0" role="region" aria-label="Programs that serve something" {
-                table.rows {
-                    thead { tr { th { "service" } th { "instance" } th { "address" } th { "tags" } th { "health" } } }
-                    tbody {
-                        @for Program { instance: Instance { service, instance, registration, .. }, health, checks, .. } in &found {
-                            tr {
-                                td { (service) }
-                                td { (instance) }
-                                td { (registration.endpoint()) }
-                                td { @for tag in &registration.tags { (tag) " " } }
-                                td {
-                                    (health)
-                                    @for (name, checked) in checks.iter().filter(|(_, checked)| checked.finding.status == *health) {
-                                        div.soft { (name) ": " (checked.finding.output) }
-                                    }
-                                }
+            (table("Programs that serve something", &["service", "instance", "address", "tags", "health"], html! {
+                @for Program { instance: Instance { service, instance, registration, .. }, health, checks, .. } in &found {
+                    tr {
+                        td { (service) }
+                        td { (instance) }
+                        td { (registration.endpoint()) }
+                        td { @for tag in &registration.tags { (tag) " " } }
+                        td {
+                            (health)
+                            @for (name, checked) in checks.iter().filter(|(_, checked)| checked.finding.status == *health) {
+                                div.soft { (name) ": " (checked.finding.output) }
                             }
                         }
                     }
                 }
-            }
+            }))
         }
     })
 }

@@ -2,10 +2,11 @@
 
 use crate::check_id::Subject;
 use crate::instance::{Entry, Instance};
-use crate::keys::{CHECKS, MACHINES, PREFIX, REPORTS, key, refused, section_prefix, service_prefixes};
+use crate::keys::{CHECKS, MACHINES, PREFIX, REPORTS, key, section_prefix, service_prefixes};
 use crate::program::{Gathering, Item, Program, Snapshot};
-use client::{Client, Code, Error, LeaseId, Range, Record, Transaction, Value, Watch, Watched};
+use client::{Client, Code, Error, LeaseId, Record, Transaction, Value, Watch, Watched};
 use futures_util::future::select_all;
+use service_recipes::{bad_request, scan_prefix};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -50,7 +51,7 @@ impl Registry {
         let owner = owner.into();
         match owner.len() {
             1..=OWNER_BYTES_MAX => Ok(Self { owner: Some(owner), ..self }),
-            bytes => Err(refused(format!("owner must be 1 to {OWNER_BYTES_MAX} bytes: {bytes}"))),
+            bytes => Err(bad_request(format!("owner must be 1 to {OWNER_BYTES_MAX} bytes: {bytes}"))),
         }
     }
 
@@ -219,11 +220,7 @@ impl Registry {
     }
 
     pub(crate) async fn records(&self, prefix: &str) -> Result<Vec<Record>, Error> {
-        match self.client.scan(Range::prefix(prefix)).collect(usize::MAX).await {
-            // Nobody has registered yet.
-            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(Vec::new()),
-            records => records,
-        }
+        scan_prefix(&self.client, prefix).await
     }
 }
 

@@ -4,17 +4,18 @@
 //! concurrent change can leave it without a predecessor or close a cycle.
 
 use crate::model::State;
-use crate::schedule::{Schedule, Target, check_name, refused};
+use crate::schedule::{Schedule, Target, check_name};
 use crate::status::{ActiveRun, RunPhase};
 use crate::store::{
-    Found, SCHEDULES, SPACE, Schedules, committed, holder, job, name_in, read, replacing, schedule_key,
-    state_key, text, timeline_key,
+    Found, SCHEDULES, SPACE, Schedules, committed, holder, job, name_in, replacing, schedule_key, state_key,
+    timeline_key,
 };
 use crate::timeline::Timeline;
 use crate::times::When;
 use client::{ClusterTime, Code, Error, Value};
 use service_host::found_space;
 use service_mapreduce::Jobs;
+use service_recipes::{bad_request, from_json, to_json};
 use service_work::{Orders, Sent};
 
 /// The most schedules that may follow each other.
@@ -75,7 +76,7 @@ impl Schedules {
             let before_files = found.as_ref().map_or(&[][..], |found| found.schedule.target.files());
             let is_replaced = |file: &&Sent| files.iter().all(|other| other.digest != file.digest);
             let replaced: Vec<&Sent> = before_files.iter().filter(is_replaced).collect();
-            let changed = changed.put(schedule_key(name), text(schedule));
+            let changed = changed.put(schedule_key(name), to_json(schedule));
             if committed(Orders::let_go_of(changed, &holder, &replaced).commit().await).await? {
                 return Ok(if found.is_some() { ApplyOutcome::Changed } else { ApplyOutcome::Created });
             }
@@ -99,16 +100,18 @@ impl Schedules {
         while let When::After { after } = when {
             path = format!("{path} after {after}");
             if after == name {
-                return Err(refused(format!("this schedule would follow itself: {path}")));
+                return Err(bad_request(format!("this schedule would follow itself: {path}")));
             }
             if chain.len() + 1 == CHAIN_MAX {
-                return Err(refused(format!(
+                return Err(bad_request(format!(
                     "more than {CHAIN_MAX} schedules would follow each other: {name}"
                 )));
             }
             check_name(&after)?;
             let Some(found) = self.find(&after).await? else {
-                return Err(refused(format!("there is no schedule {after} to follow; add it first: {path}")));
+                return Err(bad_request(format!(
+                    "there is no schedule {after} to follow; add it first: {path}"
+                )));
             };
             chain.push((schedule_key(&after), found.schedule_value));
             when = found.schedule.when;
@@ -124,13 +127,15 @@ impl Schedules {
                 use service_mapreduce::State::{Done, Running};
                 match Jobs::new(&self.root).look(id).await?.map(|job| job.state) {
                     Some(Done | Running) => {}
-                    Some(state) => return Err(refused(format!("job {id} has no output: {}", state.word()))),
-                    None => return Err(refused(format!("there is no job {id}"))),
+                    Some(state) => {
+                        return Err(bad_request(format!("job {id} has no output: {}", state.word())));
+                    }
+                    None => return Err(bad_request(format!("there is no job {id}"))),
                 }
             } else if let Some(keys) = input.strip_prefix("space:") {
                 let space = keys.split_once('/').map_or(keys, |(space, _)| space);
                 if !self.has_space(space).await? {
-                    return Err(refused(format!("there is no space {space}")));
+                    return Err(bad_request(format!("there is no space {space}")));
                 }
             }
         }
@@ -193,14 +198,14 @@ impl Schedules {
     }
 
     async fn check_followers(&self, name: &str) -> Result<(), Error> {
-        let follows = |record: &&client::Record| matches!(read(&record.value), Some(Schedule { when: When::After { after }, .. }) if after == name);
+        let follows = |record: &&client::Record| matches!(from_json(&record.value), Some(Schedule { when: When::After { after }, .. }) if after == name);
         let all = self.list(SCHEDULES).await?;
         let followers: Vec<_> =
             all.iter().filter(follows).filter_map(|one| name_in(&one.key, SCHEDULES)).collect();
         if followers.is_empty() {
             return Ok(());
         }
-        Err(refused(format!(
+        Err(bad_request(format!(
             "other schedules run after {name}; remove or change them first, or force it (--force, ?force=true): {}",
             followers.join(", ")
         )))

@@ -13,15 +13,14 @@ use crate::model::{Decided, Ended, Fate, Outcome, Run};
 use crate::peers;
 use crate::schedule::{Program, Schedule, Target};
 use crate::store::{
-    Found, KNOWN, NODES, SCHEDULES, STATES, Schedules, TASK, job, name_in, read, schedule_key, state_key,
-    text,
+    Found, KNOWN, NODES, SCHEDULES, STATES, Schedules, TASK, job, name_in, schedule_key, state_key,
 };
 use crate::timeline::{Timeline, Timetable};
 use crate::times::{Times, When};
 use client::{Client, Code, Error, Record, Revision, Value};
 use futures_util::future::{select_all, try_join_all};
 use service_host::{Failure, Host};
-use service_recipes::{Mirror, draw};
+use service_recipes::{Mirror, draw, from_json, to_json};
 use service_work::{Hand, JobWatch, Known, Order, State, Worker, WorkerConfig, is_permanent};
 use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
@@ -65,7 +64,7 @@ enum Item {
 
 fn item(record: &Record) -> Option<Item> {
     if record.key.starts_with(SCHEDULES.as_bytes()) {
-        let after = match read::<Schedule>(&record.value)?.when {
+        let after = match from_json::<Schedule>(&record.value)?.when {
             When::After { after } => Some(after),
             _ => None,
         };
@@ -392,7 +391,7 @@ impl Desk {
             }
             Outcome::Failed => {
                 let Some(notice) = &found.schedule.on_failure else { return Ok(true) };
-                let told = text(&serde_json::json!({ "schedule": name, "run": ended }));
+                let told = to_json(&serde_json::json!({ "schedule": name, "run": ended }));
                 let (kind, what) = notice.telling(told).order();
                 let order =
                     Order { attempts_max: NOTICES, ..Order::new(job(name, &ended.id), "notice", kind, what) };

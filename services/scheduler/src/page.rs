@@ -8,9 +8,10 @@ use crate::status::{ActiveRun, RunPhase, Status};
 use crate::store::{Known, SPACE, Schedules, job};
 use crate::times::{Times, When};
 use maud::html;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use service_host::html::{table, url_encode};
 use service_host::{Failure, Host, Markup, PageRequest};
 use service_work::WORKDIR_VARIABLE;
+use service_work::html::{live_view, post_button};
 
 /// So many times are shown ahead.
 const TIMES: usize = 5;
@@ -59,12 +60,8 @@ pub fn outcome(ended: &Ended) -> String {
     format!("{word}{code}{why}")
 }
 
-fn encoded(text: &str) -> String {
-    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
-}
-
 fn deed(path: &str, word: &str) -> Markup {
-    html! { form method="post" action=(format!("/v1/{SPACE}/{path}")) data-stays { button { (word) } } }
+    post_button(&format!("/v1/{SPACE}/{path}"), word)
 }
 
 /// `/schedule` in the console, and of one with `?name=…`.
@@ -80,10 +77,7 @@ pub(crate) async fn page(host: Host, request: PageRequest) -> Result<Markup, Fai
             Err(error) => return Err(error.into()),
         },
     };
-    Ok(html! {
-        div #schedule data-fresh { (fresh) }
-        script type="module" src="/v1/work/live.js" {}
-    })
+    Ok(live_view("schedule", fresh))
 }
 
 /// When a schedule is due next, in its own zone, or why no time is known.
@@ -102,21 +96,18 @@ fn list(all: &[Status]) -> Markup {
         @if all.is_empty() {
             p.soft { "Nothing is scheduled. " code { "flotilla schedule add backup --cron '0 3 * * *' -- ./backup.sh" } " has a worker run a program each night." }
         } @else {
-            div.wide tabindex="0" role="region" aria-label="Schedules" {
-                table.rows {
-                    thead { tr { th { "schedule" } th { "when" } th { "what" } th { "next" } th { "last result" } th { "under way" } } }
-                    tbody { @for Status { known, active, last, warning } in all {
-                        tr {
-                            td { a href=(format!("/schedule?name={}", encoded(&known.name))) { (known.name) } }
-                            td { (when(&known.schedule.when)) @if let Some(warning) = warning { p.soft { (warning) } } }
-                            td { (what(&known.schedule.target)) }
-                            td { (next_time(known)) }
-                            td { (last.as_ref().map(outcome).unwrap_or_default()) }
-                            td { (active.len()) @if let Some(run) = active.first() { ": " (run.status) } }
-                        }
-                    } }
+            (table("Schedules", &["schedule", "when", "what", "next", "last result", "under way"], html! {
+                @for Status { known, active, last, warning } in all {
+                    tr {
+                        td { a href=(format!("/schedule?name={}", url_encode(&known.name))) { (known.name) } }
+                        td { (when(&known.schedule.when)) @if let Some(warning) = warning { p.soft { (warning) } } }
+                        td { (what(&known.schedule.target)) }
+                        td { (next_time(known)) }
+                        td { (last.as_ref().map(outcome).unwrap_or_default()) }
+                        td { (active.len()) @if let Some(run) = active.first() { ": " (run.status) } }
+                    }
                 }
-            }
+            }))
         }
     }
 }
@@ -154,7 +145,7 @@ fn one(Status { known, active, warning, .. }: &Status, now_ms: u64, ended: &[End
 
 /// Where a run's log is.
 fn log(name: &str, id: &str) -> String {
-    format!("/work?job={}&task=run", encoded(&job(name, id)))
+    format!("/work?job={}&task=run", url_encode(&job(name, id)))
 }
 
 fn under_way(name: &str, runs: &[ActiveRun]) -> Markup {
@@ -163,7 +154,7 @@ fn under_way(name: &str, runs: &[ActiveRun]) -> Markup {
             li {
                 @if run.phase == RunPhase::Queued { (run.id) } @else { a href=(log(name, &run.id)) { (run.id) } }
                 " " (run.status)
-                (deed(&format!("{name}/runs/{}/cancel", encoded(&run.id)), "Cancel"))
+                (deed(&format!("{name}/runs/{}/cancel", url_encode(&run.id)), "Cancel"))
             }
         } }
     }

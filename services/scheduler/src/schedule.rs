@@ -1,11 +1,12 @@
 //! What people ask for: when something is due, what is done then, and what happens where that goes wrong.
 
 use crate::times::{Times, When};
-use client::{Code, Error};
+use client::Error;
 use reqwest::header::{HeaderName, HeaderValue};
 use reqwest::{Method, Url};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use service_recipes::bad_request;
 use service_work::Sent;
 use std::collections::BTreeMap;
 
@@ -269,7 +270,7 @@ impl Schedule {
     /// Refuses what makes no sense; says when the schedule is due.
     pub(crate) fn check(&self, name: &str, since_ms: u64) -> Result<Times, Error> {
         check_name(name)?;
-        self.checked(name, since_ms).map_err(refused)
+        self.checked(name, since_ms).map_err(bad_request)
     }
 
     fn checked(&self, name: &str, since_ms: u64) -> Result<Times, String> {
@@ -321,13 +322,9 @@ pub(crate) fn check_name(name: &str) -> Result<(), Error> {
     let is_good = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.bytes().all(is_good) {
         let why = format!("a schedule's name is 1 to {NAME_BYTES_MAX} letters, digits, -, _ and .: {name:?}");
-        return Err(refused(why));
+        return Err(bad_request(why));
     }
     Ok(())
-}
-
-pub(crate) fn refused(message: String) -> Error {
-    Error::Rejected { code: Code::BadRequest, message }
 }
 
 #[cfg(test)]

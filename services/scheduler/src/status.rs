@@ -5,12 +5,13 @@
 use crate::hands::mapreduce_job_id;
 use crate::model::{Ended, Ending, Run, State};
 use crate::schedule::check_name;
-use crate::store::{Known, RUNS, Schedules, TASK, job, read, runs_key};
+use crate::store::{Known, RUNS, Schedules, TASK, job, runs_key};
 use crate::times::When;
 use client::{Code, Error, Range};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use service_mapreduce::Jobs;
+use service_recipes::from_json;
 use service_work::{Known as Task, Output, Roster, State as TaskState};
 use std::collections::{HashMap, HashSet};
 
@@ -182,7 +183,8 @@ impl Schedules {
                 Err(error) => return Err(error),
             };
             for record in &page.records {
-                let Some((name, ended)) = schedule_of(&record.key).zip(read::<Ended>(&record.value)) else {
+                let Some((name, ended)) = schedule_of(&record.key).zip(from_json::<Ended>(&record.value))
+                else {
                     continue;
                 };
                 // A schedule's runs are in one shard, so revisions order them whatever clocks did. Ties go to the later name.

@@ -13,12 +13,13 @@
 use crate::clock::Reading;
 use crate::model::{Decided, DueTimes, Ended, Ending, State};
 use crate::preview::Preview;
-use crate::schedule::{Schedule, check_name, refused};
+use crate::schedule::{Schedule, check_name};
 use crate::timeline::{Timeline, Timetable};
 use crate::times::{self, Times};
-use client::{Client, Code, Error, Expect, Operation, Range, Reply, Transaction, Value};
+use client::{Client, Code, Error, Expect, Operation, Reply, Transaction, Value};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
+use service_recipes::{bad_request, from_json, scan_prefix, to_json};
 use service_work::{Fence, Line, Orders};
 use std::collections::HashMap;
 use std::time::Duration;
@@ -76,14 +77,6 @@ pub(crate) fn job(name: &str, id: &str) -> String {
 pub(crate) fn name_in(key: &[u8], prefix: &str) -> Option<String> {
     let key = str::from_utf8(key).ok()?;
     Some(key.strip_prefix(prefix)?.strip_prefix('{')?.strip_suffix('}')?.to_owned())
-}
-
-pub(crate) fn text(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("strings, numbers and values of JSON are always JSON")
-}
-
-pub(crate) fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
-    serde_json::from_slice(bytes).ok()
 }
 
 /// The schedules of a cluster. Clones are cheap and the same.
@@ -161,12 +154,12 @@ pub(crate) fn replacing(
     let changed = transaction
         .when(schedule_key(name), Value::unchanged(found.map(|found| &found.schedule_value)))
         .when(state_key(name), Value::unchanged(found.map(|found| &found.state_value)))
-        .put(state_key(name), text(state));
-    let Some(found) = found else { return changed.put(timeline_key(name), text(timeline)) };
+        .put(state_key(name), to_json(state));
+    let Some(found) = found else { return changed.put(timeline_key(name), to_json(timeline)) };
     let changed = changed.when(timeline_key(name), Value::unchanged(found.timeline_value.as_ref()));
     match found.timeline.as_ref() == Some(timeline) {
         true => changed,
-        false => changed.put(timeline_key(name), text(timeline)),
+        false => changed.put(timeline_key(name), to_json(timeline)),
     }
 }
 
@@ -197,11 +190,11 @@ impl Schedules {
         let Ok([Some(schedule_value), Some(state_value), timeline_value]) = <[_; 3]>::try_from(found) else {
             return Ok(None);
         };
-        let (schedule, state) = (read(&schedule_value.bytes), read(&state_value.bytes));
+        let (schedule, state) = (from_json(&schedule_value.bytes), from_json(&state_value.bytes));
         let Some((schedule, state)) = schedule.zip(state) else {
-            return Err(refused(format!("this schedule was written by another build: {name}")));
+            return Err(bad_request(format!("this schedule was written by another build: {name}")));
         };
-        let timeline = timeline_value.as_ref().and_then(|value| read(&value.bytes));
+        let timeline = timeline_value.as_ref().and_then(|value| from_json(&value.bytes));
         Ok(Some(Found { schedule, schedule_value, state, state_value, timeline, timeline_value }))
     }
 
@@ -230,9 +223,10 @@ impl Schedules {
         let (states, timelines) = (by_key(self.list(STATES).await?), by_key(self.list(TIMELINES).await?));
         for found in schedules {
             let Some(name) = name_in(&found.key, SCHEDULES) else { continue };
-            let state = states.get(state_key(&name).as_bytes()).and_then(|state| read(state));
-            let timeline = timelines.get(timeline_key(&name).as_bytes()).and_then(|timeline| read(timeline));
-            if let Some((schedule, state)) = read(&found.value).zip(state) {
+            let state = states.get(state_key(&name).as_bytes()).and_then(|state| from_json(state));
+            let timeline =
+                timelines.get(timeline_key(&name).as_bytes()).and_then(|timeline| from_json(timeline));
+            if let Some((schedule, state)) = from_json(&found.value).zip(state) {
                 all.push(known(name, schedule, state, timeline));
             }
         }
@@ -240,10 +234,7 @@ impl Schedules {
     }
 
     pub(crate) async fn list(&self, prefix: &str) -> Result<Vec<client::Record>, Error> {
-        match self.space.scan(Range::prefix(prefix)).collect(usize::MAX).await {
-            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(Vec::new()),
-            found => found,
-        }
+        scan_prefix(&self.space, prefix).await
     }
 
     /// The runs that have ended, the latest first.
@@ -252,7 +243,7 @@ impl Schedules {
     /// As any read.
     pub async fn ended(&self, name: &str) -> Result<Vec<Ended>, Error> {
         check_name(name)?;
-        Ok(self.history(name).await?.iter().filter_map(|found| read(&found.value)).collect())
+        Ok(self.history(name).await?.iter().filter_map(|found| from_json(&found.value)).collect())
     }
 
     /// The records of runs that have ended, the latest first.
@@ -262,7 +253,7 @@ impl Schedules {
             let timeline = self.space.get(timeline_key(name)).await?;
             // Names from a clock that was ahead would stay the latest, and retention would remove the runs after them.
             if timeline
-                .and_then(|value| read::<Timeline>(&value.bytes))
+                .and_then(|value| from_json::<Timeline>(&value.bytes))
                 .is_some_and(|timeline| timeline.has_rewound())
             {
                 records.sort_by_key(|record| record.revision);
@@ -368,7 +359,7 @@ impl Schedules {
             fence.map_or_else(|| self.space.transaction(), |fence| fence.transaction(&self.space, SPACE));
         let mut transaction = replacing(fenced, name, Some(found), (&decided.state, timeline));
         for ended in &decided.ended {
-            transaction = transaction.put(format!("{}{}", runs_key(name), ended.id), text(ended));
+            transaction = transaction.put(format!("{}{}", runs_key(name), ended.id), to_json(ended));
         }
         committed(transaction.commit().await).await
     }
@@ -378,7 +369,7 @@ impl Schedules {
         let ended = self.history(name).await?;
         let (mut kept, mut jobs, mut runs) = ([0, 0], Vec::new(), Vec::new());
         for found in &ended {
-            let run = read::<Ended>(&found.value);
+            let run = from_json::<Ended>(&found.value);
             let kept = &mut kept[usize::from(run.as_ref().is_some_and(|run| run.attempts > 0))];
             *kept += 1;
             if *kept > keep {

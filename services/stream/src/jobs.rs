@@ -8,12 +8,13 @@ use crate::names::{self, JOBS, Layer, Place};
 use crate::plan::{Drain, Origin, Plan, check_name};
 use crate::run::{Aside, Head};
 use crate::source::is_kept;
-use crate::store::{remove, text};
+use crate::store::remove;
 use crate::{KIND, SPACE, moment, result, view};
 use client::{Client, Code, Error, Range, Value};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json, json};
 use service_host::{Failure, found_space};
+use service_recipes::{scan_prefix, to_json};
 use service_work::{Known, Order, Orders, Sent, State, Trouble, shebang_problem};
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
@@ -319,7 +320,7 @@ impl Jobs {
             }
             let begun = known.map_or(0, |known| known.begun) + 1;
             let job = Job { description: description.clone(), begun };
-            match self.space.put_if(&key, text(&job), Value::unchanged(found.as_ref())).await {
+            match self.space.put_if(&key, to_json(&job), Value::unchanged(found.as_ref())).await {
                 Ok(_) => return Ok(begun),
                 // Somebody else was faster.
                 Err(Error::VersionMismatch { .. }) => {}
@@ -369,10 +370,7 @@ impl Jobs {
     }
 
     async fn all(&self) -> Result<Vec<Job>, Error> {
-        let found = match self.space.scan(Range::prefix(JOBS)).collect(usize::MAX).await {
-            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Vec::new(),
-            found => found?,
-        };
+        let found = scan_prefix(&self.space, JOBS).await?;
         Ok(found.iter().filter_map(|record| serde_json::from_slice(&record.value).ok()).collect())
     }
 

@@ -2,17 +2,14 @@
 
 use crate::jobs::{Glance, Jobs, Part, Shown};
 use maud::html;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
+use service_host::html::{table, url_encode};
 use service_host::{Failure, Host, Markup, PageRequest};
+use service_work::html::{live_view, post_button};
 
 /// So many results are shown, and so many late records, the last ones.
 const RESULTS_SHOWN: usize = 50;
 const LATE_SHOWN: usize = 20;
-
-fn encoded(text: &str) -> String {
-    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
-}
 
 fn shown(value: &Value) -> String {
     match value {
@@ -39,10 +36,7 @@ pub(crate) async fn page(host: Host, request: PageRequest) -> Result<Markup, Fai
             }
         }
     };
-    Ok(html! {
-        div #stream data-fresh { (fresh) }
-        script type="module" src="/v1/work/live.js" {}
-    })
+    Ok(live_view("stream", fresh))
 }
 
 fn all(jobs: &[Glance]) -> Markup {
@@ -50,30 +44,23 @@ fn all(jobs: &[Glance]) -> Markup {
         @if jobs.is_empty() {
             p.soft { "There is no job. " code { "flotilla stream run JOB.toml" } " begins one." }
         } @else {
-            div.wide tabindex="0" role="region" aria-label="Jobs" {
-                table.rows {
-                    thead { tr { th { "job" } th { "state" } th { "records" } th { "late" } th { "lag" } th { "watermark" } } }
-                    tbody { @for job in jobs {
-                        @let parts = &job.parts;
-                        tr {
-                            td { a href=(format!("/stream?job={}", encoded(&job.name))) { (job.name) } }
-                            td { (job.state) " " span.soft { (job.pace) } @if let Some(why) = &job.why { div.soft { (why) } } }
-                            td { (parts.iter().map(|part| part.records).sum::<u64>()) }
-                            td { (parts.iter().map(|part| part.late).sum::<u64>()) }
-                            td { @if let Some(lag) = parts.iter().filter_map(|part| part.lag).max() { (lag) } }
-                            td { @if let Some(mark) = parts.iter().filter_map(|part| part.watermark.as_ref()).min() { (mark) } }
-                        }
-                    } }
+            (table("Jobs", &["job", "state", "records", "late", "lag", "watermark"], html! { @for job in jobs {
+                @let parts = &job.parts;
+                tr {
+                    td { a href=(format!("/stream?job={}", url_encode(&job.name))) { (job.name) } }
+                    td { (job.state) " " span.soft { (job.pace) } @if let Some(why) = &job.why { div.soft { (why) } } }
+                    td { (parts.iter().map(|part| part.records).sum::<u64>()) }
+                    td { (parts.iter().map(|part| part.late).sum::<u64>()) }
+                    td { @if let Some(lag) = parts.iter().filter_map(|part| part.lag).max() { (lag) } }
+                    td { @if let Some(mark) = parts.iter().filter_map(|part| part.watermark.as_ref()).min() { (mark) } }
                 }
-            }
+            } }))
         }
     }
 }
 
 fn deed(job: &str, path: &str, word: &str) -> Markup {
-    html! {
-        form method="post" action=(format!("/v1/stream/jobs/{}/{path}", encoded(job))) data-stays { button { (word) } }
-    }
+    post_button(&format!("/v1/stream/jobs/{}/{path}", url_encode(job)), word)
 }
 
 fn one(Shown { glance, columns, results, has_more, .. }: &Shown) -> Markup {
@@ -86,26 +73,16 @@ fn one(Shown { glance, columns, results, has_more, .. }: &Shown) -> Markup {
             @if state == "running" || state == "waiting" { (deed(name, "stop", "Stop")) }
             @else { (deed(name, "go-on", "Go on")) (deed(name, "remove", "Remove")) }
         }
-        div.wide tabindex="0" role="region" aria-label="Parts" {
-            table.rows {
-                thead { tr {
-                    th { "part" } th { "worker" } th { "records" } th { "late" } th { "unread" } th { "lag" } th { "watermark" } th { "position" }
-                } }
-                tbody { @for (number, part) in parts.iter().enumerate() { (row(number, part)) } }
-            }
-        }
+        (table("Parts", &["part", "worker", "records", "late", "unread", "lag", "watermark", "position"], html! {
+            @for (number, part) in parts.iter().enumerate() { (row(number, part)) }
+        }))
         h2 { "Results" }
         @if results.is_empty() { p.soft { "There is none yet." } } @else {
-            div.wide tabindex="0" role="region" aria-label="Results" {
-                table.rows {
-                    thead { tr { @for column in columns { th { (column) } } } }
-                    tbody { @for result in results {
-                        tr {
-                            @for column in columns { td { (shown(result.get(column).unwrap_or(&Value::Null))) } }
-                        }
-                    } }
+            (table("Results", columns, html! { @for result in results {
+                tr {
+                    @for column in columns { td { (shown(result.get(column).unwrap_or(&Value::Null))) } }
                 }
-            }
+            } }))
             @if *has_more { p.soft { "And more: " code { "flotilla stream show " (name) " --limit 1000" } } }
         }
     }
@@ -115,14 +92,9 @@ fn late(records: &[Value]) -> Markup {
     html! {
         @if !records.is_empty() {
             h2 { "Late records" }
-            div.wide tabindex="0" role="region" aria-label="Late records" {
-                table.rows {
-                    thead { tr { th { "time" } th { "record" } } }
-                    tbody { @for record in records.iter().rev().take(LATE_SHOWN) {
-                        tr { td { (shown(&record["time"])) } td { (shown(&record["record"])) } }
-                    } }
-                }
-            }
+            (table("Late records", &["time", "record"], html! { @for record in records.iter().rev().take(LATE_SHOWN) {
+                tr { td { (shown(&record["time"])) } td { (shown(&record["record"])) } }
+            } }))
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::window::Window;
 use client::{Client, Error, Expect, Operation, Range, Reply, Transaction, Value, Version};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Map, Value as Json};
+use service_recipes::to_json;
 use service_work::{Trouble, Turn};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,10 +46,6 @@ pub(crate) struct Store<'t> {
 /// Why something was not committed.
 pub(crate) fn overtaken() -> Trouble {
     Trouble::Again("another attempt has committed, or a batch has ended, since this one began".to_owned())
-}
-
-pub(crate) fn text(value: &impl serde::Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("names, numbers and texts are always JSON")
 }
 
 impl<'t> Store<'t> {
@@ -136,13 +133,13 @@ impl<'t> Store<'t> {
 
     /// Commits the head alone, with what `transaction` has beside it.
     async fn finish(&mut self, transaction: Transaction, head: &Head) -> Result<(), Trouble> {
-        commit(transaction.space(crate::SPACE).put(self.place.head(), text(head))).await?;
+        commit(transaction.space(crate::SPACE).put(self.place.head(), to_json(head))).await?;
         self.version.0 += 1;
         Ok(())
     }
 
     fn put(&self, transaction: Transaction, key: &CellKey, cell: &Cell, number: u64) -> Transaction {
-        transaction.put(self.place.cell(key, cell.place), text(&(number, cell)))
+        transaction.put(self.place.cell(key, cell.place), to_json(&(number, cell)))
     }
 
     /// Writes cells for a commit that is still to come: until then those count that were there before.
@@ -150,7 +147,7 @@ impl<'t> Store<'t> {
         let mut writes = Vec::new();
         let (mut write, mut count, mut bytes) = (self.begin(), 0, 0);
         for (key, cell) in cells {
-            let value = text(&(number, cell));
+            let value = to_json(&(number, cell));
             (count, bytes) = (count + 1, bytes + value.len() + key.0.len());
             write = write.put(self.place.cell(key, cell.place), value);
             if count >= STAGED_CELLS || bytes >= STAGED_BYTES {
@@ -166,7 +163,7 @@ impl<'t> Store<'t> {
     fn put_aside(&self, transaction: Transaction, aside: &Aside, head: &mut Head) -> Transaction {
         let (first, next) = head.asides;
         head.asides = (first, next + 1);
-        let put = transaction.put(self.place.aside(next), text(aside));
+        let put = transaction.put(self.place.aside(next), to_json(aside));
         if next - first < ASIDES_MAX {
             return put;
         }
@@ -262,14 +259,14 @@ impl<'t> Store<'t> {
                     keys.insert(format!("{prefix}{}", result::key(self.plan, &group, span.0)), result);
                 }
                 keys.into_iter().fold(transaction.space(space), |all, (key, result)| match result {
-                    Some(result) => all.put(key, text(&result)),
+                    Some(result) => all.put(key, to_json(&result)),
                     None => all.delete(key),
                 })
             }
             Drain::Topic(_) | Drain::File(_) => told.into_iter().fold(transaction, |all, told| {
                 let number = head.outbox.1;
                 head.outbox.1 += 1;
-                all.put(self.place.result(number), text(&self.message(&told)))
+                all.put(self.place.result(number), to_json(&self.message(&told)))
             }),
         }
     }

@@ -4,9 +4,9 @@
 use bytes::Bytes;
 use client::{Client, Consistency, Error};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use service_recipes::to_hex;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, HashMap};
-use std::fmt::Write as _;
 use std::sync::{Mutex, PoisonError};
 
 /// The length of a piece, in bytes.
@@ -23,10 +23,7 @@ pub(crate) const BLOBS: &str = "blobs/";
 
 /// What stands for what a file holds.
 pub(crate) fn sum(hasher: Sha256) -> String {
-    hasher.finalize().iter().fold(String::with_capacity(64), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("text can be written to a string");
-        text
-    })
+    to_hex(&hasher.finalize())
 }
 
 /// A piece's key.

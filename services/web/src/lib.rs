@@ -49,6 +49,7 @@ use publish::Publisher;
 use serve::{Peer, Source, Visit};
 use service_host::{
     Command, Connection, Door, Failure, Host, Page, Parts, Problem, Right, Routes, Service, Settings, Task,
+    with_state,
 };
 use sites::Sites;
 use std::io;
@@ -119,15 +120,9 @@ impl Service for ConfiguredWeb {
         let proxy = Arc::new(Proxy::new(Egress::new(self.0.clone(), Some(host.client().clone()))));
         let sites = Arc::new(Sites::new(host.space()));
         let answered = Arc::new(AtomicU64::new(0));
-        let (followed, kept, loading) = (sites.clone(), sites.clone(), sites.clone());
-        let follow = move |host: Host| {
-            let sites = followed.clone();
-            async move { Err(sites.follow(&host.space()).await.into()) }
-        };
-        let keep = move |_| {
-            let sites = kept.clone();
-            async move { sites.keep().await }
-        };
+        let loading = sites.clone();
+        let follow = with_state(&sites, async |sites, host| Err(sites.follow(&host.space()).await.into()));
+        let keep = with_state(&sites, async |sites, _| sites.keep().await);
         let (source, counted) = (Source::Cluster(sites.clone()), answered.clone());
         let door = Door::tcp("http", Right::Read, move |_, connection| {
             visit(source.clone(), proxy.clone(), counted.clone(), connection)

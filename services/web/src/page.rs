@@ -10,6 +10,7 @@ use crate::warnings::Warnings;
 use client::Client;
 use futures_util::future::BoxFuture;
 use maud::html;
+use service_host::html::table;
 use service_host::{Failure, Markup, Tell, found_space};
 use std::path::Path;
 use std::sync::Arc;
@@ -116,16 +117,11 @@ pub(crate) async fn page(sites: Arc<Sites>, answered: Arc<AtomicU64>) -> Result<
         @if hosts.is_empty() {
             p.soft { "No site is published. " code { "flotilla web publish ./site" } " publishes one." }
         } @else {
-            div.wide tabindex="0" role="region" aria-label="Published sites" {
-                table.rows {
-                    thead { tr { th { "host" } th { "version" } th { "files" } th { "bytes" } } }
-                    tbody {
-                        @for (host, (version, Published { files, bytes, .. })) in &hosts {
-                            tr { td { (host) } td { (version) } td { (files) } td { (bytes) } }
-                        }
-                    }
+            (table("Published sites", &["host", "version", "files", "bytes"], html! {
+                @for (host, (version, Published { files, bytes, .. })) in &hosts {
+                    tr { td { (host) } td { (version) } td { (files) } td { (bytes) } }
                 }
-            }
+            }))
             p.soft { "This node has answered " (answered.load(Relaxed)) " requests since it started." }
         }
     })

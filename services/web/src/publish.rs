@@ -10,12 +10,12 @@ use crate::sites::{ANY, Published, SITES, read};
 use crate::versions::Versions;
 use crate::walk::files;
 use crate::warnings::Warnings;
-use client::{Client, Code, Error, Range};
+use client::{Client, Error, Range};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::Serialize;
 use service_host::Failure;
-use service_recipes::RwLock;
+use service_recipes::{RwLock, scan_prefix};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs::{self, File};
@@ -202,10 +202,7 @@ impl Publisher {
 
     /// What each host shows.
     pub(crate) async fn sites(&self) -> Result<Vec<Shown>, Error> {
-        let sites = match self.client.scan(Range::prefix(SITES)).collect(usize::MAX).await {
-            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Vec::new(),
-            sites => sites?,
-        };
+        let sites = scan_prefix(&self.client, SITES).await?;
         let shown = sites.iter().filter_map(|record| {
             let (version, Published { files, bytes, .. }) = read(record)?;
             let host = String::from_utf8_lossy(&record.key[SITES.len()..]).into_owned();

@@ -6,9 +6,10 @@ use crate::journal::LogWrite;
 use crate::names::{Part, Place};
 use crate::order::{State, WORKER_LOST};
 use crate::queue::Free;
-use crate::record::{Begun, End, Holder, Open, Record, read, text};
+use crate::record::{Begun, End, Holder, Open, Record};
 use client::{Client, Error, Expect, LeaseId, Operation, Reply, Transaction, Value};
 use serde_json::Value as Json;
+use service_recipes::{from_json, to_json};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -69,12 +70,12 @@ pub(crate) async fn take(
     let begun = Begun { attempt, worker: worker.to_owned(), since_ms, cluster_ms };
     let (next, key) = (Open { attempt, left, ..open.clone() }, place.part(Part::Running));
     // What this worker has written is told from what another has, which may have been as fast.
-    let own = text(&Holder { worker: worker.to_owned(), lease: lease.0, draw: rand::random() });
+    let own = to_json(&Holder { worker: worker.to_owned(), lease: lease.0, draw: rand::random() });
     settled(|| {
         let free = client.transaction().when(place.open(), *expect).when(place.taken(), Expect::Absent);
         free.when(place.part(Part::Record), Expect::Present)
-            .put(place.open(), text(&next))
-            .put(place.part(Part::Begun), text(&begun))
+            .put(place.open(), to_json(&next))
+            .put(place.part(Part::Begun), to_json(&begun))
             .put_leased(place.taken(), "", lease)
             .put_leased(&key, &own, lease)
     })
@@ -88,7 +89,7 @@ pub(crate) async fn take(
     let (running, record) = (found.next().transpose()?.flatten(), found.next().transpose()?.flatten());
     let running = running.filter(|running| running.bytes == own.as_bytes());
     let record =
-        record.and_then(|record| read::<Record>(&record.bytes)).filter(|record| record.end.is_none());
+        record.and_then(|record| from_json::<Record>(&record.bytes)).filter(|record| record.end.is_none());
     Ok(running.zip(record).map(|(running, record)| {
         let expect = Value::unchanged(Some(&running));
         Claim { place: place.clone(), attempt, left, record, key, expect, clock, own }
@@ -103,7 +104,9 @@ pub(crate) async fn bury(
 ) -> Result<(), Error> {
     let key = place.part(Part::Record);
     let found = client.get(&key).await?;
-    let Some(record) = found.as_ref().and_then(|found| read::<Record>(&found.bytes)) else { return Ok(()) };
+    let Some(record) = found.as_ref().and_then(|found| from_json::<Record>(&found.bytes)) else {
+        return Ok(());
+    };
     let why = WORKER_LOST.to_owned();
     let state = State::Failed { why: why.clone() };
     let record = Record { end: Some(End { at_ms, state }), why: Some(why), attempt: open.attempt, ..record };
@@ -116,7 +119,7 @@ pub(crate) async fn bury(
 
 /// Writes how a task was over, and removes what is only there until then.
 pub(crate) fn finish(transaction: Transaction, place: &Place, record: &Record) -> Transaction {
-    let written = transaction.put(place.part(Part::Record), text(record));
+    let written = transaction.put(place.part(Part::Record), to_json(record));
     let gone = [Part::Begun, Part::Progress, Part::Running].map(|part| place.part(part));
     gone.iter().fold(written.delete(place.open()).delete(place.taken()), Transaction::delete)
 }
@@ -130,11 +133,11 @@ pub(crate) fn call_off(
     running: Option<&Value>,
 ) -> Transaction {
     let Some((running, holder)) =
-        running.and_then(|running| Some((running, read::<Holder>(&running.bytes)?)))
+        running.and_then(|running| Some((running, from_json::<Holder>(&running.bytes)?)))
     else {
         return finish(transaction, place, record);
     };
-    let written = transaction.put(place.part(Part::Record), text(record)).delete(place.open());
+    let written = transaction.put(place.part(Part::Record), to_json(record)).delete(place.open());
     let gone = [Part::Begun, Part::Progress].map(|part| place.part(part));
     let written = gone.iter().fold(written, Transaction::delete);
     written.put_leased(place.part(Part::Running), &running.bytes, LeaseId(holder.lease))
@@ -174,7 +177,7 @@ impl Claim {
         };
         let mut held = write(client.transaction().when(&self.key, self.expect));
         if let Some(progress) = progress {
-            held = held.put(self.place.part(Part::Progress), text(progress));
+            held = held.put(self.place.part(Part::Progress), to_json(progress));
         }
         // What was said may be written twice: the same under the same number.
         if !settled(|| held.clone()).await? && piece.is_some() {
@@ -235,15 +238,15 @@ impl Claim {
             let held = piece.map_or(held.clone(), |piece| piece.add_to(held, place, *attempt));
             match pause {
                 None => finish(held, place, &record),
-                Some(Duration::ZERO) => {
-                    held.put(place.part(Part::Record), text(&record)).delete(&self.key).delete(place.taken())
-                }
+                Some(Duration::ZERO) => held
+                    .put(place.part(Part::Record), to_json(&record))
+                    .delete(&self.key)
+                    .delete(place.taken()),
                 // The key goes by the cluster's own time, and then the task is free.
-                Some(pause) => held.put(place.part(Part::Record), text(&record)).delete(&self.key).put_for(
-                    place.taken(),
-                    "",
-                    pause,
-                ),
+                Some(pause) => held
+                    .put(place.part(Part::Record), to_json(&record))
+                    .delete(&self.key)
+                    .put_for(place.taken(), "", pause),
             }
         };
         if !settled(transaction).await? {

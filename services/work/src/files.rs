@@ -10,14 +10,13 @@
 //! the second.
 
 use crate::names;
-use crate::order::{Order, Sent, refused};
-use crate::record::{read, text};
+use crate::order::{Order, Sent};
 use bytes::Bytes;
 use client::{Client, ClusterTime, Error, Expect, Operation, Range, Reply, Value, Written};
 use serde::{Deserialize, Serialize};
+use service_recipes::{bad_request, from_json, to_hex, to_json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
-use std::fmt::Write;
 
 /// The longest file, in bytes: nodes keep it in memory.
 const FILE_BYTES_MAX: usize = 64 << 20;
@@ -76,10 +75,7 @@ pub(crate) fn use_key(digest: &str, of: &str) -> String {
 }
 
 fn digest_of(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().fold(String::with_capacity(64), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("text can be written to a string");
-        text
-    })
+    to_hex(&Sha256::digest(bytes))
 }
 
 /// Has the cluster keep a file, unless it does already.
@@ -90,7 +86,7 @@ pub(crate) async fn send(
     is_executable: bool,
 ) -> Result<Sent, Error> {
     if bytes.len() > FILE_BYTES_MAX {
-        return Err(refused(format!("file is longer than {FILE_BYTES_MAX} bytes: {}", bytes.len())));
+        return Err(bad_request(format!("file is longer than {FILE_BYTES_MAX} bytes: {}", bytes.len())));
     }
     let digest = digest_of(bytes);
     let sent =
@@ -102,7 +98,7 @@ pub(crate) async fn send(
         (0..bytes.len()).step_by(length).map(|at| bytes.slice(at..bytes.len().min(at + length))).collect();
     loop {
         let found = client.get(&key).await?;
-        let head = found.as_ref().and_then(|found| read::<Head>(&found.bytes));
+        let head = found.as_ref().and_then(|found| from_json::<Head>(&found.bytes));
         // Whoever has begun to send the same writes the same pieces: the first who has all there says so.
         let (begun, expect, life) = match (found, head) {
             (Some(found), Some(head)) if head.life.is_none() && head.pieces == pieces.len() => {
@@ -111,7 +107,7 @@ pub(crate) async fn send(
             (found, head) => {
                 let life = head.and_then(|head| head.life);
                 let begun = Head::new(sent.bytes, pieces.len(), life, client.fresh_time().await?);
-                match client.put_if(&key, text(&begun), Value::unchanged(found.as_ref())).await {
+                match client.put_if(&key, to_json(&begun), Value::unchanged(found.as_ref())).await {
                     Ok(_) if life.is_some() => return Ok(sent),
                     Ok(Written { version, revision, .. }) => {
                         (begun, Expect::Exactly { version, revision }, revision.0)
@@ -130,7 +126,7 @@ pub(crate) async fn send(
             }
         }
         let whole = Head { life: Some(life), ..begun };
-        match client.put_if(&key, text(&whole), expect).await {
+        match client.put_if(&key, to_json(&whole), expect).await {
             Ok(_) => return Ok(sent),
             Err(Error::VersionMismatch { .. } | Error::Indeterminate { .. }) => {}
             Err(error) => return Err(error),
@@ -155,12 +151,12 @@ pub(crate) async fn stay(client: &Client, digest: &str, of: &str) -> Result<(), 
     let (key, own) = (head_key(digest), use_key(digest, of));
     loop {
         let found = client.get(&key).await?;
-        let head = found.as_ref().and_then(|found| read::<Head>(&found.bytes));
+        let head = found.as_ref().and_then(|found| from_json::<Head>(&found.bytes));
         let Some(head) = head.filter(|head| head.life.is_some()) else {
-            return Err(refused(format!("file was not sent, or is gone since: {digest}")));
+            return Err(bad_request(format!("file was not sent, or is gone since: {digest}")));
         };
         // Whoever is about to remove the file notices that it has changed.
-        let head = text(&Head::new(head.bytes, head.pieces, head.life, client.fresh_time().await?));
+        let head = to_json(&Head::new(head.bytes, head.pieces, head.life, client.fresh_time().await?));
         let unchanged = client.transaction().when(&key, Value::unchanged(found.as_ref()));
         match unchanged.put(&key, head).put(&own, "").commit().await {
             Ok(transacted) if transacted.held => return Ok(()),
@@ -173,7 +169,7 @@ pub(crate) async fn stay(client: &Client, digest: &str, of: &str) -> Result<(), 
 /// Reads a file; `None` where it is not there any more.
 pub(crate) async fn fetch(client: &Client, digest: &str) -> Result<Option<Vec<u8>>, Error> {
     let found = client.get(head_key(digest)).await?;
-    let head = found.and_then(|found| read::<Head>(&found.bytes));
+    let head = found.and_then(|found| from_json::<Head>(&found.bytes));
     let Some((Head { bytes, pieces, .. }, life)) = head.and_then(|head| head.life.map(|life| (head, life)))
     else {
         return Ok(None);
@@ -202,7 +198,7 @@ pub(crate) async fn sweep(client: &Client) -> Result<(), Error> {
     for found in heads {
         let key = String::from_utf8_lossy(&found.key).into_owned();
         let digest = key.strip_prefix(SENT).and_then(|rest| rest.strip_prefix('{')?.strip_suffix('}'));
-        let (Some(digest), Some(head)) = (digest, read::<Head>(&found.value)) else { continue };
+        let (Some(digest), Some(head)) = (digest, from_json::<Head>(&found.value)) else { continue };
         if !head.is_past_grace_period(time) || is_needed(client, digest).await? {
             continue;
         }

@@ -6,9 +6,10 @@
 
 use crate::names::{self, Part};
 use crate::order::Known;
-use crate::record::{Begun, Record, read};
+use crate::record::{Begun, Record};
 use client::{Change, ChangeKind, Client, Code, Error, Range, Record as Found, Watched};
 use serde_json::Value;
+use service_recipes::from_json;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -57,9 +58,9 @@ impl Parts {
 
     fn put(&mut self, part: Part, revision: u64, value: &[u8]) {
         match part {
-            Part::Record => self.record = read(value).map(|record| (revision, record)),
-            Part::Begun => self.begun = read(value).map(|begun| (revision, begun)),
-            Part::Progress => self.progress = read(value).map(|progress| (revision, progress)),
+            Part::Record => self.record = from_json(value).map(|record| (revision, record)),
+            Part::Begun => self.begun = from_json(value).map(|begun| (revision, begun)),
+            Part::Progress => self.progress = from_json(value).map(|progress| (revision, progress)),
             Part::Running => self.running = Some(revision),
         }
     }
@@ -279,9 +280,10 @@ mod tests {
     use super::*;
     use crate::names::Place;
     use crate::order::{Order, State};
-    use crate::record::{End, text};
+    use crate::record::End;
     use client::{ClusterTime, Revision, ShardId, Version};
     use serde_json::json;
+    use service_recipes::to_json;
 
     fn change(key: String, revision: u64, value: Option<String>) -> Change {
         let kind = if value.is_some() { ChangeKind::Put } else { ChangeKind::Delete };
@@ -302,15 +304,15 @@ mod tests {
         let record = Record::new(Order::new("a", "b", "program", json!(1)), ClusterTime::exactly(5));
         let found = Found {
             key: place.part(Part::Record).into(),
-            value: text(&record).into(),
+            value: to_json(&record).into(),
             version: Version(1),
             revision: Revision(3),
         };
         let mut tasks = Tasks::listed("a", &[found]);
         assert_eq!((tasks.known()[0].state.word(), tasks.revision), ("waiting", 3));
-        let begun = text(&Begun { attempt: 1, worker: "w".into(), since_ms: 7, cluster_ms: None });
+        let begun = to_json(&Begun { attempt: 1, worker: "w".into(), since_ms: 7, cluster_ms: None });
         let end = End { at_ms: 9, state: State::Done { result: json!(2) } };
-        let over = text(&Record { end: Some(end), attempt: 1, ..record });
+        let over = to_json(&Record { end: Some(end), attempt: 1, ..record });
         let mut words = Vec::new();
         for change in [
             change(place.part(Part::Record), 2, Some("{}".into())),

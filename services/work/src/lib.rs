@@ -49,6 +49,7 @@ mod files;
 mod following;
 mod full_disk;
 mod hand;
+pub mod html;
 mod job_watch;
 mod journal;
 mod laying;

@@ -1,8 +1,9 @@
 //! What is asked of workers, and what is known of it.
 
-use client::{Code, Error};
+use client::Error;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use service_recipes::bad_request;
 use std::path::{Component, Path};
 
 /// The longest name of a job or a task, in bytes.
@@ -198,15 +199,18 @@ impl Order {
         check_name("task", &self.name)?;
         check_name("kind", &self.kind)?;
         if !(1..=ATTEMPTS_MAX).contains(&self.attempts_max) {
-            return Err(refused(format!("attempts_max must be 1 to {ATTEMPTS_MAX}: {}", self.attempts_max)));
+            return Err(bad_request(format!(
+                "attempts_max must be 1 to {ATTEMPTS_MAX}: {}",
+                self.attempts_max
+            )));
         }
         if self.time_max_ms == Some(0) {
-            return Err(refused("time_max_ms must be above 0".to_owned()));
+            return Err(bad_request("time_max_ms must be above 0".to_owned()));
         }
         self.files.iter().try_for_each(Sent::check)?;
         let bytes = serde_json::to_vec(self).map_or(usize::MAX, |text| text.len());
         if bytes > ORDER_BYTES_MAX {
-            return Err(refused(format!("order is longer than {ORDER_BYTES_MAX} bytes: {bytes}")));
+            return Err(bad_request(format!("order is longer than {ORDER_BYTES_MAX} bytes: {bytes}")));
         }
         Ok(())
     }
@@ -218,11 +222,11 @@ impl Sent {
         let is_plain = |part: Component<'_>| matches!(part, Component::Normal(_));
         let (path, name) = (Path::new(&self.name), &self.name);
         if name.is_empty() || name.contains('\0') || name.ends_with('/') || !path.components().all(is_plain) {
-            return Err(refused(format!("file has no name in a folder: {name:?}")));
+            return Err(bad_request(format!("file has no name in a folder: {name:?}")));
         }
         let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
         if self.digest.len() != 64 || !self.digest.bytes().all(is_digit) {
-            return Err(refused(format!("digest is no SHA-256 in hexadecimal: {:?}", self.digest)));
+            return Err(bad_request(format!("digest is no SHA-256 in hexadecimal: {:?}", self.digest)));
         }
         Ok(())
     }
@@ -233,13 +237,9 @@ pub(crate) fn check_name(what: &str, name: &str) -> Result<(), Error> {
     let is_bad = |letter: char| letter.is_control() || matches!(letter, '{' | '}');
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(is_bad) {
         let why = format!("{what} needs a name of 1 to {NAME_BYTES_MAX} bytes without braces: {name:?}");
-        return Err(refused(why));
+        return Err(bad_request(why));
     }
     Ok(())
-}
-
-pub(crate) fn refused(message: String) -> Error {
-    Error::Rejected { code: Code::BadRequest, message }
 }
 
 #[cfg(test)]

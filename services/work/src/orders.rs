@@ -9,13 +9,14 @@ use crate::names::{self, JOBS, Part, Place, WORKERS};
 use crate::order::{Known, Order, Sent, State, WORKER_LOST, check_name};
 use crate::output::{self, AttemptState, Line, Output, OutputPosition};
 use crate::queue::Free;
-use crate::record::{Begun, End, Open, Record, read, text};
+use crate::record::{Begun, End, Open, Record};
 use crate::roster::{Roster, WorkerStatus};
 use bytes::Bytes;
 use client::{Client, Code, Error, Expect, Operation, Range, Reply, Transacted, Transaction, Value};
 use futures_util::{TryStreamExt, stream};
 use serde::Serialize;
 use service_host::found_space;
+use service_recipes::{from_json, scan_prefix, to_json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -137,7 +138,7 @@ impl Orders {
         for order in orders {
             let record = Record::new(order.clone(), time);
             let (place, record, open) =
-                (Place::new(&order.job, &order.name), text(&record), text(&record.open()));
+                (Place::new(&order.job, &order.name), to_json(&record), to_json(&record.open()));
             let length = record.len() + open.len();
             // Tasks of one job are one commit, those of several would be more.
             if order.job != job || some.len() == TASKS_AT_ONCE || bytes + length > BYTES_AT_ONCE {
@@ -170,8 +171,8 @@ impl Orders {
             let held = held
                 .space(SPACE)
                 .put(names::job(&order.job), record.since_ms.to_string())
-                .put(&key_of_record, text(&record))
-                .put(place.open(), text(&record.open()));
+                .put(&key_of_record, to_json(&record))
+                .put(place.open(), to_json(&record.open()));
             match self.commit(held.otherwise().get(&key_of_record)).await {
                 Ok(done) => return Ok(done.held || done.results.iter().any(Option::is_some)),
                 Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
@@ -291,7 +292,7 @@ impl Orders {
         }
         let place = Place::new(&task.order.job, &task.order.name);
         let found = self.space.get(place.open()).await?;
-        let open = found.as_ref().and_then(|found| read::<Open>(&found.bytes));
+        let open = found.as_ref().and_then(|found| from_json::<Open>(&found.bytes));
         let Some(open) = open.filter(|open| open.left == 0) else { return Ok(()) };
         let free = Free { place, open, expect: Value::unchanged(found.as_ref()) };
         bury(&self.space, &free, self.root.time().await?.wall_ms()).await
@@ -350,9 +351,9 @@ impl Orders {
         loop {
             let [found, begun, running] = self.values(&keys).await?;
             let record =
-                found.as_ref().and_then(|found| read::<Record>(&found.bytes)).ok_or(Error::NotFound)?;
+                found.as_ref().and_then(|found| from_json::<Record>(&found.bytes)).ok_or(Error::NotFound)?;
             // The number of the last attempt is known there until the task is over.
-            let attempt = begun.and_then(|begun| read::<Begun>(&begun.bytes));
+            let attempt = begun.and_then(|begun| from_json::<Begun>(&begun.bytes));
             let attempt = attempt.map_or(0, |begun| begun.attempt).max(record.attempt);
             let Some(next) = change(&Record { attempt, ..record }) else { return Ok(()) };
             let unchanged = self
@@ -361,7 +362,7 @@ impl Orders {
                 .when(running_key, Value::unchanged(running.as_ref()));
             let transaction = match next.end {
                 Some(_) => call_off(unchanged, place, &next, running.as_ref()),
-                None => unchanged.put(key, text(&next)).put(place.open(), text(&next.open())),
+                None => unchanged.put(key, to_json(&next)).put(place.open(), to_json(&next.open())),
             };
             match self.commit(transaction).await {
                 Ok(changed) if changed.held => return Ok(()),
@@ -400,7 +401,7 @@ impl Orders {
         let place = Place::new(job, name);
         let keys = [Part::Record, Part::Running].map(|part| place.part(part));
         let [found, running] = self.values(&keys).await?;
-        let record = found.as_ref().and_then(|found| read::<Record>(&found.bytes));
+        let record = found.as_ref().and_then(|found| from_json::<Record>(&found.bytes));
         if running.is_some() || record.is_none_or(|record| record.end.is_none()) {
             return Ok(());
         }
@@ -520,7 +521,7 @@ impl Orders {
             let since_ms = str::from_utf8(&found.value).ok()?.parse().ok()?;
             Some(Job { name: names::job_of(&found.key)?, since_ms })
         };
-        let mut jobs: Vec<Job> = self.list(JOBS).await?.into_iter().filter_map(job).collect();
+        let mut jobs: Vec<Job> = scan_prefix(&self.space, JOBS).await?.into_iter().filter_map(job).collect();
         jobs.sort_by_key(|job| std::cmp::Reverse(job.since_ms));
         Ok(jobs)
     }
@@ -545,14 +546,7 @@ impl Orders {
     /// # Errors
     /// As any read.
     pub async fn roster(&self) -> Result<Roster, Error> {
-        Ok(Roster::listed(&self.list(WORKERS).await?))
-    }
-
-    async fn list(&self, prefix: &str) -> Result<Vec<client::Record>, Error> {
-        match self.space.scan(Range::prefix(prefix)).collect(usize::MAX).await {
-            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(Vec::new()),
-            found => found,
-        }
+        Ok(Roster::listed(&scan_prefix(&self.space, WORKERS).await?))
     }
 }
 

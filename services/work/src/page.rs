@@ -1,17 +1,17 @@
 //! Jobs, tasks and workers in the console.
 
-use crate::order::{Known, State};
+use crate::html::{attempt_links, job_url, live_view, post_button, progress_bar, task_table};
+use crate::order::Known;
 use crate::orders::{Job, Orders};
 use crate::output::Output;
 use crate::roster::Roster;
 use crate::{SPACE, summary};
 use maud::html;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use service_host::html::{table, url_encode};
 use service_host::{Failure, Host, Markup, PageRequest};
 
-/// So many jobs, tasks and lines are shown, the latest.
+/// A page shows only the latest jobs and lines.
 const JOBS_SHOWN: usize = 20;
-const TASKS_SHOWN: usize = 200;
 const LINES_SHOWN: usize = 500;
 
 /// The last lines of an attempt's output for a console page, with notices about everything that it leaves out.
@@ -28,25 +28,11 @@ pub fn output_section(output: &Output) -> Markup {
     }
 }
 
-fn encoded(text: &str) -> String {
-    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
-}
-
-fn page_of(job: &str, task: Option<&str>) -> String {
-    let task = task.map(|task| format!("&task={}", encoded(task))).unwrap_or_default();
-    format!("/{SPACE}?job={}{task}", encoded(job))
-}
-
 /// Buttons, each of which posts to a path below the job's, or its task's.
 fn deeds(job: &str, task: Option<&str>, deeds: &[(&str, &str)]) -> Markup {
-    let task = task.map(|task| format!("/tasks/{}", encoded(task))).unwrap_or_default();
-    html! {
-        div.deeds {
-            @for (path, word) in deeds {
-                form method="post" action=(format!("/v1/{SPACE}/jobs/{}{task}/{path}", encoded(job))) data-stays { button { (word) } }
-            }
-        }
-    }
+    let task = task.map(|task| format!("/tasks/{}", url_encode(task))).unwrap_or_default();
+    let base = format!("/v1/{SPACE}/jobs/{}{task}", url_encode(job));
+    html! { div.deeds { @for (path, word) in deeds { (post_button(&format!("{base}/{path}"), word)) } } }
 }
 
 /// `/work` in the console, of one job with `?job=…`, and of one task with `&task=…`.
@@ -67,10 +53,7 @@ pub(crate) async fn page(host: Host, request: PageRequest) -> Result<Markup, Fai
             one_task(job, task, known.as_ref(), attempt, &output, &roster)
         }
     };
-    Ok(html! {
-        div #work data-fresh { (fresh) }
-        script type="module" src="/v1/work/live.js" {}
-    })
+    Ok(live_view("work", fresh))
 }
 
 async fn all(orders: &Orders, roster: &Roster) -> Result<Markup, Failure> {
@@ -84,14 +67,9 @@ async fn all(orders: &Orders, roster: &Roster) -> Result<Markup, Failure> {
         @if jobs.is_empty() {
             p.soft { "No job was handed in. " code { "flotilla work run greetings -- echo hello" } " has a worker run a program." }
         } @else {
-            div.wide tabindex="0" role="region" aria-label="Jobs" {
-                table.rows {
-                    thead { tr { th { "job" } th { "tasks" } th { "over" } } }
-                    tbody { @for (name, tasks) in &rows {
-                        tr { td { a href=(page_of(name, None)) { (name) } } td { (summary::of_job(tasks, roster)) } td { (bar(tasks)) } }
-                    } }
-                }
-            }
+            (table("Jobs", &["job", "tasks", "over"], html! { @for (name, tasks) in &rows {
+                tr { td { a href=(job_url(SPACE, name, None)) { (name) } } td { (summary::of_job(tasks, roster)) } td { (bar(tasks)) } }
+            } }))
             @if jobs.len() > JOBS_SHOWN { p.soft { "And " (jobs.len() - JOBS_SHOWN) " older ones." } }
         }
         section {
@@ -110,25 +88,11 @@ async fn all(orders: &Orders, roster: &Roster) -> Result<Markup, Failure> {
 /// How many of the tasks are over.
 fn bar(tasks: &[Known]) -> Markup {
     let over = tasks.iter().filter(|task| task.state.is_over()).count();
-    let percent = 100 * over / tasks.len().max(1);
-    html! {
-        svg.bar viewBox="0 0 100 4" preserveAspectRatio="none" role="img" aria-label=(format!("{percent} %")) {
-            rect width="100" height="4" {}
-            rect.done width=(percent) height="4" {}
-        }
-    }
+    progress_bar(100 * over / tasks.len().max(1))
 }
 
 fn one_job(job: &str, tasks: &[Known], roster: &Roster) -> Markup {
     let is_over = tasks.iter().all(|task| task.state.is_over());
-    // What goes on or went wrong comes first.
-    let mut shown: Vec<&Known> = tasks.iter().collect();
-    shown.sort_by_key(|task| match task.state {
-        State::Failed { .. } => 0,
-        State::Running { .. } => 1,
-        State::Waiting => 2,
-        State::Cancelled | State::Done { .. } => 3,
-    });
     html! {
         h2 { (job) }
         p.above { a href="/work" { "All jobs" } }
@@ -136,20 +100,7 @@ fn one_job(job: &str, tasks: &[Known], roster: &Roster) -> Markup {
             p.above { (summary::of_job(tasks, roster)) }
             (bar(tasks))
             (deeds(job, None, if is_over { &[("again", "Run failed tasks again"), ("forget", "Forget")] } else { &[("cancel", "Cancel")] }))
-            section.wide tabindex="0" role="region" aria-label="Tasks" {
-                table.rows {
-                    thead { tr { th { "task" } th { "state" } th { "attempt" } th { "" } } }
-                    tbody { @for task in shown.iter().take(TASKS_SHOWN) {
-                        tr {
-                            td { a href=(page_of(job, Some(&task.order.name))) { (task.order.name) } }
-                            td { (task.state.word()) }
-                            td { (task.attempt) }
-                            td { (summary::of_task(task, roster)) }
-                        }
-                    } }
-                }
-            }
-            @if shown.len() > TASKS_SHOWN { p.soft { "And " (shown.len() - TASKS_SHOWN) " more." } }
+            section { (task_table(SPACE, job, tasks, |task| summary::of_task(task, roster))) }
         }
     }
 }
@@ -163,10 +114,10 @@ fn one_task(
     roster: &Roster,
 ) -> Markup {
     let download =
-        format!("/v1/{SPACE}/jobs/{}/tasks/{}/output?attempt={attempt}", encoded(job), encoded(task));
+        format!("/v1/{SPACE}/jobs/{}/tasks/{}/output?attempt={attempt}", url_encode(job), url_encode(task));
     html! {
         h2 { (task) }
-        p.above { a href=(page_of(job, None)) { "All tasks of " (job) } }
+        p.above { a href=(job_url(SPACE, job, None)) { "All tasks of " (job) } }
         @if let Some(known) = known {
             dl.facts {
                 div { dt { "state" } dd { (known.state.word()) } }
@@ -175,11 +126,7 @@ fn one_task(
             }
             p { (summary::of_task(known, roster)) }
             (deeds(job, Some(task), if known.state.is_over() { &[("again", "Run again")] } else { &[("cancel", "Cancel")] }))
-            @if known.attempt > 1 {
-                p { "Logs: " @for number in 1..=known.attempt {
-                    a href=(format!("{}&attempt={number}", page_of(job, Some(task)))) { "attempt " (number) } " "
-                } }
-            }
+            (attempt_links(SPACE, job, known))
             section {
                 h2 { "Log of attempt " (attempt) }
                 (output_section(output))
@@ -192,7 +139,7 @@ fn one_task(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::order::Order;
+    use crate::order::{Order, State};
     use crate::piece::Stream;
     use crate::record::Record;
     use serde_json::json;

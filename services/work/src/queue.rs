@@ -4,9 +4,9 @@
 //! so that they seldom reach for the same one.
 
 use crate::names::{Place, QUEUE, queued};
-use crate::record::{Open, read};
+use crate::record::Open;
 use client::{Client, Error, Expect, Record, Revision, Version};
-use service_recipes::{Mirror, draw};
+use service_recipes::{Mirror, draw, from_json};
 use std::collections::{BTreeSet, VecDeque};
 use tokio::sync::watch;
 
@@ -38,7 +38,7 @@ pub(crate) struct Queue(Mirror<Item>);
 
 fn item(record: &Record) -> Option<Item> {
     let (_, is_taken) = queued(&record.key)?;
-    if is_taken { Some(Item::Taken) } else { Some(Item::Open(record.version, read(&record.value)?)) }
+    if is_taken { Some(Item::Taken) } else { Some(Item::Open(record.version, from_json(&record.value)?)) }
 }
 
 impl Queue {

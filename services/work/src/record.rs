@@ -119,20 +119,12 @@ impl Record {
     }
 }
 
-/// As keys hold it.
-pub(crate) fn text(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("strings, numbers and values of JSON are always JSON")
-}
-
-/// What a key holds; `None` where somebody else has written there.
-pub(crate) fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
-    serde_json::from_slice(bytes).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
+    use service_recipes::from_json;
+    use service_recipes::to_json;
 
     /// A task runs as long as its claim is there and it is not over, and its attempts are never counted down.
     #[test]
@@ -147,7 +139,7 @@ mod tests {
         assert_eq!((lost.state, lost.attempt), (State::Waiting, 2));
         let end = Some(End { at_ms: 9, state: State::Done { result: json!({"code": 0}) } });
         let over = Record { end, attempt: 2, ..record };
-        assert_eq!(read::<Record>(text(&over).as_bytes()), Some(over.clone()));
+        assert_eq!(from_json::<Record>(to_json(&over).as_bytes()), Some(over.clone()));
         let known = over.clone().known(Some(begun), None, true);
         assert_eq!((known.state.word(), known.until_ms, known.is_ending), ("done", Some(9), false));
         let called_off = Record { end: Some(End { at_ms: 9, state: State::Cancelled }), ..over };
@@ -169,8 +161,8 @@ mod tests {
         assert_eq!((known.since_ms, known.attempt_started_ms()), (1_005, Some(7)));
 
         let record: Record =
-            read(json!({"order": record.order, "since_ms": 3}).to_string().as_bytes()).unwrap();
-        let begun = read(br#"{"attempt":1,"worker":"w","since_ms":4}"#);
+            from_json(json!({"order": record.order, "since_ms": 3}).to_string().as_bytes()).unwrap();
+        let begun = from_json(br#"{"attempt":1,"worker":"w","since_ms":4}"#);
         assert_eq!(record.open().since_ms, 3);
         assert_eq!(record.known(begun, None, true).attempt_started_ms(), Some(4));
     }

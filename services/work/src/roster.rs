@@ -4,9 +4,9 @@
 
 use crate::names::WORKERS;
 use crate::order::{Known, State};
-use crate::record::read;
 use serde::ser::SerializeStruct;
 use serde::{Deserialize, Serialize, Serializer};
+use service_recipes::from_json;
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -71,7 +71,7 @@ impl Roster {
     /// The workers among the records below [`WORKERS`].
     pub(crate) fn listed(records: &[client::Record]) -> Self {
         let worker = |record: &client::Record| {
-            let WorkerRecord { slots, kinds, running, .. } = read(&record.value)?;
+            let WorkerRecord { slots, kinds, running, .. } = from_json(&record.value)?;
             let name = String::from_utf8_lossy(record.key.get(WORKERS.len()..)?).into_owned();
             Some(WorkerStatus { name, slots, kinds, running })
         };

@@ -8,11 +8,11 @@ use crate::hand::Hand;
 use crate::laying::Workshop;
 use crate::names::{Place, WORKERS};
 use crate::queue::{Free, Queue};
-use crate::record::{read, text};
 use crate::roster::WorkerRecord;
 use crate::tenure::{LEASE_TIME, Tenures};
 use client::{Client, Code, Error, Expect, Value};
 use service_host::Failure;
+use service_recipes::{from_json, to_json};
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -176,9 +176,9 @@ async fn say_so(bench: &Bench, key: &str, slots: usize) -> Result<(), Error> {
         let found = space.get(key).await?;
         // Another worker may have the same name by mistake. Its key must not move to this lease and end with it.
         let is_own_and_stale = |found: WorkerRecord| found.lease == badge.lease && found != badge;
-        if found.as_ref().is_none_or(|found| read(&found.bytes).is_some_and(is_own_and_stale)) {
+        if found.as_ref().is_none_or(|found| from_json(&found.bytes).is_some_and(is_own_and_stale)) {
             let unchanged = space.transaction().when(key, Value::unchanged(found.as_ref()));
-            match unchanged.put_leased(key, text(&badge), lease.id()).commit().await {
+            match unchanged.put_leased(key, to_json(&badge), lease.id()).commit().await {
                 // The load is only for display: a full cluster that refuses it must not end the worker.
                 Err(error @ Error::Rejected { code: Code::InsufficientStorage, .. }) if found.is_some() => {
                     tracing::debug!(%error, "cannot publish the worker's load");

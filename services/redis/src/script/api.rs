@@ -10,9 +10,9 @@ use crate::script_context::{LOG_LINE_BYTES_MAX, MESSAGE_BYTES_MAX, TOO_SLOW};
 use crate::stop::Stop;
 use crate::view::View;
 use mlua::{Lua, LuaString, MultiValue, Scope, Table, Value};
+use service_recipes::to_hex;
 use sha1::{Digest, Sha1};
 use std::cell::{Cell, RefCell};
-use std::fmt::Write;
 use std::rc::Rc;
 use tracing::Level;
 
@@ -46,10 +46,7 @@ pub(super) struct CommandBridge<'a, 'v> {
 }
 
 pub(crate) fn sha1_hex(bytes: &[u8]) -> String {
-    Sha1::digest(bytes).iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("text can be written to a string");
-        text
-    })
+    to_hex(&Sha1::digest(bytes))
 }
 
 impl<'a, 'v> CommandBridge<'a, 'v> {

@@ -1,0 +1,39 @@
+//! Reading and writing the JSON records in which services keep their state.
+
+use client::{Client, Code, Error, Range, Record};
+use serde::{Deserialize, Serialize};
+
+/// All records whose keys start with `prefix`; none if the client's space does not exist yet.
+///
+/// # Errors
+/// As [`Client::scan`].
+pub async fn scan_prefix(client: &Client, prefix: &str) -> Result<Vec<Record>, Error> {
+    match client.scan(Range::prefix(prefix)).collect(usize::MAX).await {
+        Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(Vec::new()),
+        records => records,
+    }
+}
+
+/// Encodes a record.
+///
+/// # Panics
+/// If JSON cannot represent its type, such as a map whose keys are structs.
+pub fn to_json(record: &impl Serialize) -> String {
+    serde_json::to_string(record).expect("a record's type can be represented as JSON")
+}
+
+/// Decodes a record; `None` if another program has written something else to its key.
+pub fn from_json<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
+    serde_json::from_slice(bytes).ok()
+}
+
+/// A digest in lowercase hexadecimal digits.
+pub fn to_hex(digest: &[u8]) -> String {
+    let digits = digest.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
+    digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
+}
+
+/// The error for invalid input: nothing was written, and a retry fails again.
+pub fn bad_request(message: String) -> Error {
+    Error::Rejected { code: Code::BadRequest, message }
+}
