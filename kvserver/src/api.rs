@@ -28,6 +28,7 @@ mod nodes;
 mod openapi;
 mod placement;
 mod refusals;
+mod sending;
 mod sequences;
 mod shards;
 mod spaces;

@@ -24,11 +24,6 @@ pub(crate) enum Writer {
     Service(Arc<str>),
 }
 
-/// Runs `work`, whose writes to audited spaces are recorded under the token name `name`. For the services in a node's own process.
-pub fn writing_as<F: Future>(name: Arc<str>, work: F) -> impl Future<Output = F::Output> {
-    Writer::scope(Some(Writer::Service(name)), work)
-}
-
 impl Writer {
     pub(crate) fn current() -> Option<Self> {
         WRITER.try_with(Clone::clone).ok().flatten()

@@ -13,7 +13,6 @@
 //!       route        a request for one of the node's own: which endpoint answers, what it needs of its callers (needs), and
 //!                    what is told of it (about, schemas)
 //!         exchange     one request: id, permit, metrics, trace (traced), problem
-//!           permitted    which keys who asks may use
 //!           front        what all share; origin: whether a browser may have been misused to send it
 //!           target · condition · body · json      how handlers read requests
 //! ```
@@ -34,7 +33,6 @@ mod mounted;
 pub(crate) mod needs;
 mod origin;
 mod permit;
-pub(crate) mod permitted;
 mod places;
 pub(crate) mod problem;
 pub(crate) mod request_id;

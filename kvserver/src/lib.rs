@@ -1,9 +1,9 @@
 //! The node: the key/value machine, the way from a key to its group, and the HTTP front end.
 //!
 //! ```text
-//!   http ── Service ──▶ node::frontend ── routing: settlement ──▶ router ──▶ replica ── group (raftstore) ──▶ machine
-//!  curl, client                                    stamps,         here, or one hop away on            keys, sessions
-//!                                                  retries         the leader's node
+//!   http, api ──┬─ Request ─▶ permission ─▶ node::dispatch ── routing: settlement ──▶ router ──▶ replica ── group ──▶ machine
+//!   in_process ─┘                           Service::send              stamps,         here, or one hop away on     keys,
+//!   (services)                                                         retries         the leader's node            sessions
 //!
 //!   startup    what the disk remembers, forming a cluster, joining one
 //!   reconcile  makes this node match the controller's map: replicas opened and dropped, members added and removed
@@ -22,10 +22,12 @@ mod config;
 mod encoded;
 mod error;
 pub mod http;
+mod in_process;
 mod leadership;
 pub mod machine;
 pub mod moves;
 mod node;
+mod permission;
 mod reconcile;
 mod refusal;
 mod replica;
@@ -39,10 +41,10 @@ mod transactions;
 mod watching;
 mod whole;
 
-pub use audit::writing_as;
 pub use config::{Join, NodeConfig};
 pub use error::{Failure, StartError};
 pub use http::{Config as HttpConfig, Guard};
+pub use in_process::send_from_service;
 pub use node::{Mount, Node, Parts, ReadinessHook, memory_bound};
 pub use service::{Call, Service};
 pub use stages::traced;

@@ -1,5 +1,6 @@
 //! A node: disk, groups, router and front end, started and stopped in order.
 
+mod dispatch;
 mod frontend;
 mod last_change;
 mod leases;

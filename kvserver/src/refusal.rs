@@ -3,7 +3,8 @@
 //! Must never say "no effect" of a write that may have reached a log.
 
 use crate::machine::bounds::KEY_BYTES_MAX;
-use proto::{Code, Error, GroupId, Item, Limits, NodeId, Operation};
+use proto::request::{self, LeaseAsk, SEQUENCE_NUMBER_MAX, WatchRequest, Watched};
+use proto::{Code, Error, GroupId, Item, LEASE_TTL_MS_MAX, Limits, NodeId, Operation};
 use raftstore::{CallError, ProposeError, ReadError, Refusal};
 use std::time::Duration;
 
@@ -48,6 +49,39 @@ pub(crate) fn within(limits: &Limits, operation: &Operation<'_>) -> Result<(), E
         }
         _ => Ok(()),
     }
+}
+
+/// Refuses arguments that are out of range in any cluster. The sizes of what is written are checked by [`within`].
+pub(crate) fn check_bounds(operation: &request::Operation) -> Result<(), Error> {
+    let in_range = |name: &str, number: u64, most: u64| match (1..=most).contains(&number) {
+        true => Ok(()),
+        false => Err(Error::new(Code::BadRequest, format!("{name} must be from 1 to {most}, not {number}"))),
+    };
+    match operation {
+        request::Operation::Lease(LeaseAsk::Grant { ttl_ms, near }) => {
+            in_range("ttl", *ttl_ms, LEASE_TTL_MS_MAX)?;
+            near.iter().try_for_each(|near| check_key_length(near, KEY_BYTES_MAX))
+        }
+        request::Operation::RaiseSequence { last, .. } => in_range("last", *last, SEQUENCE_NUMBER_MAX),
+        request::Operation::PutNext { prefix: key, .. }
+        | request::Operation::Watch(WatchRequest { watched: Watched::Key(key), .. })
+            if key.is_empty() =>
+        {
+            Err(Error::new(Code::BadRequest, "key is empty"))
+        }
+        request::Operation::Watch(WatchRequest {
+            watched: Watched::Key(key) | Watched::Prefix(key), ..
+        }) => check_key_length(key, KEY_BYTES_MAX),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn check_key_length(key: &[u8], bytes_max: usize) -> Result<(), Error> {
+    if key.len() > bytes_max {
+        let message = format!("key of {} bytes exceeds the limit of {bytes_max}", key.len());
+        return Err(Error::new(Code::KeyTooLarge, message));
+    }
+    Ok(())
 }
 
 /// This node does not lead the group.

@@ -2,8 +2,8 @@
 
 use crate::encoded::Encoded;
 use crate::machine::Author;
-use crate::service::ReadAfterWrite;
-use proto::{Consistency, Error, Item, SpaceId};
+use proto::{Consistency, Error, Item, Revision, ShardId, SpaceId, WriteToken};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -13,6 +13,38 @@ pub(crate) const ITEMS_MAX: usize = 2_048;
 /// The room that a message between nodes keeps for all but keys and values: its items' stamps and counters,
 /// or their answers' errors, 512 bytes each.
 pub(crate) const FRAME_ROOM: usize = ITEMS_MAX * 512;
+
+/// How long a read waits for a replica that lacks the writes that it must see.
+const READ_AFTER_TIME: Duration = Duration::from_millis(100);
+
+/// A request without its operation. Its space is a name until the node has looked up the id.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RequestScope<S = SpaceId> {
+    pub(crate) space: S,
+    pub(crate) deadline: Instant,
+    pub(crate) request_id: u128,
+}
+
+/// The writes that a read must see, whichever replica answers it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ReadAfterWrite {
+    /// The revision that each shard must have reached.
+    pub(crate) revisions: BTreeMap<ShardId, Revision>,
+    /// When the read stops waiting for a replica that lags.
+    pub(crate) until: Instant,
+}
+
+impl ReadAfterWrite {
+    /// `None` without tokens.
+    pub(crate) fn of(tokens: &[WriteToken]) -> Option<Self> {
+        let mut revisions = BTreeMap::new();
+        for WriteToken { shard, revision } in tokens {
+            let highest = revisions.entry(*shard).or_insert(*revision);
+            *highest = (*revision).max(*highest);
+        }
+        (!tokens.is_empty()).then(|| Self { revisions, until: Instant::now() + READ_AFTER_TIME })
+    }
+}
 
 /// What a batch came to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,6 +81,12 @@ pub(crate) struct RequestOptions<'a> {
 }
 
 impl RequestOptions<'_> {
+    /// For linearizable items that may go to another node.
+    pub(crate) fn new(space: SpaceId, deadline: Instant, request_id: u128) -> Self {
+        let consistency = Consistency::Linearizable;
+        Self { deadline, consistency, request_id, space, forward: true, after: None, author: None }
+    }
+
     /// The same for another node, which knows nothing of the writes that reads must see, unless it answers as the leader.
     pub(crate) fn for_leader(self) -> Self {
         match self.after {

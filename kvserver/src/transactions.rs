@@ -30,7 +30,7 @@ use crate::routing::settlement::settle;
 use crate::routing::stamps::Stamps;
 use crate::service::{Answer, Call, Operation, Reply};
 use bytes::Bytes;
-use proto::{Code, Consistency, Error, GroupId, Item, Revision, ShardId, Standing, TransactionId, Word};
+use proto::{Code, Error, GroupId, Item, Revision, ShardId, SpaceId, Standing, TransactionId, Word};
 use raftstore::random;
 use rand::Rng;
 use std::sync::{Arc, OnceLock};
@@ -85,25 +85,11 @@ impl Shards {
 
     /// Asks each shard until it has answered or it is too late.
     async fn ask(&self, operations: Vec<Operation>, deadline: Instant, request_id: u128) -> Vec<Answer> {
-        self.ask_over(&*self.router, operations, deadline, request_id).await
+        self.ask_in(SpaceId::DEFAULT, &Call::new(operations, deadline, request_id)).await
     }
 
-    async fn ask_over(
-        &self,
-        route: &impl Route,
-        operations: Vec<Operation>,
-        deadline: Instant,
-        request_id: u128,
-    ) -> Vec<Answer> {
-        let call = Call {
-            operations,
-            consistency: Consistency::Linearizable,
-            deadline,
-            request_id,
-            idempotency_key: None,
-            answer_bytes_max: usize::MAX,
-        };
-        settle(route, &self.stamps, self.router.shards, &call).await.0
+    async fn ask_in(&self, space: SpaceId, call: &Call) -> Vec<Answer> {
+        settle(&*self.router, &self.stamps, self.router.shards, space, call, None).await.0
     }
 
     /// Asks one shard.
@@ -122,7 +108,9 @@ impl Shards {
         request_id: u128,
     ) -> Answer {
         let route = AgeLimitedRouter { router: &self.router, began_ms };
-        let answers = self.ask_over(&route, vec![commit], deadline, request_id).await;
+        let call = Call::new(vec![commit], deadline, request_id);
+        let (answers, _) =
+            settle(&route, &self.stamps, self.router.shards, SpaceId::DEFAULT, &call, None).await;
         answers.into_iter().next().expect("there is an answer for each question")
     }
 

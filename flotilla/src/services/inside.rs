@@ -4,14 +4,13 @@
 //!
 //! `tests/simulation` compiles this file, too, so it must not use other modules of this crate.
 
-use bytes::Bytes;
 use client::{
     Client, Cluster, Config, Group, Listening, Node, Principal, Request, Response, TraceContext, Transport,
     TransportError,
 };
 use futures_util::future::BoxFuture;
-use kvserver::service::{BatchAnswer, ExtendedTransaction, Transaction};
-use kvserver::{Service, traced, writing_as};
+use kvserver::{Service, send_from_service};
+use proto::request::{self, Operation, Reply, Transaction};
 use proto::{Code, ControllerChange, DEFAULT_SPACE, GroupId, NodeId, Space};
 use serde::Deserialize;
 use serde_json::json;
@@ -20,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use traces::{Kind, Span, Tracer};
+use traces::Tracer;
 
 const BATCH_PATH: &str = "/v1/batch";
 const TRANSACTION_PATH: &str = "/v1/txn";
@@ -71,69 +70,24 @@ impl Inside {
         client.expect("the settings are the defaults, and the view has a group for each shard")
     }
 
-    /// Begins a span for what a service asks of the node as a part of a trace.
-    fn go_on(&self, trace: Option<TraceContext>, name: &'static str) -> Option<Span> {
-        self.tracer.go_on(trace?, name, Kind::Internal)
-    }
-
-    /// Runs `work` for the caller whom the service is serving, or else for this node.
-    fn attributed<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
-        let name = Principal::current().map_or_else(|| self.own_name.clone(), |caller| caller.name().clone());
-        writing_as(name, work)
-    }
-
-    async fn batch(&self, space: &str, batch: Bytes) -> Response {
-        let answered = match space {
-            access::SPACE => Err(not_for_services()),
-            DEFAULT_SPACE => self.node.batch(batch).await,
-            _ => self.batch_in(space, batch).await,
-        };
-        match answered {
-            Ok(answer) => Response {
-                status: 200,
-                epoch: answer.epoch.map(|epoch| epoch.0),
-                body: answer.reply,
-                ..Response::default()
-            },
-            Err(error) => refusal(&error),
-        }
-    }
-
-    async fn transact(&self, space: &str, message: &Bytes) -> Response {
-        let mut reply = self.transact_once(space, message).await;
+    /// Sends an operation to the node, for the caller whom the service is serving, or else for this node.
+    async fn execute(&self, request: request::Request<'_>) -> Response {
+        let writer =
+            Principal::current().map_or_else(|| self.own_name.clone(), |caller| caller.name().clone());
+        let send = |request| send_from_service(&*self.node, &self.tracer, writer.clone(), request, &|| {});
+        let mut reply = send(request.clone()).await;
         if self.founds && matches!(&reply, Err(error) if error.code == Code::UnknownSpace) {
-            self.found(space).await;
-            reply = self.transact_once(space, message).await;
+            self.found(request.space).await;
+            reply = send(request).await;
         }
-        match reply {
-            Ok(reply) => Response { status: 200, body: reply.into(), ..Response::default() },
-            Err(error) => refusal(&error),
-        }
-    }
-
-    /// The encoded reply to a transaction, with or without an extension.
-    async fn transact_once(&self, space: &str, message: &Bytes) -> Result<Vec<u8>, proto::Error> {
-        let is_forbidden = |name: &Option<String>| name.as_deref() == Some(access::SPACE);
-        match Transaction::read(message, u64::MAX) {
-            _ if space == access::SPACE => Err(not_for_services()),
-            Ok(transaction) if transaction.spaces().any(is_forbidden) => Err(not_for_services()),
-            Ok(transaction) => Ok(self.node.transact_bulk(space, transaction).await?.message()),
-            Err(error) => match ExtendedTransaction::read(message, u64::MAX).ok_or(error)? {
-                extended if extended.spaces().any(is_forbidden) => Err(not_for_services()),
-                extended => Ok(proto::encode(&self.node.transact_extended(space, extended).await?)),
-            },
-        }
-    }
-
-    /// Answers a batch in a space.
-    async fn batch_in(&self, space: &str, batch: Bytes) -> Result<BatchAnswer, proto::Error> {
-        let answered = self.node.batch_in(space, batch.clone()).await;
-        let is_missing = matches!(&answered, Err(error) if error.code == Code::UnknownSpace);
-        if !is_missing || !self.founds {
-            return answered;
-        }
-        self.found(space).await;
-        self.node.batch_in(space, batch).await
+        let (body, epoch) = match reply {
+            Ok(Reply::Batch(answer)) => (answer.reply, answer.epoch.map(|epoch| epoch.0)),
+            Ok(Reply::Transaction(transacted)) => (transacted.message().into(), None),
+            Ok(Reply::Extended(reply)) => (proto::encode(&reply).into(), None),
+            Ok(other) => unreachable!("a batch or a transaction has its own reply, not {other:?}"),
+            Err(error) => return refusal(&error),
+        };
+        Response { status: 200, epoch, body, ..Response::default() }
     }
 
     /// Creates a space.
@@ -241,15 +195,26 @@ impl Inside {
         trace: Option<TraceContext>,
     ) -> BoxFuture<'a, Result<Response, TransportError>> {
         match (space_of(request.path), request) {
-            (Some(space), Request { body: Some(batch), .. }) => {
-                let span = self.go_on(trace, "batch");
-                Box::pin(self.attributed(async move { Ok(traced(span, self.batch(space, batch)).await) }))
+            (Some(space), Request { body: Some(message), timeout, request_id, .. }) => {
+                let batch = Operation::Batch { message, after: Vec::new() };
+                let request = request::Request::new(space, Instant::now() + timeout, request_id, batch);
+                Box::pin(async move { Ok(self.execute(request::Request { trace, ..request }).await) })
             }
             (None, Request { body: Some(message), path, .. }) if let Some(space) = transacted_in(path) => {
-                let span = self.go_on(trace, "transaction");
-                Box::pin(
-                    self.attributed(async move { Ok(traced(span, self.transact(space, &message)).await) }),
-                )
+                Box::pin(async move {
+                    let (transaction, time_ms, request_id) = match Transaction::decode(&message) {
+                        Ok(decoded) => decoded,
+                        Err(error) => return Ok(refusal(&error)),
+                    };
+                    let deadline = Instant::now() + Duration::from_millis(time_ms.into());
+                    let request = request::Request::new(
+                        space,
+                        deadline,
+                        request_id,
+                        Operation::Transaction(transaction),
+                    );
+                    Ok(self.execute(request::Request { trace, ..request }).await)
+                })
             }
             (_, Request { body: None, path: CLUSTER_PATH, address, .. }) if address == self.address => {
                 Box::pin(self.cluster())
@@ -294,11 +259,6 @@ fn transacted_in(path: &str) -> Option<&str> {
         TRANSACTION_PATH => Some(DEFAULT_SPACE),
         _ => path.strip_prefix(SPACES_PATH)?.strip_suffix("/txn"),
     }
-}
-
-/// A service does what its callers say: whoever may use one is not to decide who may do what.
-fn not_for_services() -> proto::Error {
-    proto::Error::new(Code::Forbidden, "services have nothing to do with this space")
 }
 
 /// What HTTP would say of a batch that was refused as a whole.

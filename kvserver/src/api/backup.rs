@@ -4,12 +4,14 @@ use crate::api::batch::{BINARY_TYPE, is_binary};
 use crate::api::refusals::{MAP_CONFLICT, OF_BODIES, OF_WORK};
 use crate::http::about::{About, Body, Content, Status};
 use crate::http::exchange::Asked;
-use crate::http::front::{Response, in_time};
+use crate::http::front::Response;
 use crate::http::needs::Needs;
 use crate::http::problem::Problem;
 use crate::http::route::{Endpoint, Route};
 use crate::service::Service;
+use bytes::Bytes;
 use hyper::header::CONTENT_TYPE;
+use proto::request::Operation;
 use proto::{Code, ControllerError, Level, Outcome, Right};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -63,7 +65,6 @@ async fn back_up(asked: Asked<'_>) -> Result<Response, Problem> {
     };
     let limits = asked.front.body_limits(QUESTION_BYTES_MAX, Code::BatchTooLarge);
     let (question, _held) = asked.body.read(limits).await?;
-    let deadline = Instant::now() + TIME;
-    let answer = in_time(deadline, asked.front.service.back_up(question, deadline), Outcome::None).await?;
+    let answer: Bytes = asked.send(asked.request(Instant::now() + TIME, Operation::Backup(question))).await?;
     asked.front.counted_body(content_type, answer, Outcome::None)
 }

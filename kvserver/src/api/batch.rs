@@ -7,26 +7,28 @@ use crate::api::calls::{self, CONSISTENCY, MAX_LAG, ONCE, TIMEOUT, TOKEN, TOKENS
 use crate::api::headers;
 use crate::api::keys::{check_key, check_new_key, written_status};
 use crate::api::refusals::{OF_BODIES, OF_WORK};
+use crate::api::sending::items_outcome;
 use crate::http::about::{About, Body, Content, Status};
 use crate::http::config::{Config, binary_bytes_max, json_bytes_max};
 use crate::http::exchange::Asked;
-use crate::http::front::{self, Front, Response};
+use crate::http::front::{Front, GRACE, Response};
 use crate::http::json::{self, Object};
 use crate::http::needs::Needs;
 use crate::http::problem::Problem;
 use crate::http::route::{Endpoint, Route};
 use crate::http::target::Query;
-use crate::service::{Answer, BatchAnswer, Call, Operation, Reply};
+use crate::service::{Answer, BatchAnswer, Operation, Reply};
 use crate::whole::whole_or_null;
 use bytes::Bytes;
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use proto::request::{self, Items};
 use proto::{Code, Error, Expect, Outcome, Right, Version};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::Instant;
 
 pub(super) const ROUTES: &[Route] = &[Route {
     path: "/v1/batch",
@@ -90,25 +92,19 @@ async fn binary(asked: Asked<'_>) -> Result<Response, Problem> {
     let query = Query::parse(asked.head.uri.query(), std::iter::once(TOKENS.name))?;
     let front = asked.front;
     let limits = front.body_limits(binary_bytes_max(&front.limits), Code::BatchTooLarge);
-    let (request, _held) = asked.body.read(limits).await?;
-    let after = calls::read_after(&asked.head.headers, &query)?;
-    let longest = Duration::from_millis(front.config.timeout_ms_max);
-    let answered = front.keys(&asked.caller).batch(asked.space(), request, after.as_ref());
-    match timeout(longest, answered).await {
-        Ok(Ok(BatchAnswer { reply, epoch, forwarded })) => {
-            // What the batch holds is not looked at here: it may have written.
-            let mut response = front.counted_body(BINARY_TYPE, reply, Outcome::Unknown)?;
-            if let Some(epoch) = epoch {
-                response.headers_mut().insert(EPOCH, HeaderValue::from(epoch.0));
-            }
-            if forwarded > 0 {
-                response.headers_mut().insert(FORWARDED, HeaderValue::from(forwarded));
-            }
-            Ok(response)
-        }
-        Ok(Err(error)) => Err(error.into()),
-        Err(_) => Err(Error::unknown(Code::Timeout, "the service did not answer within the deadline").into()),
+    let (message, _held) = asked.body.read(limits).await?;
+    let batch = request::Operation::Batch { message, after: calls::read_after(&asked.head.headers, &query)? };
+    let deadline = Instant::now() + Duration::from_millis(front.config.timeout_ms_max).saturating_sub(GRACE);
+    let BatchAnswer { reply, epoch, forwarded } = asked.send(asked.request(deadline, batch)).await?;
+    // The batch is not decoded here: it may have written.
+    let mut response = front.counted_body(BINARY_TYPE, reply, Outcome::Unknown)?;
+    if let Some(epoch) = epoch {
+        response.headers_mut().insert(EPOCH, HeaderValue::from(epoch.0));
     }
+    if forwarded > 0 {
+        response.headers_mut().insert(FORWARDED, HeaderValue::from(forwarded));
+    }
+    Ok(response)
 }
 
 /// The JSON body.
@@ -166,30 +162,21 @@ async fn from_json(asked: Asked<'_>) -> Result<Response, Problem> {
     let idempotency_key = calls::idempotency_key(&asked.head.headers)?;
     let limits = front.body_limits(json_bytes_max(&front.limits), Code::BatchTooLarge);
     let (text, _held) = asked.body.read(limits).await?;
-    let Object(batch): Object<Batch<'_>> = serde_json::from_slice(&text)
-        .map_err(|error| Problem::bad_request(format!("batch is not as expected: {error}")))?;
-    let operations = operations(front, &batch)?;
+    let operations = operations(front, &json::parse("batch", &text)?)?;
     if operations.is_empty() {
         return Ok(json::answer(&Answered { answers: Vec::new() }));
     }
-    let outcome = front::outcome_unanswered(&operations);
-    let deadline = front.deadline(&query)?;
-    let after = calls::read_after(&asked.head.headers, &query)?;
-    let call = Call {
-        operations: operations.clone(),
-        consistency: if after.is_some() { calls::stale(&query)? } else { consistency },
-        deadline,
-        request_id: asked.id.0,
-        idempotency_key,
-        answer_bytes_max: front.config.answer_bytes_max,
-    };
-    let (answers, consistency) = match &after {
-        None => (front.execute(&asked.caller, asked.space(), call).await?, consistency),
-        Some(after) => front.execute_after(&asked.caller, asked.space(), call, after).await?,
+    let (deadline, after) = (front.deadline(&query)?, calls::read_after(&asked.head.headers, &query)?);
+    let answer_bytes_max = front.config.answer_bytes_max;
+    let items =
+        Items { operations: operations.clone(), consistency, after, idempotency_key, answer_bytes_max };
+    let (answers, consistency) = match items.after.is_empty() {
+        true => (asked.execute(deadline, items).await?, consistency),
+        false => asked.execute_after(deadline, Items { consistency: calls::stale(&query)?, ..items }).await?,
     };
     let items = operations.iter().zip(&answers.answers).map(|(operation, answer)| item(operation, answer));
     let text = json::write(&Answered { answers: items.collect() });
-    let mut response = front.counted_body(json::TYPE, text, outcome)?;
+    let mut response = front.counted_body(json::TYPE, text, items_outcome(&operations))?;
     calls::tell_lag(&mut response, consistency, &answers);
     Ok(response)
 }
@@ -219,18 +206,12 @@ fn operations(front: &Front, batch: &Batch<'_>) -> Result<Vec<Operation>, Proble
 }
 
 fn operation(front: &Front, item: &Item<'_>) -> Result<Operation, Problem> {
-    let bytes = |what: &str, text: &str| {
-        json::bytes(text, item.b64).ok_or_else(|| Problem::bad_request(format!("{what} is not base64")))
-    };
-    let key = bytes("key", &item.key)?;
-    if key.is_empty() {
-        return Err(Problem::bad_request("key is empty"));
-    }
+    let key = json::key("key", &item.key, item.b64)?;
     match item.op.adds() {
         true => check_new_key(front, &key)?,
         false => check_key(&key)?,
     }
-    let value = item.value.as_deref().map(|text| bytes("value", text)).transpose()?;
+    let value = item.value.as_deref().map(|text| json::member("value", text, item.b64)).transpose()?;
     let bytes_max = front.limits.value_bytes_max;
     if let Some(length) = value.as_ref().map(Bytes::len).filter(|length| *length > bytes_max) {
         let message = format!("value of {length} bytes exceeds the limit of {bytes_max}");

@@ -7,15 +7,12 @@ use crate::http::front::Response;
 use crate::http::json;
 use crate::http::problem::Problem;
 use crate::http::target::Query;
-use crate::service::{Answers, IdempotencyKey, LeaseTerms, ReadAfterWrite};
+use crate::service::{Answers, IdempotencyKey, LeaseTerms};
 use bytes::Bytes;
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use proto::{Consistency, LEASE_TTL_MS_MAX, LeaseId, Revision, ShardId, Stay, WriteToken};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
-use std::time::Duration;
-use tokio::time::Instant;
 
 /// Names a request so that it takes effect once however often it is sent.
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -180,27 +177,17 @@ pub(super) fn token(shard: ShardId, revision: Revision) -> HeaderValue {
     HeaderValue::from_maybe_shared(token).expect("digits and a dash are a header value")
 }
 
-/// How long this node's replicas are waited for where they lack writes that a read must see: then the leaders are asked.
-const READ_AFTER_TIME: Duration = Duration::from_millis(100);
-
-/// The writes that reads must see, by the header and the query; `None` where they say nothing of any, or the caller wants to see
-/// all.
-pub(super) fn read_after(headers: &HeaderMap, query: &Query<'_>) -> Result<Option<ReadAfterWrite>, Problem> {
-    let asked = query.bytes("token");
-    if !headers.contains_key(TOKEN_HEADER) && asked.is_none() {
-        return Ok(None);
-    }
+/// The writes that reads must see, by the header and the query; none if the caller asks for a consistency that sees all.
+pub(super) fn read_after(headers: &HeaderMap, query: &Query<'_>) -> Result<Vec<WriteToken>, Problem> {
     let bad = || Problem::bad_request("flotilla-token must be tokens of writes, with commas between them");
-    let mut revisions = BTreeMap::new();
-    for value in headers.get_all(TOKEN_HEADER).iter().map(HeaderValue::as_bytes).chain(asked) {
+    let mut tokens = Vec::new();
+    for value in headers.get_all(TOKEN_HEADER).iter().map(HeaderValue::as_bytes).chain(query.bytes("token")) {
         for token in std::str::from_utf8(value).map_err(|_| bad())?.split(',') {
-            let WriteToken { shard, revision } = token.trim().parse().map_err(|_| bad())?;
-            let known: &mut Revision = revisions.entry(shard).or_default();
-            *known = revision.max(*known);
+            tokens.push(token.trim().parse().map_err(|_| bad())?);
         }
     }
-    let after = ReadAfterWrite { revisions, until: Instant::now() + READ_AFTER_TIME };
-    Ok(Some(after).filter(|_| matches!(query.bytes("consistency"), None | Some(b"stale"))))
+    tokens.retain(|_| matches!(query.bytes("consistency"), None | Some(b"stale")));
+    Ok(tokens)
 }
 
 /// What a write says of leases; `None` where it says nothing.

@@ -11,11 +11,12 @@ use crate::http::about::{About, Content, Parameter, Status};
 use crate::http::condition;
 use crate::http::exchange::Asked;
 use crate::http::front::{Front, GRACE, Response};
-use crate::http::json::{self, Object};
+use crate::http::json;
 use crate::http::problem::{Problem, etag};
 use crate::http::target::Query;
 use crate::service::{ChangedJson, PlanJson, PlannedMoveJson};
 use hyper::header::ETAG;
+use proto::request::{Operation, Request};
 use proto::{
     Code, ControllerChange, ControllerReply, DEFAULT_SPACE, Epoch, Error, Outcome, SpaceId, Version,
 };
@@ -82,7 +83,7 @@ impl<'a> Changing<'a> {
             return Err(Problem::bad_request(format!("the space {name} stays as it is")));
         }
         let deadline = self.front.deadline(&self.query)?;
-        Ok(self.front.service.space(name, deadline).await?)
+        Ok(self.front.service.call(Request::new(name, deadline, 0, Operation::ResolveSpace)).await?)
     }
 
     /// Has the controller carry the change out.
@@ -114,10 +115,7 @@ impl<'a> Changing<'a> {
 pub(super) async fn body<T: DeserializeOwned>(asked: &mut Asked<'_>) -> Result<T, Problem> {
     let limits = asked.front.body_limits(BODY_BYTES_MAX, Code::BatchTooLarge);
     let (text, _held) = asked.body.read(limits).await?;
-    let text = if text.is_empty() { &b"{}"[..] } else { &text };
-    let Object(body) = serde_json::from_slice(text)
-        .map_err(|error| Problem::bad_request(format!("body is not as expected: {error}")))?;
-    Ok(body)
+    Ok(json::parse("body", if text.is_empty() { b"{}" } else { &text })?)
 }
 
 /// The id that stands in the path under `name`.

@@ -17,19 +17,16 @@ use crate::http::exchange::Asked;
 use crate::http::front::{self, Front, Response};
 use crate::http::needs::Needs;
 use crate::http::problem::{Problem, VERSION, etag};
-use crate::http::request_id::RequestId;
 use crate::http::route::{Endpoint, Route};
 use crate::http::target::{Plus, decode};
 use crate::machine::bounds::KEY_BYTES_MAX;
-use crate::service::{Answer, Answers, Call, IdempotencyKey, LeaseTerms, Operation, Reply};
-use access::Caller;
+use crate::refusal::check_key_length;
+use crate::service::{Answer, Answers, IdempotencyKey, LeaseTerms, Operation, Reply};
 use bytes::Bytes;
 use hyper::header::{ETAG, HeaderName, HeaderValue};
 use hyper::{Method, StatusCode};
-use proto::{
-    Code, Consistency, DEFAULT_SPACE, Error, Expect, Level, Limits, Outcome, Revision, Right, Version,
-    shard_of,
-};
+use proto::request::{self, Items};
+use proto::{Code, Error, Expect, Level, Limits, Outcome, Revision, Right, Version, shard_of};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -155,28 +152,26 @@ pub(super) async fn read(asked: Asked<'_>) -> Result<Response, Problem> {
     let deadline = front.deadline(&query)?;
     let after = calls::read_after(&asked.head.headers, &query)?;
     let condition = Condition::of(&asked.head.headers)?;
-    let call = Call {
-        operations: vec![Operation::Get { key: key.clone() }],
-        consistency: if after.is_some() { calls::stale(&query)? } else { calls::consistency(&query)? },
-        deadline,
-        request_id: asked.id.0,
-        idempotency_key: calls::idempotency_key(&asked.head.headers)?,
-        // Not today's limit: the value may be older, or have grown by appends. It is but one.
-        answer_bytes_max: usize::MAX,
+    let has_token = !after.is_empty();
+    let consistency = if has_token { calls::stale(&query)? } else { calls::consistency(&query)? };
+    let idempotency_key = calls::idempotency_key(&asked.head.headers)?;
+    // No limit on the answer: the value may be older than today's limit, or have grown by appends.
+    let items = Items {
+        consistency,
+        after,
+        idempotency_key,
+        ..Items::new(vec![Operation::Get { key: key.clone() }])
     };
-    let (mut answers, consistency) = match &after {
-        None => {
-            let consistency = call.consistency;
-            (front.execute(&asked.caller, asked.space(), call).await?, consistency)
-        }
-        // Few bring a token: it is to be no part of every read's future.
-        Some(after) => Box::pin(front.execute_after(&asked.caller, asked.space(), call, after)).await?,
+    let (mut answers, consistency) = match has_token {
+        false => (asked.execute(deadline, items).await?, consistency),
+        // Rare, and so no part of every read's future.
+        true => Box::pin(asked.execute_after(deadline, items)).await?,
     };
     let mut response = match value(front, &key, &condition, &mut answers) {
         Ok(response) => response,
         Err(problem) => problem.into_response(asked.id),
     };
-    if after.is_some() {
+    if has_token {
         calls::tell_served(&mut response, consistency, &answers);
     } else {
         calls::tell_lag(&mut response, consistency, &answers);
@@ -239,31 +234,27 @@ pub(super) async fn write(asked: Asked<'_>) -> Result<Response, Problem> {
             _ => Operation::Put { key, value, expect },
         }
     };
-    let (caller, space, deadline) = (&asked.caller, asked.space(), front.deadline(&query)?);
-    let way = Way { front, id: asked.id, caller, space, deadline, name, terms };
+    let writer = KeyWriter { asked: &asked, deadline: front.deadline(&query)?, name, terms };
     let answer = match condition.expect() {
-        Some(expect) => way.carry_out(operation(value, expect)).await?,
+        Some(expect) => writer.execute(operation(value, expect)).await?,
         // Few say such a condition: it is to be no part of every write's future.
         None => {
             let operation = |expect| operation(value.clone(), expect);
-            Box::pin(way.write_as_seen(&key, &condition, &operation)).await?
+            Box::pin(writer.write_as_seen(&key, &condition, &operation)).await?
         }
     };
     written(front, &key, is_delete, answer)
 }
 
-/// How a write goes to the service, and a look at its key before.
-struct Way<'a> {
-    front: &'a Front,
-    id: RequestId,
-    caller: &'a Caller,
-    space: Option<&'a str>,
+/// Sends a write, and the reads that its condition needs.
+struct KeyWriter<'a> {
+    asked: &'a Asked<'a>,
     deadline: Instant,
     name: Option<IdempotencyKey>,
     terms: Option<LeaseTerms>,
 }
 
-impl Way<'_> {
+impl KeyWriter<'_> {
     /// Writes on a condition that no command can carry, such as a list of tags: looks at the key, and writes if it is still
     /// as it was seen. Whoever is overtaken looks again, while another writer came further; but under a name of the
     /// caller's there is one write at most, and who is overtaken is told so.
@@ -274,7 +265,7 @@ impl Way<'_> {
         operation: &(dyn Fn(Expect) -> Operation + Sync),
     ) -> Result<Option<Answer>, Problem> {
         loop {
-            let state = match self.carry_out(Operation::Get { key: key.clone() }).await? {
+            let state = match self.execute(Operation::Get { key: key.clone() }).await? {
                 Some(Ok(Reply::Value { version, revision, .. })) => State { version, revision },
                 Some(Err(error)) if error.code == Code::NotFound => State::ABSENT,
                 other => return Ok(other),
@@ -282,7 +273,7 @@ impl Way<'_> {
             if condition.evaluate(state) != Evaluation::Serve {
                 return Err(Problem::version_mismatch(state.version));
             }
-            match self.carry_out(operation(state.expect(self.front.service.level()))).await? {
+            match self.execute(operation(state.expect(self.asked.front.service.level()))).await? {
                 Some(Err(error))
                     if matches!(error.code, Code::VersionMismatch { .. }) && self.name.is_none() => {}
                 answer => return Ok(answer),
@@ -290,22 +281,14 @@ impl Way<'_> {
         }
     }
 
-    async fn carry_out(&self, operation: Operation) -> Result<Option<Answer>, Problem> {
-        let Self { front, id, caller, deadline, .. } = *self;
+    async fn execute(&self, operation: Operation) -> Result<Option<Answer>, Problem> {
+        let Self { asked, deadline, .. } = *self;
         if let Some(terms) = self.terms.filter(|_| !operation.is_read()) {
-            let space = self.space.unwrap_or(DEFAULT_SPACE);
-            let writing = front.keys(caller).write_leased(space, operation, terms, deadline, id.0);
-            return Ok(Some(front::in_time(deadline, writing, Outcome::Unknown).await));
+            let write = request::Operation::LeasedWrite { write: operation, terms };
+            return Ok(Some(asked.send(asked.request(deadline, write)).await));
         }
-        let call = Call {
-            operations: vec![operation],
-            consistency: Consistency::Linearizable,
-            deadline,
-            request_id: id.0,
-            idempotency_key: self.name.clone(),
-            answer_bytes_max: usize::MAX,
-        };
-        Ok(front.execute(caller, self.space, call).await?.answers.pop())
+        let items = Items { idempotency_key: self.name.clone(), ..Items::new(vec![operation]) };
+        Ok(asked.execute(deadline, items).await?.answers.pop())
     }
 }
 
@@ -370,18 +353,10 @@ pub(super) fn key(asked: &Asked<'_>) -> Result<Bytes, Problem> {
 
 /// Refuses a key beyond the limit, which binds what adds.
 pub(crate) fn check_new_key(front: &Front, key: &[u8]) -> Result<(), Error> {
-    check_length(key, front.limits.key_bytes_max)
+    check_key_length(key, front.limits.key_bytes_max)
 }
 
 /// Refuses a key, or a part of one, that is longer than any can be: the limit may have been higher when it was written.
 pub(crate) fn check_key(key: &[u8]) -> Result<(), Error> {
-    check_length(key, KEY_BYTES_MAX)
-}
-
-fn check_length(key: &[u8], bytes_max: usize) -> Result<(), Error> {
-    if key.len() > bytes_max {
-        let message = format!("key of {} bytes exceeds the limit of {bytes_max}", key.len());
-        return Err(Error::new(Code::KeyTooLarge, message));
-    }
-    Ok(())
+    check_key_length(key, KEY_BYTES_MAX)
 }

@@ -6,14 +6,14 @@ use crate::api::refusals::{NO_LAST_CHANGE, OF_WORK};
 use crate::api::spaces::SPACE;
 use crate::http::about::{About, Content, Status};
 use crate::http::exchange::Asked;
-use crate::http::front::{Response, in_time};
+use crate::http::front::Response;
 use crate::http::json;
 use crate::http::needs::Needs;
 use crate::http::problem::Problem;
 use crate::http::route::{Endpoint, Route};
 use crate::service::LastChangeJson;
-use access::What;
-use proto::{DEFAULT_SPACE, Outcome, Right};
+use proto::Right;
+use proto::request::{LastChange, Operation};
 
 pub(super) const ROUTES: &[Route] = &[
     Route {
@@ -49,9 +49,9 @@ const GET: About = About {
 const GET_IN_SPACE: About = About { id: "lastChangeInSpace", takes: &[SPACE, KEY, TIMEOUT], ..GET };
 
 async fn last_change(asked: Asked<'_>) -> Result<Response, Problem> {
-    let (space, key) = (asked.space().unwrap_or(DEFAULT_SPACE), keys::key(&asked)?);
-    asked.caller.may(Right::Read, What::Key(space, &key))?;
-    let deadline = asked.front.deadline(&asked.query()?)?;
-    let looking = asked.front.service.last_change(space, key, deadline, asked.id.0);
-    Ok(json::answer(&in_time(deadline, looking, Outcome::None).await?))
+    let key = keys::key(&asked)?;
+    let request = asked.request(asked.deadline()?, Operation::LastChange { key });
+    let LastChange { token: who, at_ms, version, revision } = asked.send(request).await?;
+    let (deleted, version) = (version.is_none(), version.unwrap_or_default().0);
+    Ok(json::answer(&LastChangeJson { who, at_ms, deleted, version, revision: revision.0 }))
 }

@@ -1,19 +1,18 @@
 //! `/v1/leases`: claims that end by themselves unless they are kept alive.
 
 use crate::api::calls::{LEASE_MAX, TIMEOUT, lease_in};
-use crate::api::keys::check_key;
 use crate::api::refusals::{INSUFFICIENT_STORAGE, OF_WORK, UNKNOWN_LEASE};
 use crate::http::about::{About, Content, Parameter, Status};
 use crate::http::exchange::Asked;
-use crate::http::front::{Response, in_time};
+use crate::http::front::Response;
 use crate::http::json;
 use crate::http::needs::Needs;
 use crate::http::problem::Problem;
 use crate::http::route::{Endpoint, Route};
-use crate::http::target::Query;
 use crate::service::{LeaseAsk, LeaseView};
 use bytes::Bytes;
-use proto::{LEASE_TTL_MS_MAX, LeaseId, Outcome, Right};
+use proto::request::Operation;
+use proto::{LEASE_TTL_MS_MAX, LeaseId, Right};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
@@ -133,33 +132,27 @@ async fn grant(asked: Asked<'_>) -> Result<Response, Problem> {
     let query = asked.query()?;
     let ttl_ms = query.number("ttl", 1, LEASE_TTL_MS_MAX)?.unwrap_or(TTL_MS_DEFAULT);
     let near = query.bytes("near").map(Bytes::copy_from_slice);
-    near.iter().try_for_each(|near| check_key(near))?;
-    answer(&asked, &query, LeaseAsk::Grant { ttl_ms, near }).await
+    answer(&asked, LeaseAsk::Grant { ttl_ms, near }).await
 }
 
 async fn look(asked: Asked<'_>) -> Result<Response, Problem> {
-    let ask = LeaseAsk::Look(lease(&asked)?);
-    answer(&asked, &asked.query()?, ask).await
+    answer(&asked, LeaseAsk::Look(lease(&asked)?)).await
 }
 
 async fn keep_alive(asked: Asked<'_>) -> Result<Response, Problem> {
-    let ask = LeaseAsk::KeepAlive(lease(&asked)?);
-    answer(&asked, &asked.query()?, ask).await
+    answer(&asked, LeaseAsk::KeepAlive(lease(&asked)?)).await
 }
 
 async fn revoke(asked: Asked<'_>) -> Result<Response, Problem> {
-    let ask = LeaseAsk::Revoke(lease(&asked)?);
-    answer(&asked, &asked.query()?, ask).await
+    answer(&asked, LeaseAsk::Revoke(lease(&asked)?)).await
 }
 
 fn lease(asked: &Asked<'_>) -> Result<LeaseId, Problem> {
     lease_in(asked.part("lease")).ok_or_else(|| Problem::bad_request("a lease is a number"))
 }
 
-async fn answer(asked: &Asked<'_>, query: &Query<'_>, ask: LeaseAsk) -> Result<Response, Problem> {
-    let deadline = asked.front.deadline(query)?;
-    let keys = asked.front.keys(&asked.caller);
-    let answering = keys.lease(ask, deadline, asked.id.0);
-    let LeaseView { lease, ttl_ms, left_ms } = in_time(deadline, answering, Outcome::Unknown).await?;
+async fn answer(asked: &Asked<'_>, ask: LeaseAsk) -> Result<Response, Problem> {
+    let request = asked.request(asked.deadline()?, Operation::Lease(ask));
+    let LeaseView { lease, ttl_ms, left_ms } = asked.send(request).await?;
     Ok(json::answer(&LeaseJson { lease: lease.0, ttl_ms, left_ms }))
 }

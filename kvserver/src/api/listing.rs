@@ -12,8 +12,9 @@ use crate::http::json;
 use crate::http::needs::Needs;
 use crate::http::problem::Problem;
 use crate::http::route::{Endpoint, READ, Route};
-use crate::service::{Call, Operation, Record, Reply};
+use crate::service::{Operation, Record, Reply};
 use bytes::Bytes;
+use proto::request::Items;
 use proto::{Outcome, Right};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -118,20 +119,14 @@ pub(super) async fn list(asked: Asked<'_>) -> Result<Response, Problem> {
         limit: u32::try_from(limit).expect("the limit is at most LIMIT_MAX"),
         bytes_max: front.config.page_bytes_max,
     };
-    let mut answers = front
-        .execute(
-            &asked.caller,
-            asked.space(),
-            Call {
-                operations: vec![scan],
-                consistency,
-                deadline: front.deadline(&query)?,
-                request_id: asked.id.0,
-                idempotency_key: calls::idempotency_key(&asked.head.headers)?,
-                answer_bytes_max: front.config.answer_bytes_max,
-            },
-        )
-        .await?;
+    let (deadline, idempotency_key) = (front.deadline(&query)?, calls::idempotency_key(&asked.head.headers)?);
+    let items = Items {
+        consistency,
+        idempotency_key,
+        answer_bytes_max: front.config.answer_bytes_max,
+        ..Items::new(vec![scan])
+    };
+    let mut answers = asked.execute(deadline, items).await?;
     let (records, more) = match answers.answers.pop() {
         Some(Ok(Reply::Page { records, more })) => (records, more),
         Some(Err(error)) => return Err(error.into()),

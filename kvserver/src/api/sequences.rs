@@ -8,15 +8,15 @@ use crate::http::about::{About, Body, Content, Parameter, Status};
 use crate::http::condition::refuse_parts;
 use crate::http::exchange::Asked;
 use crate::http::front::{self, Response};
-use crate::http::json::{self, Object};
+use crate::http::json;
 use crate::http::needs::Needs;
 use crate::http::problem::Problem;
 use crate::http::route::{Endpoint, Route};
-use crate::service::SEQUENCE_NUMBER_MAX;
 use crate::whole::whole;
 use hyper::StatusCode;
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
-use proto::{Code, DEFAULT_SPACE, Limits, Outcome, Right};
+use proto::request::{KeyNumbered, Operation, SEQUENCE_NUMBER_MAX};
+use proto::{Code, Limits, Right};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -191,49 +191,25 @@ async fn push(asked: Asked<'_>) -> Result<Response, Problem> {
     let terms = calls::lease_terms(&asked.head.headers, &query)?.unwrap_or_default();
     let limits = front.body_limits(front.limits.value_bytes_max, Code::ValueTooLarge);
     let (value, _held) = asked.body.read(limits).await?;
-    let deadline = front.deadline(&query)?;
-    let space = asked.space().unwrap_or(DEFAULT_SPACE);
-    let writing =
-        front.keys(&asked.caller).write_numbered(space, (prefix, value), terms, deadline, asked.id.0);
-    let written = front::in_time(deadline, writing, Outcome::Unknown).await?;
-    let b64 = json::needs_base64(&[&written.key]);
-    Ok(json::answer(&Numbered {
-        key: json::text(&written.key, b64),
-        b64,
-        number: written.number,
-        revision: written.revision.0,
-        length: written.length,
-    }))
+    let request = asked.request(front.deadline(&query)?, Operation::PutNext { prefix, value, terms });
+    let KeyNumbered { key, number, revision, length } = asked.send(request).await?;
+    let b64 = json::needs_base64(&[&key]);
+    Ok(json::answer(&Numbered { key: json::text(&key, b64), b64, number, revision: revision.0, length }))
 }
 
 async fn forget(asked: Asked<'_>) -> Result<Response, Problem> {
-    let (front, prefix) = (asked.front, key(&asked)?);
-    let deadline = front.deadline(&asked.query()?)?;
-    let space = asked.space().unwrap_or(DEFAULT_SPACE);
-    let forgetting = front.keys(&asked.caller).forget_sequence(space, prefix, deadline, asked.id.0);
-    front::in_time(deadline, forgetting, Outcome::Unknown).await?;
+    let forget = Operation::ForgetSequence { prefix: key(&asked)? };
+    asked.send::<()>(asked.request(asked.deadline()?, forget)).await?;
     Ok(front::empty(StatusCode::NO_CONTENT))
 }
 
 async fn raise(asked: Asked<'_>) -> Result<Response, Problem> {
-    let (front, query) = (asked.front, asked.query()?);
-    front.deadline(&query)?;
-    let (text, _held) = asked.body.read(front.body_limits(RAISE_BYTES_MAX, Code::BatchTooLarge)).await?;
-    let Object(Raising { prefix, b64, last }) = serde_json::from_slice(&text)
-        .map_err(|error| Problem::bad_request(format!("body is not as expected: {error}")))?;
-    let prefix = json::bytes(&prefix, b64).ok_or_else(|| Problem::bad_request("prefix is not base64"))?;
-    if prefix.is_empty() {
-        return Err(Problem::bad_request("prefix is empty"));
-    }
-    check_new_key(front, &prefix)?;
-    if !(1..=SEQUENCE_NUMBER_MAX).contains(&last) {
-        return Err(Problem::bad_request(format!(
-            "last must be from 1 to {SEQUENCE_NUMBER_MAX}, not {last}"
-        )));
-    }
-    let deadline = front.deadline(&query)?;
-    let space = asked.space().unwrap_or(DEFAULT_SPACE);
-    let raising = front.keys(&asked.caller).raise_sequence(space, prefix, last, deadline, asked.id.0);
-    let last = front::in_time(deadline, raising, Outcome::Unknown).await?;
-    Ok(json::answer(&Raised { last }))
+    asked.deadline()?;
+    let (text, _held) =
+        asked.body.read(asked.front.body_limits(RAISE_BYTES_MAX, Code::BatchTooLarge)).await?;
+    let Raising { prefix, b64, last } = json::parse("body", &text)?;
+    let prefix = json::key("prefix", &prefix, b64)?;
+    check_new_key(asked.front, &prefix)?;
+    let request = asked.request(asked.deadline()?, Operation::RaiseSequence { prefix, last });
+    Ok(json::answer(&Raised { last: asked.send(request).await? }))
 }

@@ -8,23 +8,22 @@ use crate::api::spaces::SPACE;
 use crate::http::about::{About, Body, Content, Status};
 use crate::http::config::{binary_bytes_max, json_bytes_max};
 use crate::http::exchange::Asked;
-use crate::http::front::{Response, in_time};
+use crate::http::front::Response;
 use crate::http::json::{self, Object};
 use crate::http::needs::Needs;
 use crate::http::problem::Problem;
 use crate::http::route::{Endpoint, Route};
 use crate::http::target::Query;
-use crate::service::{
-    ExtendedTransaction, KeyAction, KeyFound, KeyPlace, KeyTest, TRANSACTION_ACTIONS_MAX, Transacted,
-    Transaction,
-};
+use crate::service::TRANSACTION_ACTIONS_MAX;
 use crate::whole::{Whole, whole_or_null};
-use bytes::Bytes;
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
-use proto::{Code, DEFAULT_SPACE, Expect, LeaseId, Outcome, Revision, Right, Stay, Version};
+use proto::request::{KeyAction, KeyFound, KeyPlace, KeyTest, Operation, Request, Transacted, Transaction};
+use proto::{Code, Expect, ExtendedReply, LeaseId, Outcome, Revision, Right, Stay, Version};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
+use std::time::Duration;
+use tokio::time::Instant;
 
 pub(super) const ROUTES: &[Route] = &[
     Route {
@@ -162,23 +161,15 @@ async fn binary(asked: Asked<'_>) -> Result<Response, Problem> {
     let front = asked.front;
     let limits = front.body_limits(binary_bytes_max(&front.limits), Code::BatchTooLarge);
     let (message, _held) = asked.body.read(limits).await?;
-    let transaction = match Transaction::read(&message, front.config.timeout_ms_max) {
-        Ok(transaction) => transaction,
-        Err(error) => {
-            let extended = ExtendedTransaction::read(&message, front.config.timeout_ms_max).ok_or(error)?;
-            return commit_extended(&asked, extended).await;
-        }
+    let (transaction, time_ms, request_id) = Transaction::decode(&message)?;
+    let deadline = Instant::now() + Duration::from_millis(front.config.timeout_ms_max.min(time_ms.into()));
+    let is_extended = transaction.reliance.is_some();
+    let request = Request { request_id, ..asked.request(deadline, operation(&asked, transaction)?) };
+    let reply = match is_extended {
+        true => proto::encode(&asked.send::<ExtendedReply>(request).await?),
+        false => asked.send::<Transacted>(request).await?.message(),
     };
-    let transacted = carried_out(&asked, transaction).await?;
-    front.counted_body(BINARY_TYPE, transacted.message(), Outcome::Unknown)
-}
-
-async fn commit_extended(asked: &Asked<'_>, mut extended: ExtendedTransaction) -> Result<Response, Problem> {
-    extended.transaction.leases.extend(calls::demanded_lease(&asked.head.headers)?);
-    let (deadline, space) = (extended.transaction.deadline, asked.space().unwrap_or(DEFAULT_SPACE));
-    let committing = asked.front.keys(&asked.caller).transact_extended(space, extended);
-    let reply = in_time(deadline, committing, Outcome::Unknown).await?;
-    asked.front.counted_body(BINARY_TYPE, proto::encode(&reply), Outcome::Unknown)
+    front.counted_body(BINARY_TYPE, reply, Outcome::Unknown)
 }
 
 async fn from_json(asked: Asked<'_>) -> Result<Response, Problem> {
@@ -186,8 +177,7 @@ async fn from_json(asked: Asked<'_>) -> Result<Response, Problem> {
     front.deadline(&query)?;
     let limits = front.body_limits(json_bytes_max(&front.limits), Code::BatchTooLarge);
     let (text, _held) = asked.body.read(limits).await?;
-    let Object(asking): Object<Asking<'_>> = serde_json::from_slice(&text)
-        .map_err(|error| Problem::bad_request(format!("transaction is not as expected: {error}")))?;
+    let asking: Asking<'_> = json::parse("transaction", &text)?;
     let conditions = asking.conditions.iter().enumerate();
     let conditions =
         conditions.map(|(at, Object(item))| condition(item).map_err(|problem| placed("if", at, problem)));
@@ -200,10 +190,10 @@ async fn from_json(asked: Asked<'_>) -> Result<Response, Problem> {
         conditions: conditions.collect::<Result<_, _>>()?,
         then: actions("then", &asking.then)?,
         otherwise: actions("else", &asking.otherwise)?,
-        deadline: front.deadline(&query)?,
-        request_id: asked.id.0,
+        ..Transaction::default()
     };
-    let Transacted { held, results } = carried_out(&asked, transaction).await?;
+    let request = asked.request(front.deadline(&query)?, operation(&asked, transaction)?);
+    let Transacted { held, results } = asked.send(request).await?;
     let results = results.iter().map(|found| found.as_ref().map(shown)).collect();
     front.counted_body(json::TYPE, json::write(&Told { held, results }), Outcome::Unknown)
 }
@@ -220,29 +210,21 @@ fn placed(list: &str, at: usize, mut problem: Problem) -> Problem {
     problem
 }
 
-async fn carried_out(asked: &Asked<'_>, mut transaction: Transaction) -> Result<Transacted, Problem> {
+/// The transaction, with the lease that the header `If-Lease` demands.
+fn operation(asked: &Asked<'_>, mut transaction: Transaction) -> Result<Operation, Problem> {
     transaction.leases.extend(calls::demanded_lease(&asked.head.headers)?);
-    let (deadline, space) = (transaction.deadline, asked.space().unwrap_or(DEFAULT_SPACE));
-    Ok(in_time(deadline, asked.front.keys(&asked.caller).transact(space, transaction), Outcome::Unknown)
-        .await?)
-}
-
-fn bytes(what: &str, text: &str, b64: bool) -> Result<Bytes, Problem> {
-    json::bytes(text, b64).ok_or_else(|| Problem::bad_request(format!("{what} is not base64")))
+    Ok(Operation::Transaction(transaction))
 }
 
 fn place(key: &str, space: Option<&str>, b64: bool) -> Result<KeyPlace, Problem> {
-    match bytes("key", key, b64)? {
-        key if key.is_empty() => Err(Problem::bad_request("key is empty")),
-        key => Ok(KeyPlace { space: space.map(str::to_owned), key }),
-    }
+    Ok(KeyPlace { space: space.map(str::to_owned), key: json::key("key", key, b64)? })
 }
 
 fn condition(item: &ConditionJson<'_>) -> Result<(KeyPlace, KeyTest), Problem> {
     let test = match (item.exists, &item.value, item.version, item.revision) {
         (Some(true), None, None, None) => KeyTest::Is(Expect::Present),
         (Some(false), None, None, None) | (None, None, Some(0), None) => KeyTest::Is(Expect::Absent),
-        (None, Some(value), None, None) => KeyTest::Holds(bytes("value", value, item.b64)?),
+        (None, Some(value), None, None) => KeyTest::Holds(json::member("value", value, item.b64)?),
         (None, None, Some(version), None) => KeyTest::Is(Expect::Version(Version(version))),
         (None, None, Some(version), Some(revision)) => {
             KeyTest::Is(Expect::Exactly { version: Version(version), revision: Revision(revision) })
@@ -265,7 +247,7 @@ fn action(item: &ActionJson<'_>) -> Result<KeyAction, Problem> {
     match (item.op, &item.value) {
         (Kind::Get, None) => Ok(KeyAction::Get(place)),
         (Kind::Delete, None) => Ok(KeyAction::Delete(place)),
-        (Kind::Put, Some(value)) => Ok(KeyAction::Put(place, bytes("value", value, item.b64)?, stay)),
+        (Kind::Put, Some(value)) => Ok(KeyAction::Put(place, json::member("value", value, item.b64)?, stay)),
         (Kind::Put, None) => Err(Problem::bad_request("value is missing")),
         (Kind::Get | Kind::Delete, Some(_)) => Err(Problem::bad_request("only put takes a value")),
     }

@@ -1,6 +1,5 @@
 //! `/v1/watch`: changes of keys as they happen, as server-sent events or by long polling.
 
-use crate::api::keys::check_key;
 use crate::api::listing::text;
 use crate::api::refusals::{OF_WORK, UNKNOWN_SPACE};
 use crate::api::spaces::SPACE;
@@ -12,7 +11,7 @@ use crate::http::needs::Needs;
 use crate::http::problem::Problem;
 use crate::http::route::{Endpoint, Route};
 use crate::http::target::Query;
-use crate::service::{KeyChange, Told, Wanted, Watch, Watched};
+use crate::service::{KeyChange, Told, WATCH_BEGIN_TIME, Wanted, Watch, Watched, first_changes};
 use crate::stages;
 use axum::body::Body;
 use bytes::Bytes;
@@ -20,7 +19,7 @@ use futures_util::StreamExt;
 use futures_util::stream::{iter, unfold};
 use hyper::HeaderMap;
 use hyper::header::HeaderName;
-use proto::{Code, DEFAULT_SPACE, Error, Outcome, Right};
+use proto::{Error, Outcome, Right};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
@@ -28,7 +27,7 @@ use std::borrow::Cow;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 pub(super) const ROUTES: &[Route] = &[
     Route {
@@ -50,12 +49,6 @@ pub(super) const ROUTES: &[Route] = &[
         }],
     },
 ];
-
-/// How long it may take until it is known where the shards are.
-const BEGIN_TIME: Duration = Duration::from_secs(5);
-
-/// What a caller hears where that time was not enough.
-const BEHIND: &str = "no replica has told in time what has changed since the token";
 
 /// The longest that a caller may wait for a change.
 const WAIT_MS_MAX: u64 = 60_000;
@@ -187,14 +180,17 @@ async fn watch(asked: Asked<'_>) -> Result<Telling, Problem> {
     let token = tokens.into_iter().flatten().find(|token| !token.is_empty());
     let wanted = Wanted { watched: watched(&query)?, values, token };
     let share = front.stream_share(&asked.caller, asked.source(), Outcome::None)?;
-    let space = asked.space().unwrap_or(DEFAULT_SPACE);
     let began = Instant::now();
-    let watch = front.keys(&asked.caller).watch(space, wanted, began + BEGIN_TIME).await?;
+    let watch: Box<dyn Watch> = asked.send(asked.request(began + WATCH_BEGIN_TIME, wanted.into())).await?;
     let Some(wait) = wait else {
         return Ok(Telling::Events(front.while_known(&asked.caller, events(watch, values)), share));
     };
     let (mut timer, start) = (KeepAliveTimer::new(watch.freshness_check(), began), watch.token());
-    let mut answer = Box::pin(first_changes(watch, values, began, wait, token.is_some()));
+    let changes = first_changes(watch, began, wait, token.is_some());
+    let mut answer = Box::pin(async move {
+        let proto::request::Changes { changes, compacted, token } = changes.await?;
+        Ok::<_, Error>(json::write(&Changes { changes: Changed::all(&changes, values), compacted, token }))
+    });
     let early = async {
         tokio::select! {
             biased;
@@ -221,49 +217,17 @@ async fn watch(asked: Asked<'_>) -> Result<Telling, Problem> {
     Ok(Telling::LongPoll(LongPoll { timer, answer, empty_answer }, share))
 }
 
-/// The answer to a long poll: the first changes, or none after `wait`. A watch with a token begins `is_behind`.
-async fn first_changes(
-    mut watch: Box<dyn Watch>,
-    values: bool,
-    began: Instant,
-    wait: Duration,
-    mut is_behind: bool,
-) -> Result<Vec<u8>, Error> {
-    let (changes, compacted) = loop {
-        // However short the wait, what has changed since the token is told.
-        let until = began + if is_behind { wait.max(BEGIN_TIME) } else { wait };
-        match timeout_at(until, watch.next()).await {
-            Ok(told) => match told? {
-                Told::Progress => is_behind = false,
-                Told::Changes(changes) => break (changes, false),
-                Told::Compacted => break (Vec::new(), true),
-            },
-            Err(_) if is_behind => return Err(Error::new(Code::Unavailable, BEHIND)),
-            Err(_) => break (Vec::new(), false),
-        }
-    };
-    Ok(json::write(&Changes { changes: Changed::all(&changes, values), compacted, token: watch.token() }))
-}
-
 fn last_event(headers: &HeaderMap) -> Option<&[u8]> {
     headers.get(LAST_EVENT_ID).map(|token| token.as_bytes())
 }
 
 fn watched(query: &Query<'_>) -> Result<Watched, Problem> {
-    let named = |name| -> Result<Option<Bytes>, Problem> {
-        let Some(bytes) = query.bytes(name) else { return Ok(None) };
-        check_key(bytes)?;
-        Ok(Some(Bytes::copy_from_slice(bytes)))
-    };
-    match (named("key")?, named("prefix")?) {
-        (Some(_), Some(_)) => {
+    match ["key", "prefix"].map(|name| query.bytes(name).map(Bytes::copy_from_slice)) {
+        [Some(_), Some(_)] => {
             Err(Problem::bad_request("query has both key and prefix: one of them is watched"))
         }
-        (Some(key), None) if key.is_empty() => {
-            Err(Problem::bad_request("query parameter key is empty: no key is"))
-        }
-        (Some(key), None) => Ok(Watched::Key(key)),
-        (None, prefix) => Ok(Watched::Prefix(prefix.unwrap_or_default())),
+        [Some(key), None] => Ok(Watched::Key(key)),
+        [None, prefix] => Ok(Watched::Prefix(prefix.unwrap_or_default())),
     }
 }
 

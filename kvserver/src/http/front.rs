@@ -4,12 +4,12 @@ use crate::http::body::BodyLimits;
 use crate::http::config::Config;
 use crate::http::origin::{Origins, Stranger};
 use crate::http::permit::{Gate, Share};
-use crate::http::permitted::Permitted;
 use crate::http::problem::Problem;
 use crate::http::suspension::SuspensionDetector;
 use crate::http::target::Query;
 use crate::http::traffic::Traffic;
-use crate::service::{Answer, Answers, Call, Operation, ReadAfterWrite, Service};
+use crate::permission::Permitted;
+use crate::service::Service;
 use crate::stages::SlowLog;
 use crate::tokens::{Leases, Store};
 use access::{Authenticator, Caller, StreamOwner, StreamPermit, StreamQuota};
@@ -20,13 +20,13 @@ use http_body_util::Full;
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::http::request::Parts;
-use proto::{Code, Consistency, Error, Limits, Outcome, PROGRAM_HEADER};
+use proto::{Code, Error, Limits, Outcome, PROGRAM_HEADER};
 use raftstore::Clock;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use traces::Tracer;
 
 /// An answer: its body is always whole in memory, and bounded by what handlers ask the service for.
@@ -50,19 +50,6 @@ const STREAMS_PER_FREE_STREAM: usize = 2;
 
 /// The value of [`PROGRAM_HEADER`] in the requests of a node's services.
 const NODE_PROGRAM: &str = "node";
-
-/// What the service answers by the deadline; `unanswered` is what becomes of the question where it says nothing.
-pub(crate) async fn in_time<T>(
-    deadline: Instant,
-    answering: impl Future<Output = Result<T, Error>>,
-    unanswered: Outcome,
-) -> Result<T, Error> {
-    let late = || {
-        let message = "the service did not answer within the deadline".into();
-        Err(Error { code: Code::Timeout, outcome: unanswered, message })
-    };
-    timeout_at(deadline + GRACE, answering).await.unwrap_or_else(|_| late())
-}
 
 /// Where a request comes from: it tells callers without a token apart.
 #[derive(Clone, Copy, Debug)]
@@ -246,60 +233,6 @@ impl Front {
         told.await.expect("looking at the node does not panic")
     }
 
-    /// Has the service carry out what `caller` may in a space, or else in `default`, and holds it to one answer each and to the
-    /// deadline.
-    pub(crate) async fn execute(
-        &self,
-        caller: &Caller,
-        space: Option<&str>,
-        call: Call,
-    ) -> Result<Answers, Problem> {
-        self.answers(caller, space, call, None).await
-    }
-
-    /// As [`execute`](Self::execute), with reads that see the writes of `after`: from this node's replicas where these have them in
-    /// time, else from the leaders. Also how fresh the least fresh answer is.
-    pub(crate) async fn execute_after(
-        &self,
-        caller: &Caller,
-        space: Option<&str>,
-        call: Call,
-        after: &ReadAfterWrite,
-    ) -> Result<(Answers, Consistency), Problem> {
-        let stale = call.consistency;
-        let mut answers = self.answers(caller, space, call.clone(), Some(after)).await?;
-        let lags = |answer: &Answer| answer.as_ref().is_err_and(|error| error.code == Code::TooStale);
-        let late: Vec<usize> = (0..answers.answers.len()).filter(|&at| lags(&answers.answers[at])).collect();
-        if late.is_empty() {
-            return Ok((answers, stale));
-        }
-        let reads = call.operations.iter().filter(|operation| operation.is_read()).count();
-        let operations = late.iter().map(|&at| call.operations[at].clone()).collect();
-        let (consistency, idempotency_key) = (Consistency::Linearizable, None);
-        let again = Call { operations, consistency, idempotency_key, ..call };
-        let by_leaders = self.answers(caller, space, again, None).await?;
-        let is_fresh = late.len() == reads;
-        late.into_iter().zip(by_leaders.answers).for_each(|(at, answer)| answers.answers[at] = answer);
-        Ok((answers, if is_fresh { consistency } else { stale }))
-    }
-
-    async fn answers(
-        &self,
-        caller: &Caller,
-        space: Option<&str>,
-        call: Call,
-        after: Option<&ReadAfterWrite>,
-    ) -> Result<Answers, Problem> {
-        let questions = call.operations.len();
-        let outcome = outcome_unanswered(&call.operations);
-        let deadline = call.deadline;
-        let answers = in_time(deadline, self.keys(caller).execute(space, call, after), outcome).await?;
-        if answers.answers.len() != questions {
-            return Err(Problem::internal("answers do not match the operations in number", outcome));
-        }
-        Ok(answers)
-    }
-
     /// An answer with a body that may be large. Such a body holds its share of the memory for answers until its last
     /// byte is written or its connection is gone: hyper drops it no sooner.
     ///
@@ -364,11 +297,6 @@ fn known_no_more(caller: &Caller, outcome: Outcome) -> Problem {
 fn answers_full(outcome: Outcome) -> Error {
     let message = "answers that are not sent yet take up all memory set aside for them";
     Error { code: Code::Overloaded, outcome, message: message.into() }
-}
-
-/// What becomes of a call whose answer never gets to the caller.
-pub(crate) fn outcome_unanswered(operations: &[Operation]) -> Outcome {
-    if operations.iter().all(Operation::is_read) { Outcome::None } else { Outcome::Unknown }
 }
 
 /// An answer with a body of `content_type`.

@@ -5,6 +5,7 @@ use crate::http::front::{self, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use proto::{Code, Error};
 use serde::Serialize;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
@@ -37,12 +38,23 @@ pub(crate) fn text(bytes: &[u8], base64: bool) -> Cow<'_, str> {
     if base64 { Cow::Owned(STANDARD.encode(bytes)) } else { String::from_utf8_lossy(bytes) }
 }
 
-/// The bytes that a JSON string's text stands for; `None` where it ought to be base64 and is not.
-pub(crate) fn bytes(text: &str, base64: bool) -> Option<Bytes> {
-    if base64 {
-        STANDARD.decode(text).ok().map(Bytes::from)
-    } else {
-        Some(Bytes::copy_from_slice(text.as_bytes()))
+/// The object in a request's body, which errors call `what`.
+pub(crate) fn parse<'a, T: Deserialize<'a>>(what: &str, text: &'a [u8]) -> Result<T, Error> {
+    let malformed = |error| Error::new(Code::BadRequest, format!("{what} is not as expected: {error}"));
+    serde_json::from_slice(text).map(|Object(body)| body).map_err(malformed)
+}
+
+/// The bytes of the member `what`, which are base64 if `b64` says so.
+pub(crate) fn member(what: &str, text: &str, b64: bool) -> Result<Bytes, Error> {
+    let bytes = if b64 { STANDARD.decode(text).ok() } else { Some(text.into()) };
+    bytes.map(Bytes::from).ok_or_else(|| Error::new(Code::BadRequest, format!("{what} is not base64")))
+}
+
+/// The same for a key or a prefix, which is never empty.
+pub(crate) fn key(what: &str, text: &str, b64: bool) -> Result<Bytes, Error> {
+    match member(what, text, b64)? {
+        key if key.is_empty() => Err(Error::new(Code::BadRequest, format!("{what} is empty"))),
+        key => Ok(key),
     }
 }
 
@@ -87,7 +99,7 @@ mod tests {
         fn round_trip(given in proptest::collection::vec(any::<u8>(), 0..40)) {
             let base64 = needs_base64(&[&given]);
             prop_assert_eq!(base64, std::str::from_utf8(&given).is_err());
-            prop_assert_eq!(bytes(&text(&given, base64), base64).unwrap(), given);
+            prop_assert_eq!(member("key", &text(&given, base64), base64).unwrap(), given);
         }
     }
 }

@@ -1,48 +1,37 @@
-//! The node as its front end sees it: what is asked goes to the router, what is watched is looked up.
+//! The node's [`Service`]: its status, readiness and administration. Requests go to [`dispatch`](Frontend::dispatch).
 
 use super::{process, telemetry};
 use crate::config::NodeConfig;
-use crate::encoded;
 use crate::leadership::monitor;
 use crate::leadership::transfer::Leadership;
 use crate::machine::{KvMachine, Usage};
 use crate::moves::{EndedMove, MoveProgress, Progress};
 use crate::reconcile::replica_reconciler::expected;
 use crate::replica::{self, Replica};
-use crate::request::RequestOptions;
 use crate::routing::router::Router;
-use crate::routing::settlement::{settle, settle_after};
 use crate::routing::stamps::Stamps;
 use crate::service::{
-    Answer, Answers, BatchAnswer, Call, ClusterGroup, ClusterLimits, ClusterNode, ClusterView,
-    DiskRoomStatus, EndedMoveStatus, ExtendedTransaction, FollowerStatus, GroupStatus, KeyNumbered, KeyPlace,
-    LastChangeJson, LeaseAsk, LeaseStatus, LeaseTerms, LeaseView, MetricKind, MetricsText, MoreMetrics,
-    MoveStatus, NodeStatus, Operation, ReadAfterWrite, Role, Service, SnapshotStatus, SpacesJson, Transacted,
-    Transaction, TransferError, UpgradeJson, Wanted, Watch, WatchStatus, Watched,
+    ClusterGroup, ClusterLimits, ClusterNode, ClusterView, DiskRoomStatus, EndedMoveStatus, FollowerStatus,
+    GroupStatus, LeaseStatus, MetricKind, MetricsText, MoreMetrics, MoveStatus, NodeStatus, Role, Service,
+    SnapshotStatus, SpacesJson, TransferError, UpgradeJson, WatchStatus, Watched,
 };
 use crate::startup::voter_readiness::VoterReadiness;
 use crate::transactions::Shards;
-use crate::transactions::coordinator::{Coordinator, SizeClass};
+use crate::transactions::coordinator::Coordinator;
 use crate::watching::hub::Hub;
-use crate::watching::selection::Selection;
-use crate::watching::watcher::Watcher;
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
+use proto::request::{Reply, Request};
 use proto::{
-    BatchRequest, ClusterMap, Code, ControllerChange, ControllerReply, DEFAULT_SPACE, Epoch, Error, GroupId,
-    GroupView, LeaseId, Level, Limits, NodeId, ShardMap, SpaceId, SpaceStanding,
+    ClusterMap, ControllerChange, ControllerReply, DEFAULT_SPACE, Epoch, Error, GroupId, GroupView, LeaseId,
+    Level, Limits, NodeId, ShardMap, SpaceId, SpaceStanding,
 };
 use raftstore::{Address, DiskRoom, Host};
 use shardctrler::{ControllerHandle, ExecuteError, Plan};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
-use tracing::Instrument;
-
-/// The most operations in one batch.
-const ITEMS_MAX: usize = 16 << 10;
 
 /// How much before the HTTP server gives a batch up it is answered, so that the answer tells one by one what
 /// happened.
@@ -80,17 +69,17 @@ pub type ReadinessHook = Arc<dyn Fn(Result<(), String>) -> Result<(), String> + 
 /// What the HTTP server asks.
 pub(crate) struct Frontend {
     pub(super) router: Arc<Router>,
-    hub: Arc<Hub>,
+    pub(super) hub: Arc<Hub>,
     pub(super) controller: Arc<ControllerHandle>,
     leadership: Arc<Leadership>,
     moves: Arc<Progress>,
     voter_readiness: Arc<VoterReadiness>,
     pub(super) stamps: Stamps,
-    coordinator: Coordinator,
-    cluster: String,
+    pub(super) coordinator: Coordinator,
+    pub(super) cluster: String,
     members: BTreeMap<NodeId, Address>,
     /// The longest time that a batch may take, whatever it asks for.
-    batch_time_max: Duration,
+    pub(super) batch_time_max: Duration,
     disk: DiskUsage,
     started: Instant,
     /// Whether the node's disk was emptied when it started, for it was put back from an older copy.
@@ -152,309 +141,13 @@ impl Frontend {
     }
 }
 
-impl Frontend {
-    /// Refuses what nodes of an earlier build cannot have a part in, as long as there may be some. A node that knows no map
-    /// yet waits for it.
-    fn all_read(&self, needed: Level) -> Result<(), Error> {
-        if self.router.routes.map().is_ok() { self.router.all_read(needed) } else { Ok(()) }
-    }
-
-    /// Answers a batch whose keys are all of one space; its name is there for what callers hear of it.
-    async fn answer(
-        &self,
-        space: (SpaceId, &str),
-        request: Bytes,
-        after: Option<&ReadAfterWrite>,
-    ) -> Result<BatchAnswer, Error> {
-        let batch: BatchRequest<'_> =
-            proto::decode(&request).map_err(|error| Error::new(Code::BadRequest, error.to_string()))?;
-        if batch.items.len() > ITEMS_MAX {
-            let why = format!("batch has {} operations, limit is {ITEMS_MAX}", batch.items.len());
-            return Err(Error::new(Code::BatchTooLarge, why));
-        }
-        if !batch.items.iter().all(|item| item.operation.is_for_callers()) {
-            return Err(Error::new(Code::BadRequest, "only nodes ask shards to take part in transactions"));
-        }
-        let time = Duration::from_millis(u64::from(batch.deadline_ms)).min(self.batch_time_max);
-        let terms = RequestOptions {
-            deadline: Instant::now() + time,
-            consistency: batch.consistency,
-            request_id: batch.request_id,
-            space: space.0,
-            forward: true,
-            after,
-            author: None,
-        };
-        let span = tracing::debug_span!("batch", id = %format_args!("{:032x}", terms.request_id));
-        let (mut routed, forwarded) = self.router.route_counted(&batch.items, terms).instrument(span).await;
-        if terms.space != SpaceId::DEFAULT {
-            Box::pin(self.rename(space, &mut routed.answers, terms.deadline)).await;
-        }
-        let reply = encoded::join(&routed.answers, routed.lag);
-        Ok(BatchAnswer { reply, epoch: self.router.routes.epoch(), forwarded })
-    }
-}
-
-impl Frontend {
-    /// Carries out the operations of a caller without a session, in the space of that name.
-    async fn settle(
-        &self,
-        space: &str,
-        call: Call,
-        after: Option<&ReadAfterWrite>,
-    ) -> Result<Answers, Error> {
-        let id = self.space_named(space, call.deadline).await?;
-        let (router, stamps) = (&*self.router, &self.stamps);
-        let (mut answers, lag) = settle_after(after, id, router, stamps, router.shards, &call).await;
-        for answer in &mut answers {
-            if let Err(error) = answer {
-                *error = self.of_name(space, id, error.clone(), call.deadline).await;
-            }
-        }
-        Ok(Answers { answers, lag_ms: millis(lag), node: router.host.node() })
-    }
-}
-
-impl Frontend {
-    /// Resolves the names of a transaction's spaces, and executes it within the limits of `class`.
-    async fn transact_within(
-        &self,
-        class: SizeClass,
-        space: &str,
-        transaction: Transaction,
-    ) -> Result<Transacted, Error> {
-        self.all_read(Level::SPACES)?;
-        let names = transaction.spaces().collect();
-        let ids = self.space_ids(names, space, transaction.deadline).await?;
-        self.coordinator.carry_out(transaction.within(|name| ids[&name]), class).await
-    }
-
-    /// The ids of the spaces that a transaction names; `None` stands for `space`.
-    async fn space_ids(
-        &self,
-        names: BTreeSet<&Option<String>>,
-        space: &str,
-        deadline: Instant,
-    ) -> Result<BTreeMap<Option<String>, SpaceId>, Error> {
-        let mut ids = BTreeMap::new();
-        for name in names {
-            let id = self.space_named(name.as_deref().unwrap_or(space), deadline).await?;
-            ids.insert(name.clone(), id);
-        }
-        Ok(ids)
-    }
-}
-
 impl Service for Frontend {
-    fn batch(&self, request: Bytes) -> BoxFuture<'_, Result<BatchAnswer, Error>> {
-        self.answer((SpaceId::DEFAULT, DEFAULT_SPACE), request, None).boxed()
-    }
-
-    fn batch_in<'a>(&'a self, space: &'a str, request: Bytes) -> BoxFuture<'a, Result<BatchAnswer, Error>> {
-        async move {
-            let id = self.space_named(space, Instant::now() + LEARN_TIME_MAX).await?;
-            self.answer((id, space), request, None).await
-        }
-        .boxed()
-    }
-
-    fn batch_after<'a>(
-        &'a self,
-        space: &'a str,
-        request: Bytes,
-        after: &'a ReadAfterWrite,
-    ) -> BoxFuture<'a, Result<BatchAnswer, Error>> {
-        async move {
-            let id = self.space_named(space, Instant::now() + LEARN_TIME_MAX).await?;
-            self.answer((id, space), request, Some(after)).await
-        }
-        .boxed()
-    }
-
-    fn execute_in<'a>(&'a self, space: &'a str, call: Call) -> BoxFuture<'a, Result<Answers, Error>> {
-        self.settle(space, call, None).boxed()
-    }
-
-    fn execute_after<'a>(
-        &'a self,
-        space: &'a str,
-        call: Call,
-        after: &'a ReadAfterWrite,
-    ) -> BoxFuture<'a, Result<Answers, Error>> {
-        self.settle(space, call, Some(after)).boxed()
-    }
-
-    fn space<'a>(&'a self, name: &'a str, deadline: Instant) -> BoxFuture<'a, Result<SpaceId, Error>> {
-        self.space_named(name, deadline).boxed()
-    }
-
-    fn back_up(&self, question: Bytes, deadline: Instant) -> BoxFuture<'_, Result<Bytes, Error>> {
-        async move {
-            self.all_read(Level::SPACES)?;
-            self.router.pass_on_backup(question, deadline).await
-        }
-        .boxed()
+    fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Reply, Error>> {
+        self.dispatch(request)
     }
 
     fn spaces(&self) -> BoxFuture<'_, Result<SpacesJson, Error>> {
         self.all_spaces().boxed()
-    }
-
-    fn execute(&self, call: Call) -> BoxFuture<'_, Result<Answers, Error>> {
-        async move {
-            let shards = self.router.shards;
-            let (answers, lag) = settle(&*self.router, &self.stamps, shards, &call).await;
-            Ok(Answers { answers, lag_ms: millis(lag), node: self.router.host.node() })
-        }
-        .boxed()
-    }
-
-    fn transact<'a>(
-        &'a self,
-        space: &'a str,
-        transaction: Transaction,
-    ) -> BoxFuture<'a, Result<Transacted, Error>> {
-        self.transact_within(SizeClass::Ordinary, space, transaction).boxed()
-    }
-
-    fn transact_bulk<'a>(
-        &'a self,
-        space: &'a str,
-        transaction: Transaction,
-    ) -> BoxFuture<'a, Result<Transacted, Error>> {
-        self.transact_within(SizeClass::Bulk, space, transaction).boxed()
-    }
-
-    fn transact_extended<'a>(
-        &'a self,
-        space: &'a str,
-        extended: ExtendedTransaction,
-    ) -> BoxFuture<'a, Result<proto::ExtendedReply, Error>> {
-        async move {
-            let names = extended.spaces().collect();
-            let ids = self.space_ids(names, space, extended.transaction.deadline).await?;
-            // Not `self.all_read`: a node without a map must not assume the level, since earlier builds misread range guards.
-            self.router.routes.map()?;
-            self.router.all_read(Level::RANGES)?;
-            self.coordinator.commit_extended(extended.within(|name| ids[&name])).await
-        }
-        .boxed()
-    }
-
-    fn lease(
-        &self,
-        ask: LeaseAsk,
-        deadline: Instant,
-        request_id: u128,
-    ) -> BoxFuture<'_, Result<LeaseView, Error>> {
-        async move {
-            self.all_read(Level::SPACES)?;
-            self.coordinator.lease(ask, deadline, request_id).await
-        }
-        .boxed()
-    }
-
-    fn keys_of_lease(
-        &self,
-        lease: LeaseId,
-        most: u32,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<Vec<KeyPlace<String>>, Error>> {
-        self.attached_keys(lease, most, deadline).boxed()
-    }
-
-    fn last_change<'a>(
-        &'a self,
-        space: &'a str,
-        key: Bytes,
-        deadline: Instant,
-        request_id: u128,
-    ) -> BoxFuture<'a, Result<LastChangeJson, Error>> {
-        self.look_up_last_change(space, key, deadline, request_id).boxed()
-    }
-
-    fn write_leased<'a>(
-        &'a self,
-        space: &'a str,
-        operation: Operation,
-        terms: LeaseTerms,
-        deadline: Instant,
-        request_id: u128,
-    ) -> BoxFuture<'a, Answer> {
-        async move {
-            self.all_read(Level::SPACES)?;
-            let id = self.space_named(space, deadline).await?;
-            self.coordinator.write_leased(id, operation, terms, deadline, request_id).await
-        }
-        .boxed()
-    }
-
-    fn write_numbered<'a>(
-        &'a self,
-        space: &'a str,
-        written: (Bytes, Bytes),
-        terms: LeaseTerms,
-        deadline: Instant,
-        request_id: u128,
-    ) -> BoxFuture<'a, Result<KeyNumbered, Error>> {
-        async move {
-            self.all_read(Level::SPACES)?;
-            let id = self.space_named(space, deadline).await?;
-            self.coordinator.write_numbered(id, written, terms, deadline, request_id).await
-        }
-        .boxed()
-    }
-
-    fn forget_sequence<'a>(
-        &'a self,
-        space: &'a str,
-        prefix: Bytes,
-        deadline: Instant,
-        request_id: u128,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            self.all_read(Level::SPACES)?;
-            let id = self.space_named(space, deadline).await?;
-            self.coordinator.forget_sequence(id, prefix, deadline, request_id).await
-        }
-        .boxed()
-    }
-
-    fn raise_sequence<'a>(
-        &'a self,
-        space: &'a str,
-        prefix: Bytes,
-        number: u64,
-        deadline: Instant,
-        request_id: u128,
-    ) -> BoxFuture<'a, Result<u64, Error>> {
-        async move {
-            self.all_read(Level::SPACES)?;
-            let id = self.space_named(space, deadline).await?;
-            self.coordinator.raise_sequence(id, prefix, number, deadline, request_id).await
-        }
-        .boxed()
-    }
-
-    fn watch<'a>(
-        &'a self,
-        space: &'a str,
-        wanted: Wanted<'a>,
-        deadline: Instant,
-    ) -> BoxFuture<'a, Result<Box<dyn Watch>, Error>> {
-        async move {
-            self.all_read(Level::SPACES)?;
-            let id = self.space_named(space, deadline).await?;
-            let Wanted { watched, values, token } = wanted;
-            let selection = Selection { space: id, watched, values };
-            let (hub, cluster) = (self.hub.clone(), self.cluster.clone());
-            let watcher = Watcher::begin(hub, cluster, selection, token, deadline).await;
-            match watcher {
-                Ok(watcher) => Ok(Box::new(watcher) as Box<dyn Watch>),
-                Err(error) => Err(self.of_name(space, id, error, deadline).await),
-            }
-        }
-        .boxed()
     }
 
     /// The leaders are those that this node's replicas follow: the map's are as old as its epoch.
@@ -748,7 +441,7 @@ fn left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 
-fn millis(duration: Duration) -> u64 {
+pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -826,7 +519,7 @@ fn group_status(status: &raftstore::GroupStatus, usage: Usage, serving: bool) ->
 mod tests {
     use super::*;
     use crate::routing::router::tests::{Bench, Log, SOURCE};
-    use proto::{Consistency, Item, Operation};
+    use proto::{BatchRequest, Consistency, Item, Operation, request};
     use shardctrler::Settings;
     use tokio::task::JoinSet;
 
@@ -902,7 +595,8 @@ mod tests {
             request_id: 0xfeed,
             items: vec![Item { stamp: None, operation: Operation::Get { key: b"k" } }],
         };
-        frontend.batch(Bytes::from(proto::encode(&request))).await.unwrap();
+        let batch = request::Operation::Batch { message: proto::encode(&request).into(), after: Vec::new() };
+        frontend.send(Request::new(DEFAULT_SPACE, Instant::now(), 0, batch)).await.unwrap();
         let (text, id) = (log.text(), "id=0000000000000000000000000000feed");
         for span in [format!("batch{{{id}}}"), format!("forwarded{{{id} group=")] {
             assert!(text.contains(&span), "{span}: {text}");

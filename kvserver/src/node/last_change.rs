@@ -2,27 +2,29 @@
 
 use super::frontend::Frontend;
 use crate::machine::last_change_key;
-use crate::routing::settlement::settle_in;
-use crate::service::{Answer, Call, LastChangeJson, Operation, Reply};
+use crate::request::RequestScope;
+use crate::routing::settlement::settle;
+use crate::service::{Call, Operation, Reply};
 use access::display_key;
 use bytes::Bytes;
-use proto::request::LastChange;
-use proto::{Code, Consistency, Error, Level, SpaceId};
-use tokio::time::Instant;
+use proto::{Code, Error, Level, SpaceId, request};
 
 impl Frontend {
-    /// See [`Service::last_change`](crate::Service::last_change).
-    pub(super) async fn look_up_last_change(
+    pub(super) async fn last_change(
         &self,
-        space: &str,
+        named: RequestScope<&str>,
         key: Bytes,
-        deadline: Instant,
-        request_id: u128,
-    ) -> Result<LastChangeJson, Error> {
+    ) -> Result<request::Reply, Error> {
+        let RequestScope { space, deadline, request_id } = named;
         let id = self.space_named(space, deadline).await?;
+        let read = |space, operation| async move {
+            let call = Call::new(vec![operation], deadline, request_id);
+            let (mut answers, _) =
+                settle(&*self.router, &self.stamps, self.router.shards, space, &call, None).await;
+            answers.pop().expect("there is an answer for each operation")
+        };
         // The read applies the space's rules, and waits for a transaction that is about to change the key.
-        let exists = match self.read_one(id, Operation::Get { key: key.clone() }, deadline, request_id).await
-        {
+        let exists = match read(id, Operation::Get { key: key.clone() }).await {
             Ok(_) => true,
             Err(error) if error.code == Code::NotFound => false,
             Err(error) => return Err(error),
@@ -36,7 +38,7 @@ impl Frontend {
             limit: 1,
             bytes_max: u32::MAX,
         };
-        let records = match self.read_one(SpaceId::SYSTEM, scan, deadline, request_id).await? {
+        let records = match read(SpaceId::SYSTEM, scan).await? {
             Reply::Page { records, .. } => records,
             other => unreachable!("a scan is answered with a page, not {other:?}"),
         };
@@ -48,17 +50,9 @@ impl Frontend {
             );
             return Err(Error::new(Code::NotFound, why));
         };
-        let LastChange { token, at_ms, version, revision } =
-            proto::decode(&record.value).map_err(|error| {
-                Error::new(Code::Internal, format!("the record of the last change is damaged: {error}"))
-            })?;
-        Ok(LastChangeJson {
-            who: token,
-            at_ms,
-            deleted: version.is_none(),
-            version: version.unwrap_or_default().0,
-            revision: revision.0,
-        })
+        let damaged =
+            |error| Error::new(Code::Internal, format!("the record of the last change is damaged: {error}"));
+        proto::decode(&record.value).map(request::Reply::LastChange).map_err(damaged)
     }
 
     fn why_unrecorded(&self, space: &str, key_exists: bool) -> &'static str {
@@ -72,24 +66,5 @@ impl Frontend {
         } else {
             "the key never existed, went with its TTL or lease, or was deleted without audit.writes or too long ago"
         }
-    }
-
-    async fn read_one(
-        &self,
-        space: SpaceId,
-        operation: Operation,
-        deadline: Instant,
-        request_id: u128,
-    ) -> Answer {
-        let call = Call {
-            operations: vec![operation],
-            consistency: Consistency::Linearizable,
-            deadline,
-            request_id,
-            idempotency_key: None,
-            answer_bytes_max: usize::MAX,
-        };
-        let (mut answers, _) = settle_in(space, &*self.router, &self.stamps, self.router.shards, &call).await;
-        answers.pop().expect("there is an answer for each operation")
     }
 }

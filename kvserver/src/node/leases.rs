@@ -6,21 +6,20 @@ use crate::request::{RequestOptions, Routed};
 use crate::routing::router::Route;
 use crate::service::KeyPlace;
 use bytes::Bytes;
-use proto::{Consistency, DEFAULT_SPACE, Error, Item, LeaseId, Operation, Reply, SpaceId};
+use proto::{DEFAULT_SPACE, Error, Item, LeaseId, Operation, Reply, SpaceId, request};
 use tokio::time::Instant;
 
 /// How long the list may be, in bytes.
 const BYTES_MAX: u32 = 1 << 20;
 
 impl Frontend {
-    /// See [`Service::keys_of_lease`](crate::Service::keys_of_lease). Asked once: a caller who hears that it is not known may ask
-    /// another node.
+    /// Asks once: a caller who gets `unavailable` may ask another node.
     pub(super) async fn attached_keys(
         &self,
         lease: LeaseId,
         most: u32,
         deadline: Instant,
-    ) -> Result<Vec<KeyPlace<String>>, Error> {
+    ) -> Result<request::Reply, Error> {
         let start = attached_to(lease);
         // The number of a lease may look like a name in braces, by which one shard would be taken for all: it is no part of the
         // prefix.
@@ -31,15 +30,7 @@ impl Frontend {
             limit: most,
             bytes_max: BYTES_MAX,
         };
-        let terms = RequestOptions {
-            deadline,
-            consistency: Consistency::Linearizable,
-            request_id: lease.0.into(),
-            space: SpaceId::SYSTEM,
-            forward: true,
-            after: None,
-            author: None,
-        };
+        let terms = RequestOptions::new(SpaceId::SYSTEM, deadline, lease.0.into());
         let Routed { answers, .. } = self.router.route(&[Item { stamp: None, operation: scan }], terms).await;
         let records = match answers[0].answer()? {
             Reply::Page { records, .. } => records,
@@ -55,6 +46,6 @@ impl Frontend {
             Some(KeyPlace { space: name.to_owned(), key: Bytes::copy_from_slice(key) })
         };
         let attached = records.iter().map_while(|record| attached_in(record.key, lease));
-        Ok(attached.filter_map(place).collect())
+        Ok(request::Reply::Keys(attached.filter_map(place).collect()))
     }
 }

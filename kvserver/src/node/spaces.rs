@@ -5,7 +5,7 @@
 
 use super::frontend::Frontend;
 use crate::encoded::Encoded;
-use crate::service::{SpaceJson, SpacesJson, unknown_space};
+use crate::service::{SpaceJson, SpacesJson};
 use proto::{
     Access, Code, DEFAULT_SPACE, Error, GroupId, Level, Outcome, SpaceId, SpaceLimits, SpaceStanding,
 };
@@ -21,9 +21,14 @@ impl Frontend {
     /// # Errors
     /// [`Code::UnknownSpace`], or [`Code::Unavailable`] where the controller could not be asked.
     pub(super) async fn space_named(&self, name: &str, deadline: Instant) -> Result<SpaceId, Error> {
-        if let Some(space) = self.known_space(name) {
-            return Ok(space);
+        match self.known_space(name) {
+            Some(space) => Ok(space),
+            // Rare, and so no part of every request's future.
+            None => Box::pin(self.look_up_space(name, deadline)).await,
         }
+    }
+
+    async fn look_up_space(&self, name: &str, deadline: Instant) -> Result<SpaceId, Error> {
         let left = || deadline.saturating_duration_since(Instant::now());
         let unavailable = |why: String| {
             Error::new(Code::Unavailable, format!("it is not known whether there is a space {name}: {why}"))
@@ -38,11 +43,11 @@ impl Frontend {
         if space.is_none() {
             self.router.all_read(Level::SPACES)?;
         }
-        space.ok_or_else(|| unknown_space(name))
+        space.ok_or_else(|| Error::new(Code::UnknownSpace, format!("there is no space {name}")))
     }
 
     /// The space of that name, as far as this node knows.
-    fn known_space(&self, name: &str) -> Option<SpaceId> {
+    pub(super) fn known_space(&self, name: &str) -> Option<SpaceId> {
         match name {
             DEFAULT_SPACE => Some(SpaceId::DEFAULT),
             _ => self.router.spaces.list().named(name).map(|(space, _)| space),

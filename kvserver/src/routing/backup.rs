@@ -9,7 +9,7 @@ use proto::{Code, Error};
 use tokio::time::Instant;
 
 impl Router {
-    /// See [`Service::back_up`](crate::Service::back_up).
+    /// Passes an encoded [`BackupQuestion`] to its node, and returns the encoded answer.
     pub(crate) async fn pass_on_backup(&self, question: Bytes, deadline: Instant) -> Result<Bytes, Error> {
         let BackupQuestion { node, .. } =
             proto::decode(&question).map_err(|error| Error::new(Code::BadRequest, error.to_string()))?;

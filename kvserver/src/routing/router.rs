@@ -478,15 +478,9 @@ impl Router {
             let why = format!("batch has {} items, limit is {}", request.items.len(), ITEMS_MAX);
             return Err(Refusal::Unsupported(why));
         }
-        let terms = RequestOptions {
-            deadline: Instant::now() + deadline.min(Duration::from_millis(u64::from(request.deadline_ms))),
-            consistency: request.consistency,
-            request_id: request.request_id,
-            space,
-            forward: false,
-            after: None,
-            author,
-        };
+        let deadline = Instant::now() + deadline.min(Duration::from_millis(u64::from(request.deadline_ms)));
+        let terms = RequestOptions::new(space, deadline, request.request_id);
+        let terms = RequestOptions { consistency: request.consistency, forward: false, author, ..terms };
         let items: Vec<&Item<'_>> = request.items.iter().collect();
         let answering = async {
             match self.routes.map() {

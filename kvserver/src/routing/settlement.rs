@@ -8,10 +8,10 @@
 //! it may have taken effect, nor say "no effect" where any attempt may have had one.
 
 use crate::encoded::Encoded;
-use crate::request::RequestOptions;
+use crate::request::{ReadAfterWrite, RequestOptions};
 use crate::routing::router::Route;
 use crate::routing::stamps::{Stamps, Ticket, Turn};
-use crate::service::{Answer, Call, IdempotencyKey, Operation, ReadAfterWrite, Reply};
+use crate::service::{Answer, Call, IdempotencyKey, Operation, Reply};
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::FuturesUnordered;
@@ -90,45 +90,18 @@ struct Settlement<'a> {
     bytes_left: Option<usize>,
 }
 
-/// Answers each operation of `call`, in their order, and the largest lag of a replica that was read.
+/// Answers each operation of `call` in `space`, in their order, and the largest lag of a replica that was read. Stale reads see the
+/// writes of `after`.
 pub(crate) async fn settle(
     route: &impl Route,
     stamps: &Stamps,
     shards: u32,
-    call: &Call,
-) -> (Vec<Answer>, Duration) {
-    settle_in(SpaceId::DEFAULT, route, stamps, shards, call).await
-}
-
-/// As [`settle`], where all keys are of one space.
-pub(crate) async fn settle_in(
     space: SpaceId,
-    route: &impl Route,
-    stamps: &Stamps,
-    shards: u32,
     call: &Call,
-) -> (Vec<Answer>, Duration) {
-    settle_after(None, space, route, stamps, shards, call).await
-}
-
-/// As [`settle_in`], with stale reads that see the writes of `after`.
-pub(crate) async fn settle_after(
     after: Option<&ReadAfterWrite>,
-    space: SpaceId,
-    route: &impl Route,
-    stamps: &Stamps,
-    shards: u32,
-    call: &Call,
 ) -> (Vec<Answer>, Duration) {
-    let terms = RequestOptions {
-        deadline: call.deadline,
-        consistency: call.consistency,
-        request_id: call.request_id,
-        space,
-        forward: true,
-        after,
-        author: None,
-    };
+    let terms = RequestOptions::new(space, call.deadline, call.request_id);
+    let terms = RequestOptions { consistency: call.consistency, after, ..terms };
     let (mut settlement, mut pending) = Settlement::begin(space, stamps, shards, call);
     let (mut lag, mut pause) = (Duration::ZERO, RETRY_MIN);
     while !pending.is_empty() {

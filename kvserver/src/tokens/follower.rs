@@ -4,6 +4,7 @@ use super::store::{Store, TOKENS};
 use crate::service::{Told, Wanted, Watch, Watched};
 use access::{Authenticator, Deed, Grant, Mode, Record, Role, SPACE, Token};
 use bytes::Bytes;
+use proto::request::Request;
 use proto::{Error, Level};
 use shardctrler::ControllerHandle;
 use std::convert::Infallible;
@@ -110,7 +111,8 @@ impl Follower {
         let watched = Watched::Prefix(Bytes::from_static(TOKENS.as_bytes()));
         let wanted = Wanted { watched, values: false, token: None };
         // Begun before the tokens are read: no change falls in between.
-        let mut watch = self.store.service.watch(SPACE, wanted, soon()).await?;
+        let mut watch: Box<dyn Watch> =
+            self.store.service.call(Request::new(SPACE, soon(), 0, wanted.into())).await?;
         loop {
             let records = self.store.list(soon()).await?;
             if is_written && !self.is_own_among(&records) {

@@ -6,12 +6,11 @@
 //!
 //! A lease that holds a key of a protected space has the note [`Leases::PROTECTED`] instead: ending it deletes that key.
 
-use crate::service::{Call, KeyPlace, LeaseTerms, Operation, Reply, Service};
+use crate::service::KeyPlace;
 use access::SPACE;
 use bytes::Bytes;
-use proto::{Code, Consistency, Error, Expect, LeaseId, Stay};
+use proto::LeaseId;
 use std::sync::OnceLock;
-use tokio::time::Instant;
 
 /// What the keys of the notes begin with.
 const LEASES: &str = "leases/";
@@ -32,49 +31,13 @@ impl Leases {
         Self { shards, tags: OnceLock::new() }
     }
 
-    /// Notes that a lease is a token's.
-    pub(crate) async fn note(
-        &self,
-        service: &dyn Service,
-        (lease, token): (LeaseId, &str),
-        deadline: Instant,
-        request_id: u128,
-    ) -> Result<(), Error> {
-        let value = Bytes::copy_from_slice(token.as_bytes());
-        let put = Operation::Put { key: self.key(lease), value, expect: Expect::Any };
-        let terms = LeaseTerms { demands: None, stay: Stay::WithLease(lease) };
-        service.write_leased(SPACE, put, terms, deadline, request_id).await.map(drop)
-    }
-
-    /// The token whose a lease is, where that was noted.
-    pub(crate) async fn owner(
-        &self,
-        service: &dyn Service,
-        lease: LeaseId,
-        deadline: Instant,
-        request_id: u128,
-    ) -> Result<Option<Bytes>, Error> {
-        let call = Call {
-            operations: vec![Operation::Get { key: self.key(lease) }],
-            consistency: Consistency::Linearizable,
-            deadline,
-            request_id,
-            idempotency_key: None,
-            answer_bytes_max: usize::MAX,
-        };
-        match service.execute_in(SPACE, call).await?.answers.pop() {
-            Some(Ok(Reply::Value { value, .. })) => Ok(Some(value)),
-            Some(Err(error)) if error.code != Code::NotFound => Err(error),
-            _ => Ok(None),
-        }
-    }
-
     /// Whether a key is such a note.
     pub(crate) fn is_note(place: &KeyPlace<String>) -> bool {
         place.space == SPACE && place.key.starts_with(LEASES.as_bytes())
     }
 
-    fn key(&self, lease: LeaseId) -> Bytes {
+    /// The key of a lease's note.
+    pub(crate) fn key(&self, lease: LeaseId) -> Bytes {
         let tags = self.tags.get_or_init(|| proto::keys_of_shards(self.shards));
         // There is no lease of a shard that there is not, and no note either.
         let tag = tags.get(lease.shard().0 as usize).map_or(&b"0"[..], Vec::as_slice);

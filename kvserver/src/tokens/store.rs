@@ -1,11 +1,12 @@
 //! Records of tokens and of what admins did, as the cluster keeps them.
 
-use crate::service::{Call, LeaseTerms, Operation, Reply, Service};
+use crate::service::{KeyNumbered, LeaseTerms, Operation, Reply, Service};
 use access::{
     Authenticator, Deed, Grant, NODE_PREFIX, Record, Role, SECRET_BYTES, SPACE, Secret, Token, is_last_admin,
 };
 use bytes::Bytes;
-use proto::{Code, Consistency, ControllerChange, Error, Expect, Space, Version};
+use proto::request::{self, Request};
+use proto::{Code, ControllerChange, Error, Expect, Space, Version};
 use raftstore::Clock;
 use rand::Rng;
 use serde::{Deserialize, Serialize};
@@ -70,7 +71,9 @@ impl Store {
 
     /// Creates the space where it is not there yet.
     pub(super) async fn found(&self, deadline: Instant) -> Result<(), Error> {
-        match self.service.space(SPACE, deadline).await {
+        let resolve =
+            || self.service.send(Request::new(SPACE, deadline, 0, request::Operation::ResolveSpace));
+        match resolve().await {
             Err(error) if error.code == Code::UnknownSpace => {}
             found => return found.map(drop),
         }
@@ -80,7 +83,7 @@ impl Store {
             // Another node was faster, or it will be tried again.
             Err(error) => {
                 tracing::debug!(%error, "the space of tokens was not created here");
-                self.service.space(SPACE, deadline).await.map(drop)
+                resolve().await.map(drop)
             }
         }
     }
@@ -241,10 +244,9 @@ impl Store {
         let Deed { who, what, status } = deed;
         let noted = Noted { at_ms: self.now_ms(), who, what, status };
         let value = serde_json::to_vec(&noted).expect("text and numbers are JSON").into();
-        let written = (Bytes::from_static(AUDIT.as_bytes()), value);
-        let id = request_id();
-        let written =
-            self.service.write_numbered(SPACE, written, LeaseTerms::default(), deadline, id).await?;
+        let put = request::Operation::PutNext { prefix: AUDIT.into(), value, terms: LeaseTerms::default() };
+        let written: KeyNumbered =
+            self.service.call(Request::new(SPACE, deadline, request_id(), put)).await?;
         let Some(old) = written.number.checked_sub(DEEDS_MAX).filter(|old| *old > 0) else { return Ok(()) };
         let digits = written.key.len() - AUDIT.len();
         let delete = Operation::Delete { key: key(AUDIT, &format!("{old:0digits$}")), expect: Expect::Any };
@@ -302,16 +304,7 @@ impl Store {
     }
 
     async fn carry_out(&self, operation: Operation, deadline: Instant) -> Result<Reply, Error> {
-        let call = Call {
-            operations: vec![operation],
-            consistency: Consistency::Linearizable,
-            deadline,
-            request_id: request_id(),
-            idempotency_key: None,
-            answer_bytes_max: usize::MAX,
-        };
-        let mut answers = self.service.execute_in(SPACE, call).await?;
-        answers.answers.pop().ok_or_else(senseless)?
+        self.service.execute(SPACE, operation, deadline, request_id()).await
     }
 }
 

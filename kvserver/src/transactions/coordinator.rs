@@ -12,17 +12,13 @@ use crate::audit::Writer;
 use crate::machine::{BULK_ID_BITS, BULK_PREPARE_MS, SpaceUsage, holds};
 use crate::moves::failpoint::{Failpoint, reach};
 use crate::refusal::within;
-use crate::routing::settlement::settle_in;
 use crate::routing::spaces::Patience;
 use crate::service::{
     Answer, BULK_ACTIONS_MAX, BULK_BYTES_MAX, Call, KeyAction, KeyFound, KeyTest, Operation, Reply,
     TRANSACTION_ACTIONS_MAX, Transacted, Transaction,
 };
 use futures_util::future::join_all;
-use proto::{
-    Code, Consistency, Error, Expect, Outcome, Revision, ShardId, SpaceId, SpaceLimits, Standing,
-    TransactionId,
-};
+use proto::{Code, Error, Expect, Outcome, Revision, ShardId, SpaceId, SpaceLimits, Standing, TransactionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -43,7 +39,7 @@ const ATTEMPTS_FREE: u32 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SizeClass {
     Ordinary,
-    /// See [`Service::transact_bulk`](crate::Service::transact_bulk).
+    /// For the services in a node: [`BULK_ACTIONS_MAX`] and [`BULK_BYTES_MAX`].
     Bulk,
 }
 
@@ -93,11 +89,8 @@ impl Coordinator {
         &self.shards
     }
 
-    /// Carries a transaction out.
-    ///
-    /// # Errors
-    /// See [`Service::transact`](crate::Service::transact).
-    pub(crate) async fn carry_out(
+    /// Executes a transaction; `contended` if others keep changing what it reads.
+    pub(crate) async fn execute(
         &self,
         transaction: Transaction<SpaceId>,
         class: SizeClass,
@@ -314,22 +307,22 @@ impl Run {
     pub(super) async fn read(&self, keys: &BTreeSet<Key>) -> Result<Seen, Setback> {
         let mut by_space: BTreeMap<SpaceId, Vec<&Key>> = BTreeMap::new();
         keys.iter().for_each(|key| by_space.entry(key.space).or_default().push(key));
-        let Shards { router, stamps, .. } = &self.shards;
         let reads = by_space.into_iter().map(|(space, keys)| async move {
-            let call = Call {
-                operations: keys.iter().map(|key| Operation::Get { key: key.key.clone() }).collect(),
-                consistency: Consistency::Linearizable,
-                deadline: self.transaction.deadline,
-                request_id: self.transaction.request_id,
-                idempotency_key: None,
-                answer_bytes_max: router.payload_bytes_max,
-            };
-            let (answers, _) = settle_in(space, &**router, stamps, router.shards, &call).await;
+            let gets = keys.iter().map(|key| Operation::Get { key: key.key.clone() }).collect();
+            let answers = self.read_in(space, gets).await;
             let seen = keys.into_iter().zip(answers);
             seen.map(|(key, answer)| Ok((key.clone(), found(answer)?))).collect::<Result<Vec<_>, Error>>()
         });
         let read: Result<Vec<_>, Error> = join_all(reads).await.into_iter().collect();
         Ok(read.map_err(Setback::Final)?.into_iter().flatten().collect())
+    }
+
+    /// Executes linearizable reads, whose answers may take as many bytes as one message between nodes.
+    pub(super) async fn read_in(&self, space: SpaceId, reads: Vec<Operation>) -> Vec<Answer> {
+        let call = Call::new(reads, self.transaction.deadline, self.transaction.request_id);
+        self.shards
+            .ask_in(space, &Call { answer_bytes_max: self.shards.router.payload_bytes_max, ..call })
+            .await
     }
 
     /// What the transaction answers where the keys are as they were seen, and what it does.

@@ -4,6 +4,7 @@ use super::backoff::Backoff;
 use super::coordinator::{Committed, Coordinator, Rest, Run, Setback, as_seen, meets};
 use super::plan::{Key, Plan};
 use super::{CONCLUDE_TIME, Shards};
+use crate::request::RequestScope;
 use crate::service::{Answer, KeyFound, LeaseAsk, LeaseTerms, LeaseView, Operation, Reply};
 use bytes::Bytes;
 use proto::{Code, Error, Expect, LeaseId, LeaseWord, ShardId, SpaceId, Stay, Version};
@@ -14,9 +15,6 @@ use tokio::time::Instant;
 
 impl Coordinator {
     /// Grants a lease, or does something with one.
-    ///
-    /// # Errors
-    /// See [`Service::lease`](crate::Service::lease).
     pub(crate) async fn lease(
         &self,
         ask: LeaseAsk,
@@ -39,17 +37,13 @@ impl Coordinator {
     }
 
     /// Carries out a write of one key that has to do with leases.
-    ///
-    /// # Errors
-    /// See [`Service::write_leased`](crate::Service::write_leased).
     pub(crate) async fn write_leased(
         &self,
-        space: SpaceId,
+        scope: RequestScope,
         operation: Operation,
         terms: LeaseTerms,
-        deadline: Instant,
-        request_id: u128,
     ) -> Answer {
+        let RequestScope { space, deadline, request_id } = scope;
         let run = self.run(deadline, request_id);
         let work = async move {
             let mut backoff = Backoff::until(deadline);

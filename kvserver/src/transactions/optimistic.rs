@@ -5,11 +5,9 @@ use super::backoff::Backoff;
 use super::coordinator::{Committed, Coordinator, Rest, Run, Setback, SizeClass, check};
 use super::plan::{Key, Plan, changes};
 use crate::machine::KeyRange;
-use crate::service::{
-    ExtendedTransaction, KeyAction, KeyTest, NumberClaim, SEQUENCE_NUMBER_MAX, ScannedRange,
-    TRANSACTION_ACTIONS_MAX, Transaction,
-};
+use crate::service::{KeyAction, KeyTest, SEQUENCE_NUMBER_MAX, TRANSACTION_ACTIONS_MAX, Transaction};
 use bytes::Bytes;
+use proto::request::{NumberClaim, ScannedRange, TransactionReliance};
 use proto::{Code, Error, Expect, ExtendedReply, RangeDigest, SCANNED_KEYS_MAX, ShardId, SpaceId};
 use std::collections::BTreeMap;
 
@@ -17,19 +15,28 @@ use std::collections::BTreeMap;
 const RANGE_GUARD_BYTES: usize = 32;
 
 impl Coordinator {
-    /// # Errors
-    /// See [`Service::transact_extended`](crate::Service::transact_extended).
+    /// `id` maps the names of the spaces in `reliance`.
     pub(crate) async fn commit_extended(
         &self,
-        extended: ExtendedTransaction<SpaceId>,
+        transaction: Transaction<SpaceId>,
+        reliance: TransactionReliance,
+        id: &(impl Fn(Option<String>) -> SpaceId + Sync),
     ) -> Result<ExtendedReply, Error> {
-        check(&extended.transaction, SizeClass::Ordinary)?;
-        check_extension(&extended)?;
-        let ExtendedTransaction { transaction, ranges, claims, sequences } = extended;
+        check(&transaction, SizeClass::Ordinary)?;
+        check_extension(&transaction, &reliance)?;
+        let range = |ScannedRange { prefix, start, last, digests }: ScannedRange| ScannedRange {
+            prefix: prefix.within(id),
+            start,
+            last,
+            digests,
+        };
+        let claim = |claim: NumberClaim| (claim.prefix.within(id), claim.last, claim.taken);
+        let ranges: Vec<_> = reliance.ranges.into_iter().map(range).collect();
+        let sequences: Vec<Key> = reliance.sequences.into_iter().map(|prefix| prefix.within(id)).collect();
         let mut run = self.run(transaction.deadline, transaction.request_id);
         run.transaction = transaction;
         run.admit()?;
-        let plan = run.plan_of(&ranges, claims)?;
+        let plan = run.plan_of(&ranges, reliance.claims.into_iter().map(claim).collect())?;
         self.see_through(async move {
             let mut positions = Vec::new();
             for sequence in &sequences {
@@ -42,8 +49,8 @@ impl Coordinator {
     }
 }
 
-fn check_extension(extended: &ExtendedTransaction<SpaceId>) -> Result<(), Error> {
-    let ExtendedTransaction { transaction, ranges, claims, sequences } = extended;
+fn check_extension(transaction: &Transaction<SpaceId>, reliance: &TransactionReliance) -> Result<(), Error> {
+    let TransactionReliance { ranges, claims, sequences } = reliance;
     let Transaction { then, otherwise, .. } = transaction;
     if !otherwise.is_empty() || then.iter().any(|action| matches!(action, KeyAction::Get(_))) {
         return Err(Error::new(
@@ -77,7 +84,7 @@ impl Run {
     fn plan_of(
         &self,
         ranges: &[ScannedRange<SpaceId>],
-        claims: Vec<NumberClaim<SpaceId>>,
+        numbers: Vec<(Key, u64, u64)>,
     ) -> Result<Plan, Error> {
         let Transaction { conditions, then, leases, .. } = &self.transaction;
         let guards = conditions.iter().map(|(place, test)| match test {
@@ -86,12 +93,12 @@ impl Run {
                 Err(Error::new(Code::BadRequest, "a transaction with scans or sequences compares no values"))
             }
         });
-        claims.iter().try_for_each(|claim| self.admit_sequence(&claim.prefix))?;
+        numbers.iter().try_for_each(|(prefix, ..)| self.admit_sequence(prefix))?;
         let mut plan = Plan {
             guards: guards.collect::<Result<_, _>>()?,
             changes: changes(then),
             leases: leases.clone(),
-            numbers: claims.into_iter().map(|claim| (claim.prefix, claim.last, claim.taken)).collect(),
+            numbers,
             ..Plan::default()
         };
         let mut bytes = plan.encoded_bytes();

@@ -7,12 +7,12 @@
 use super::backoff::Backoff;
 use super::coordinator::{Committed, Coordinator, Rest, Run};
 use super::plan::{Key, Plan};
-use crate::routing::settlement::settle_in;
-use crate::service::{Call, KeyNumbered, LeaseTerms, Operation, Record, Reply, SEQUENCE_NUMBER_MAX};
+use crate::request::RequestScope;
+use crate::service::{KeyNumbered, LeaseTerms, Operation, Record, Reply, SEQUENCE_NUMBER_MAX};
 use bytes::Bytes;
-use proto::{Code, Consistency, Error, Expect, SequencePosition, SpaceId};
+use proto::{Code, Error, Expect, SequencePosition};
 use std::collections::BTreeMap;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout_at;
 
 /// How many digits a number has, so that keys are in its order.
 const DIGITS: usize = 10;
@@ -38,17 +38,14 @@ fn number_of(prefix: &Bytes, key: &[u8]) -> Option<u64> {
 
 impl Coordinator {
     /// Writes a value under a prefix and the next number.
-    ///
-    /// # Errors
-    /// See [`Service::write_numbered`](crate::Service::write_numbered).
-    pub(crate) async fn write_numbered(
+    pub(crate) async fn put_next(
         &self,
-        space: SpaceId,
-        (prefix, value): (Bytes, Bytes),
+        scope: RequestScope,
+        prefix: Bytes,
+        value: Bytes,
         terms: LeaseTerms,
-        deadline: Instant,
-        request_id: u128,
     ) -> Result<KeyNumbered, Error> {
+        let RequestScope { space, deadline, request_id } = scope;
         let (run, sequence) = (self.run(deadline, request_id), Key { space, key: prefix });
         let longest = Key { space, key: numbered(&sequence.key, 0) };
         let put = proto::Operation::Put { key: &longest.key, value: &value, expect: Expect::Any };
@@ -63,17 +60,9 @@ impl Coordinator {
     }
 
     /// Forgets a sequence: the next number is then found by the keys that are there.
-    ///
-    /// # Errors
-    /// See [`Service::forget_sequence`](crate::Service::forget_sequence).
-    pub(crate) async fn forget_sequence(
-        &self,
-        space: SpaceId,
-        prefix: Bytes,
-        deadline: Instant,
-        request_id: u128,
-    ) -> Result<(), Error> {
-        let (run, sequence) = (self.run(deadline, request_id), Key { space, key: prefix });
+    pub(crate) async fn forget_sequence(&self, scope: RequestScope, prefix: Bytes) -> Result<(), Error> {
+        let (run, sequence) =
+            (self.run(scope.deadline, scope.request_id), Key { space: scope.space, key: prefix });
         run.admit_operation(
             &sequence,
             &proto::Operation::Delete { key: &sequence.key, expect: Expect::Any },
@@ -90,18 +79,14 @@ impl Coordinator {
     }
 
     /// Has the next number be above `number`, and above those of the keys that are there. Never lowers any.
-    ///
-    /// # Errors
-    /// See [`Service::raise_sequence`](crate::Service::raise_sequence).
     pub(crate) async fn raise_sequence(
         &self,
-        space: SpaceId,
+        scope: RequestScope,
         prefix: Bytes,
         number: u64,
-        deadline: Instant,
-        request_id: u128,
     ) -> Result<u64, Error> {
-        let (run, sequence) = (self.run(deadline, request_id), Key { space, key: prefix });
+        let (run, sequence) =
+            (self.run(scope.deadline, scope.request_id), Key { space: scope.space, key: prefix });
         run.admit_sequence(&sequence)?;
         let mut last = run.last_taken(&sequence).await?;
         loop {
@@ -273,18 +258,8 @@ impl Run {
         (start, after): (Bytes, Option<Bytes>),
         limit: u32,
     ) -> Result<(Vec<Record>, bool), Error> {
-        let router = &self.shards.router;
-        let bytes_max = PAGE_BYTES;
-        let scan = Operation::Scan { prefix: prefix.clone(), after, start, limit, bytes_max };
-        let call = Call {
-            operations: vec![scan],
-            consistency: Consistency::Linearizable,
-            deadline: self.transaction.deadline,
-            request_id: self.transaction.request_id,
-            idempotency_key: None,
-            answer_bytes_max: router.payload_bytes_max,
-        };
-        let (answers, _) = settle_in(*space, &**router, &self.shards.stamps, router.shards, &call).await;
+        let scan = Operation::Scan { prefix: prefix.clone(), after, start, limit, bytes_max: PAGE_BYTES };
+        let answers = self.read_in(*space, vec![scan]).await;
         match answers.into_iter().next().expect("there is an answer for each question")? {
             Reply::Page { records, more } => Ok((records, more)),
             other => unreachable!("a scan is answered with a page, not {other:?}"),

@@ -11,12 +11,13 @@ use futures_util::future::BoxFuture;
 use kvserver::HttpConfig;
 use kvserver::http::Server;
 use kvserver::service::{
-    Answer, Answers, BatchAnswer, Call, ClusterView, MetricsText, NodeStatus, Operation, Record, Reply,
-    Service,
+    Answer, Answers, BatchAnswer, ClusterView, MetricsText, NodeStatus, Operation, Record, Reply, Service,
+    SpacesJson, TransferError, UpgradeJson,
 };
+use proto::request::{self, Request};
 use proto::{
-    ClusterMap, Code, ControllerChange, ControllerCommand, ControllerReply, Epoch, Error, Limits, NodeId,
-    Revision, ShardMap, Version,
+    ClusterMap, Code, ControllerChange, ControllerCommand, ControllerReply, DEFAULT_SPACE, Epoch, Error,
+    GroupId, Level, Limits, NodeId, Revision, ShardMap, Version,
 };
 use raftstore::{Network, SimulatedNetwork};
 use shardctrler::{Controller, ExecuteError, Plan};
@@ -77,22 +78,52 @@ fn answer(operation: &Operation) -> Answer {
     }
 }
 
-impl Service for Node {
-    fn batch(&self, request: Bytes) -> BoxFuture<'_, Result<BatchAnswer, Error>> {
-        async move {
+fn reply(request: Request<'_>) -> Result<request::Reply, Error> {
+    if request.space != DEFAULT_SPACE {
+        return Err(Error::new(Code::UnknownSpace, "there is no such space"));
+    }
+    match request.operation {
+        request::Operation::Batch { message, .. } => {
             let batch: proto::BatchRequest<'_> =
-                proto::decode(&request).map_err(|error| Error::new(Code::BadRequest, error.to_string()))?;
+                proto::decode(&message).map_err(|error| Error::new(Code::BadRequest, error.to_string()))?;
             let answers =
                 batch.items.iter().map(|_| Err(Error::new(Code::NotFound, "nothing here"))).collect();
             let reply = Bytes::from(proto::encode(&proto::BatchReply { answers, lag_ms: 0 }));
-            Ok(BatchAnswer { reply, epoch: Some(Epoch(1)), forwarded: 0 })
+            Ok(request::Reply::Batch(BatchAnswer { reply, epoch: Some(Epoch(1)), forwarded: 0 }))
         }
-        .boxed()
+        request::Operation::Items(items) => {
+            let answers = items.operations.iter().map(answer).collect();
+            Ok(request::Reply::Items(Answers { answers, lag_ms: 1, node: NodeId(1) }))
+        }
+        _ => Err(Error::new(Code::Unavailable, "this node has only keys")),
+    }
+}
+
+impl Service for Node {
+    fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<request::Reply, Error>> {
+        async move { reply(request) }.boxed()
     }
 
-    fn execute(&self, call: Call) -> BoxFuture<'_, Result<Answers, Error>> {
-        let answers = call.operations.iter().map(answer).collect();
-        async move { Ok(Answers { answers, lag_ms: 1, node: NodeId(1) }) }.boxed()
+    fn spaces(&self) -> BoxFuture<'_, Result<SpacesJson, Error>> {
+        async { Ok(SpacesJson::default()) }.boxed()
+    }
+
+    fn transfer_leadership(
+        &self,
+        _: Option<Epoch>,
+        _: GroupId,
+        _: NodeId,
+        _: Instant,
+    ) -> BoxFuture<'_, Result<u64, TransferError>> {
+        async { Err(TransferError::Unavailable("this node leads no group".into())) }.boxed()
+    }
+
+    fn upgrade(&self, _deadline: Instant) -> BoxFuture<'_, Result<UpgradeJson, Error>> {
+        async { Ok(UpgradeJson::default()) }.boxed()
+    }
+
+    fn level(&self) -> Level {
+        Level::LATEST
     }
 
     fn cluster_map(&self) -> Result<ClusterMap, Error> {

@@ -2,16 +2,17 @@
 
 use crate::controller_rig::{born, spec};
 use bytes::Bytes;
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryFutureExt};
 use kvserver::service::{
-    Answer, Answers, BatchAnswer, Call, ClusterView, KeyNumbered, KeyPlace, LeaseAsk, LeaseTerms, LeaseView,
-    MetricKind, MetricsText, NodeStatus, Operation, Record, Reply, Service, SpacesJson, Told, Transacted,
-    Transaction, TransferError, UpgradeJson, Wanted, Watch,
+    Answer, Answers, BatchAnswer, Call, ClusterView, KeyNumbered, KeyPlace, LeaseAsk, LeaseView, MetricKind,
+    MetricsText, NodeStatus, Operation, Record, Reply, Service, SpacesJson, Told, Transacted, TransferError,
+    UpgradeJson, Watch,
 };
+use proto::request::{self, Items, LastChange, Request};
 use proto::{
     ClusterMap, Code, ControllerChange, ControllerCommand, ControllerReply, Epoch, Error, Expect, GroupId,
-    LeaseId, Level, Limits, NodeId, Revision, ShardMap, Space, SpaceId, Stay, Version,
+    LeaseId, Level, Limits, NodeId, Revision, ShardMap, Space, Stay, Version,
 };
 use shardctrler::{Controller, ExecuteError, Plan};
 use std::collections::BTreeMap;
@@ -265,173 +266,112 @@ impl Watch for Silence {
     }
 }
 
-impl Service for Fake {
-    fn batch(&self, request: Bytes) -> BoxFuture<'_, Result<BatchAnswer, Error>> {
-        async move {
-            self.passage().await;
-            let mut state = self.state.lock().unwrap();
-            if let Some(failure) = &state.failure {
-                return Err(failure.clone());
-            }
-            state.batches.push(request.clone());
-            let decoded: proto::BatchRequest<'_> =
-                proto::decode(&request).map_err(|error| Error::new(Code::BadRequest, error.to_string()))?;
-            let answers = decoded.items.iter().map(|_| Err(Error::new(Code::NotFound, "nothing here")));
-            let reply = proto::BatchReply { answers: answers.collect(), lag_ms: 0 };
-            let reply = Bytes::from(proto::encode(&reply));
-            Ok(BatchAnswer { reply, epoch: Some(Epoch(7)), forwarded: decoded.items.len() / 2 })
+impl Fake {
+    async fn batch(&self, request: Bytes) -> Result<BatchAnswer, Error> {
+        self.passage().await;
+        let mut state = self.state.lock().unwrap();
+        if let Some(failure) = &state.failure {
+            return Err(failure.clone());
         }
-        .boxed()
+        state.batches.push(request.clone());
+        let decoded: proto::BatchRequest<'_> =
+            proto::decode(&request).map_err(|error| Error::new(Code::BadRequest, error.to_string()))?;
+        let answers = decoded.items.iter().map(|_| Err(Error::new(Code::NotFound, "nothing here")));
+        let reply = proto::BatchReply { answers: answers.collect(), lag_ms: 0 };
+        let reply = Bytes::from(proto::encode(&reply));
+        Ok(BatchAnswer { reply, epoch: Some(Epoch(7)), forwarded: decoded.items.len() / 2 })
     }
 
-    fn execute(&self, call: Call) -> BoxFuture<'_, Result<Answers, Error>> {
-        async move {
-            self.passage().await;
-            assert!(call.operations[0] != Operation::Get { key: Bytes::from_static(b"panic") }, "as asked");
-            let mut state = self.state.lock().unwrap();
-            if !state.forgets {
-                state.calls.push(call.clone());
-            }
-            if let Some(failure) = &state.failure {
-                return Err(failure.clone());
-            }
-            let mut left = Some(call.answer_bytes_max);
-            let mut bounded = |answer: Answer| {
-                let Ok(Reply::Value { value, .. }) = &answer else { return answer };
-                left = left.and_then(|left| left.checked_sub(value.len()));
-                left.map_or_else(|| Err(Error::new(Code::BatchTooLarge, "too much to answer")), |_| answer)
-            };
-            let answers =
-                call.operations.iter().map(|operation| bounded(state.carry_out(operation))).collect();
-            Ok(Answers { answers, lag_ms: state.lag_ms, node: NodeId(7) })
+    async fn execute(&self, call: Call) -> Result<Answers, Error> {
+        self.passage().await;
+        assert!(call.operations[0] != Operation::Get { key: Bytes::from_static(b"panic") }, "as asked");
+        let mut state = self.state.lock().unwrap();
+        if !state.forgets {
+            state.calls.push(call.clone());
         }
-        .boxed()
-    }
-
-    /// All spaces hold the same keys: what differs by space is not the front end's to know.
-    fn batch_in<'a>(&'a self, _space: &'a str, request: Bytes) -> BoxFuture<'a, Result<BatchAnswer, Error>> {
-        self.batch(request)
-    }
-
-    fn execute_in<'a>(&'a self, _space: &'a str, call: Call) -> BoxFuture<'a, Result<Answers, Error>> {
-        self.execute(call)
-    }
-
-    fn space<'a>(&'a self, name: &'a str, _deadline: Instant) -> BoxFuture<'a, Result<SpaceId, Error>> {
-        let state = self.state.lock().unwrap();
-        let space = state.controller.spaces().named(name).map(|(space, _)| space);
-        ready(space.ok_or_else(|| Error::new(Code::UnknownSpace, "there is no such space"))).boxed()
-    }
-
-    fn watch<'a>(
-        &'a self,
-        _space: &'a str,
-        _wanted: Wanted<'a>,
-        _deadline: Instant,
-    ) -> BoxFuture<'a, Result<Box<dyn Watch>, Error>> {
-        let failure = self.state.lock().unwrap().failure.clone();
-        let silence = || Ok(Box::new(Silence::new(&self.waiting)) as Box<dyn Watch>);
-        ready(failure.map_or_else(silence, Err)).boxed()
-    }
-
-    /// Whatever is asked, nothing was there to read.
-    fn transact<'a>(
-        &'a self,
-        _space: &'a str,
-        transaction: Transaction,
-    ) -> BoxFuture<'a, Result<Transacted, Error>> {
-        let failure = self.state.lock().unwrap().failure.clone();
-        let results = vec![None; transaction.then.len()];
-        ready(failure.map_or(Ok(Transacted { held: true, results }), Err)).boxed()
-    }
-
-    fn last_change<'a>(
-        &'a self,
-        _: &'a str,
-        _: Bytes,
-        _: Instant,
-        _: u128,
-    ) -> BoxFuture<'a, Result<kvserver::service::LastChangeJson, Error>> {
-        let change = r#"{"who":"ci","at_ms":1,"deleted":false,"version":1,"revision":1}"#;
-        let failure = self.state.lock().unwrap().failure.clone();
-        ready(failure.map_or_else(|| Ok(serde_json::from_str(change).unwrap()), Err)).boxed()
-    }
-
-    fn back_up(&self, question: Bytes, _: Instant) -> BoxFuture<'_, Result<Bytes, Error>> {
-        let failure = self.state.lock().unwrap().failure.clone();
-        ready(failure.map_or(Ok(question), Err)).boxed()
-    }
-
-    fn write_leased<'a>(
-        &'a self,
-        space: &'a str,
-        operation: Operation,
-        terms: LeaseTerms,
-        _: Instant,
-        _: u128,
-    ) -> BoxFuture<'a, Answer> {
-        async move {
-            let mut state = self.state.lock().unwrap();
-            if let (Stay::WithLease(_), Operation::Put { key, .. }) = (terms.stay, &operation) {
-                state.leased.push(KeyPlace { space: space.to_owned(), key: key.clone() });
-            }
-            state.failure.clone().map_or_else(|| state.carry_out(&operation), Err)
+        if let Some(failure) = &state.failure {
+            return Err(failure.clone());
         }
-        .boxed()
-    }
-
-    fn keys_of_lease(
-        &self,
-        _: LeaseId,
-        _: u32,
-        _: Instant,
-    ) -> BoxFuture<'_, Result<Vec<KeyPlace<String>>, Error>> {
-        ready(Ok(self.state.lock().unwrap().leased.clone())).boxed()
-    }
-
-    fn write_numbered<'a>(
-        &'a self,
-        _: &'a str,
-        (key, value): (Bytes, Bytes),
-        _: LeaseTerms,
-        _: Instant,
-        _: u128,
-    ) -> BoxFuture<'a, Result<KeyNumbered, Error>> {
-        let failure = self.state.lock().unwrap().failure.clone();
-        let (revision, length) = (Revision(1), value.len() as u64);
-        ready(failure.map_or(Ok(KeyNumbered { key, number: 1, revision, length }), Err)).boxed()
-    }
-
-    fn forget_sequence<'a>(
-        &'a self,
-        _: &'a str,
-        _: Bytes,
-        _: Instant,
-        _: u128,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        let failure = self.state.lock().unwrap().failure.clone();
-        ready(failure.map_or(Ok(()), Err)).boxed()
-    }
-
-    fn raise_sequence<'a>(
-        &'a self,
-        _: &'a str,
-        _: Bytes,
-        number: u64,
-        _: Instant,
-        _: u128,
-    ) -> BoxFuture<'a, Result<u64, Error>> {
-        let failure = self.state.lock().unwrap().failure.clone();
-        ready(failure.map_or(Ok(number), Err)).boxed()
-    }
-
-    fn lease(&self, ask: LeaseAsk, _: Instant, _: u128) -> BoxFuture<'_, Result<LeaseView, Error>> {
-        let failure = self.state.lock().unwrap().failure.clone();
-        let lease = match ask {
-            LeaseAsk::Grant { .. } => LeaseId(7),
-            LeaseAsk::KeepAlive(lease) | LeaseAsk::Look(lease) | LeaseAsk::Revoke(lease) => lease,
+        let mut left = Some(call.answer_bytes_max);
+        let mut bounded = |answer: Answer| {
+            let Ok(Reply::Value { value, .. }) = &answer else { return answer };
+            left = left.and_then(|left| left.checked_sub(value.len()));
+            left.map_or_else(|| Err(Error::new(Code::BatchTooLarge, "too much to answer")), |_| answer)
         };
-        ready(failure.map_or(Ok(LeaseView { lease, ttl_ms: 10, left_ms: 5 }), Err)).boxed()
+        let answers = call.operations.iter().map(|operation| bounded(state.carry_out(operation))).collect();
+        Ok(Answers { answers, lag_ms: state.lag_ms, node: NodeId(7) })
+    }
+
+    /// Replies to an operation that does not wait. What no test has needed yet is `unavailable`.
+    fn reply(&self, space: &str, operation: request::Operation) -> Result<request::Reply, Error> {
+        use request::{Operation as Op, Reply as To};
+        let mut state = self.state.lock().unwrap();
+        let revision = Revision(1);
+        Ok(match operation {
+            Op::ResolveSpace => match state.controller.spaces().named(space) {
+                Some((space, _)) => To::Space(space),
+                None => return Err(Error::new(Code::UnknownSpace, "there is no such space")),
+            },
+            Op::LeaseKeys { .. } => To::Keys(state.leased.clone()),
+            _ if let Some(failure) = &state.failure => return Err(failure.clone()),
+            Op::Watch(_) => To::Watch(Box::new(Silence::new(&self.waiting))),
+            Op::Transaction(transaction) if transaction.reliance.is_none() => {
+                To::Transaction(Transacted { held: true, results: vec![None; transaction.then.len()] })
+            }
+            Op::LastChange { .. } => To::LastChange(LastChange {
+                token: "ci".into(),
+                at_ms: 1,
+                version: Some(Version(1)),
+                revision,
+            }),
+            Op::Backup(question) => To::Backup(question),
+            Op::LeasedWrite { write, terms } => {
+                if let (Stay::WithLease(_), Operation::Put { key, .. }) = (terms.stay, &write) {
+                    state.leased.push(KeyPlace { space: space.to_owned(), key: key.clone() });
+                }
+                To::Item(state.carry_out(&write)?)
+            }
+            Op::PutNext { prefix: key, value, .. } => {
+                To::Numbered(KeyNumbered { key, number: 1, revision, length: value.len() as u64 })
+            }
+            Op::ForgetSequence { .. } => To::Done(()),
+            Op::RaiseSequence { last, .. } => To::Number(last),
+            Op::Lease(ask) => {
+                let lease = match ask {
+                    LeaseAsk::Grant { .. } => LeaseId(7),
+                    LeaseAsk::KeepAlive(lease) | LeaseAsk::Look(lease) | LeaseAsk::Revoke(lease) => lease,
+                };
+                To::Lease(LeaseView { lease, ttl_ms: 10, left_ms: 5 })
+            }
+            other => {
+                return Err(Error::new(Code::Unavailable, format!("the fake does not execute {other:?}")));
+            }
+        })
+    }
+}
+
+impl Service for Fake {
+    /// All spaces hold the same keys: what differs by space is not the front end's to know.
+    fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<request::Reply, Error>> {
+        let Request { space, deadline, request_id, operation, .. } = request;
+        match operation {
+            request::Operation::Batch { message, .. } => {
+                self.batch(message).map_ok(request::Reply::Batch).boxed()
+            }
+            request::Operation::Items(Items {
+                operations,
+                consistency,
+                idempotency_key,
+                answer_bytes_max,
+                ..
+            }) => {
+                let deadline = deadline.into();
+                let call =
+                    Call { operations, consistency, deadline, request_id, idempotency_key, answer_bytes_max };
+                self.execute(call).map_ok(request::Reply::Items).boxed()
+            }
+            other => async move { self.reply(space, other) }.boxed(),
+        }
     }
 
     fn spaces(&self) -> BoxFuture<'_, Result<SpacesJson, Error>> {

@@ -44,6 +44,11 @@ fn get(key: &'static str) -> Operation {
     Operation::Get { key: Bytes::from(key) }
 }
 
+/// Settles a call in the default space.
+async fn settle(script: &Script, stamps: &Stamps, shards: u32, call: &Call) -> (Vec<Answer>, Duration) {
+    super::settle(script, stamps, shards, SpaceId::DEFAULT, call, None).await
+}
+
 fn call(operations: Vec<Operation>) -> Call {
     Call {
         operations,
@@ -407,7 +412,7 @@ async fn names_hold_in_one_space() {
     let call = Call { idempotency_key: key, ..call(vec![put("k")]) };
     let sent = async |space| {
         let script = Script::new([vec![written()]]);
-        settle_in(SpaceId(space), &script, &Stamps::default(), 256, &call).await;
+        super::settle(&script, &Stamps::default(), 256, SpaceId(space), &call, None).await;
         script.sent()[0][0].expect("writes have stamps").client
     };
     let clients = [sent(0).await, sent(1).await, sent(2).await];

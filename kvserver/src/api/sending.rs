@@ -1,0 +1,83 @@
+//! How a handler sends its operation to the node: in the space of its path, under its request id, with its caller's permissions.
+
+use crate::http::exchange::Asked;
+use crate::http::front::GRACE;
+use crate::http::problem::Problem;
+use crate::refusal::check_bounds;
+use proto::request::{Answers, Items, Operation, Reply, Request, item};
+use proto::{Code, Consistency, DEFAULT_SPACE, Error, Outcome};
+use tokio::time::{Instant, timeout_at};
+
+impl<'a> Asked<'a> {
+    /// When the answer is due: `timeout` of the query from now on.
+    pub(super) fn deadline(&self) -> Result<Instant, Problem> {
+        self.front.deadline(&self.query()?)
+    }
+
+    pub(super) fn request(&self, deadline: Instant, operation: Operation) -> Request<'a> {
+        Request::new(self.space().unwrap_or(DEFAULT_SPACE), deadline, self.id.0, operation)
+    }
+
+    /// Sends `request` if the caller may, and waits for a reply of type `T` until shortly after the deadline.
+    pub(super) fn send<T: TryFrom<Reply, Error = Error>>(
+        &self,
+        request: Request<'a>,
+    ) -> impl Future<Output = Result<T, Error>> {
+        let (until, outcome) =
+            (Instant::from(request.deadline) + GRACE, outcome_unanswered(&request.operation));
+        // Outside the future, which would hold a copy of the request.
+        let sent =
+            check_bounds(&request.operation).and_then(|()| self.front.keys(&self.caller).send(request));
+        async move {
+            let message = "the service did not answer within the deadline";
+            let late = |_| Error { code: Code::Timeout, outcome, message: message.into() };
+            timeout_at(until, sent?).await.map_err(late)??.try_into()
+        }
+    }
+
+    /// Executes items, and checks that each has an answer.
+    pub(super) async fn execute(&self, deadline: Instant, items: Items) -> Result<Answers, Problem> {
+        let (count, outcome) = (items.operations.len(), items_outcome(&items.operations));
+        let answers: Answers = self.send(self.request(deadline, Operation::Items(items))).await?;
+        if answers.answers.len() != count {
+            return Err(Problem::internal("answers do not match the operations in number", outcome));
+        }
+        Ok(answers)
+    }
+
+    /// Executes items whose reads must see earlier writes: at this node's replicas if these have the writes in time, else at the
+    /// leaders. Also returns the consistency of the least fresh answer.
+    pub(super) async fn execute_after(
+        &self,
+        deadline: Instant,
+        items: Items,
+    ) -> Result<(Answers, Consistency), Problem> {
+        let mut answers = self.execute(deadline, items.clone()).await?;
+        let lags =
+            |at: &usize| answers.answers[*at].as_ref().is_err_and(|error| error.code == Code::TooStale);
+        let late: Vec<usize> = (0..items.operations.len()).filter(lags).collect();
+        if late.is_empty() {
+            return Ok((answers, items.consistency));
+        }
+        let is_fresh = late.len() == items.operations.iter().filter(|item| item.is_read()).count();
+        let again = Items::new(late.iter().map(|&at| items.operations[at].clone()).collect());
+        let by_leaders =
+            self.execute(deadline, Items { answer_bytes_max: items.answer_bytes_max, ..again }).await?;
+        late.into_iter().zip(by_leaders.answers).for_each(|(at, answer)| answers.answers[at] = answer);
+        Ok((answers, if is_fresh { Consistency::Linearizable } else { items.consistency }))
+    }
+}
+
+/// The outcome of items whose answer never reaches the caller.
+pub(super) fn items_outcome(items: &[item::Operation]) -> Outcome {
+    if items.iter().all(item::Operation::is_read) { Outcome::None } else { Outcome::Unknown }
+}
+
+/// The same for any operation: unknown, unless it certainly changes nothing.
+fn outcome_unanswered(operation: &Operation) -> Outcome {
+    match operation {
+        Operation::Items(items) => items_outcome(&items.operations),
+        Operation::Watch(_) | Operation::LastChange { .. } | Operation::Backup(_) => Outcome::None,
+        _ => Outcome::Unknown,
+    }
+}

@@ -1,0 +1,69 @@
+//! The entry for the services in a node's own process. They pass a [`Request`] as it is: no HTTP, URL or JSON.
+
+use crate::audit::Writer;
+use crate::http::keep_alive::KeepAliveTimer;
+use crate::permission::check_service;
+use crate::refusal::check_bounds;
+use crate::service::{Service, WATCH_BEGIN_TIME, first_changes};
+use crate::stages::traced;
+use futures_util::future::FutureExt;
+use proto::Error;
+use proto::request::{Operation, Reply, Request, Watch};
+use std::future::ready;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use traces::{Kind, Tracer};
+
+/// Sends a service's request to its node. The write audit records it under the token name `writer`. A long poll calls `on_keep_alive`
+/// each second while the node is up to date.
+///
+/// # Errors
+/// `forbidden` for the space of tokens, and the errors of [`Service::send`].
+pub fn send_from_service<'a>(
+    node: &'a dyn Service,
+    tracer: &Tracer,
+    writer: Arc<str>,
+    mut request: Request<'a>,
+    on_keep_alive: &'a (dyn Fn() + Sync),
+) -> impl Future<Output = Result<Reply, Error>> + use<'a> {
+    let (name, long_poll) = match &mut request.operation {
+        Operation::Batch { .. } => ("batch", None),
+        Operation::Transaction(transaction) => {
+            transaction.is_bulk = true;
+            ("transaction", None)
+        }
+        Operation::Watch(watch) => ("watch", watch.wait.take().map(|wait| (wait, watch.token.is_some()))),
+        _ => ("request", None),
+    };
+    let span = request.trace.take().and_then(|trace| tracer.go_on(trace, name, Kind::Internal));
+    let checked = check_service(&request).and_then(|()| check_bounds(&request.operation));
+    let reply = match (checked, long_poll) {
+        (Err(error), _) => ready(Err(error)).boxed(),
+        (Ok(()), None) => node.send(request),
+        (Ok(()), Some((wait, is_behind))) => poll(node, request, wait, is_behind, on_keep_alive).boxed(),
+    };
+    Writer::scope(Some(Writer::Service(writer)), traced(span, reply))
+}
+
+async fn poll(
+    node: &dyn Service,
+    request: Request<'_>,
+    wait: Duration,
+    is_behind: bool,
+    on_keep_alive: &(dyn Fn() + Sync),
+) -> Result<Reply, Error> {
+    let began = Instant::now();
+    let deadline = request.deadline.min((began + WATCH_BEGIN_TIME).into_std());
+    let watch: Box<dyn Watch> = node.send(Request { deadline, ..request }).await?.try_into()?;
+    let mut timer = KeepAliveTimer::new(watch.freshness_check(), began);
+    let mut changes = pin!(first_changes(watch, began, wait, is_behind));
+    loop {
+        tokio::select! {
+            biased;
+            changes = &mut changes => return changes.map(Reply::Changes),
+            () = timer.tick() => on_keep_alive(),
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Routes each [`Request`] to the part of the node that executes it. Permissions were checked before.
+
+use super::frontend::{Frontend, LEARN_TIME_MAX, millis};
+use crate::encoded;
+use crate::request::{ReadAfterWrite, RequestOptions, RequestScope};
+use crate::routing::settlement::settle;
+use crate::service::{Call, Transaction, first_changes};
+use crate::transactions::coordinator::SizeClass;
+use crate::watching::selection::Selection;
+use crate::watching::watcher::Watcher;
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt};
+use proto::request::{self, Answers, BatchAnswer, Items, Operation, Reply, Request, WatchRequest};
+use proto::{BatchRequest, Code, Error, Level, SpaceId, WriteToken};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+use tracing::Instrument;
+
+/// The most operations in one batch.
+const ITEMS_MAX: usize = 16 << 10;
+
+impl Frontend {
+    /// Each arm has a box of its own, so that a rare operation does not enlarge the future of a put.
+    pub(super) fn dispatch<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Reply, Error>> {
+        let Request { space, deadline, request_id, operation, .. } = request;
+        let (named, coordinator) =
+            (RequestScope { space, deadline: deadline.into(), request_id }, &self.coordinator);
+        match operation {
+            Operation::Batch { message, after } => self.batch(space, message, after).boxed(),
+            Operation::Items(items) => self.items(named, items).boxed(),
+            Operation::Transaction(transaction) => self.transact(named, transaction).boxed(),
+            Operation::Lease(ask) => Box::pin(async move {
+                self.all_read(Level::SPACES)?;
+                coordinator.lease(ask, named.deadline, request_id).await.map(Reply::Lease)
+            }),
+            Operation::LeaseKeys { lease, limit } => self.attached_keys(lease, limit, named.deadline).boxed(),
+            Operation::LeasedWrite { write, terms } => Box::pin(async move {
+                coordinator.write_leased(self.resolve(named).await?, write, terms).await.map(Reply::Item)
+            }),
+            Operation::PutNext { prefix, value, terms } => Box::pin(async move {
+                coordinator
+                    .put_next(self.resolve(named).await?, prefix, value, terms)
+                    .await
+                    .map(Reply::Numbered)
+            }),
+            Operation::ForgetSequence { prefix } => Box::pin(async move {
+                coordinator.forget_sequence(self.resolve(named).await?, prefix).await.map(Reply::Done)
+            }),
+            Operation::RaiseSequence { prefix, last } => Box::pin(async move {
+                coordinator.raise_sequence(self.resolve(named).await?, prefix, last).await.map(Reply::Number)
+            }),
+            Operation::Watch(watch) => self.watch(named, watch).boxed(),
+            Operation::LastChange { key } => self.last_change(named, key).boxed(),
+            Operation::ResolveSpace => {
+                self.space_named(space, named.deadline).map(|id| id.map(Reply::Space)).boxed()
+            }
+            Operation::Backup(message) => Box::pin(async move {
+                self.all_read(Level::SPACES)?;
+                self.router.pass_on_backup(message, named.deadline).await.map(Reply::Backup)
+            }),
+        }
+    }
+
+    /// Refuses what nodes of an earlier build cannot take part in, as long as there may be some. A node that knows no map
+    /// yet waits for it.
+    fn all_read(&self, needed: Level) -> Result<(), Error> {
+        if self.router.routes.map().is_ok() { self.router.all_read(needed) } else { Ok(()) }
+    }
+
+    /// Looks up the space of an operation that the first release does not have.
+    async fn resolve(&self, named: RequestScope<&str>) -> Result<RequestScope, Error> {
+        self.all_read(Level::SPACES)?;
+        let RequestScope { space, deadline, request_id } = named;
+        Ok(RequestScope { space: self.space_named(space, deadline).await?, deadline, request_id })
+    }
+
+    async fn batch(&self, name: &str, message: Bytes, after: Vec<WriteToken>) -> Result<Reply, Error> {
+        let space = match self.known_space(name) {
+            Some(space) => space,
+            None => self.space_named(name, Instant::now() + LEARN_TIME_MAX).await?,
+        };
+        let batch: BatchRequest<'_> =
+            proto::decode(&message).map_err(|error| Error::new(Code::BadRequest, error.to_string()))?;
+        if batch.items.len() > ITEMS_MAX {
+            let why = format!("batch has {} operations, limit is {ITEMS_MAX}", batch.items.len());
+            return Err(Error::new(Code::BatchTooLarge, why));
+        }
+        if !batch.items.iter().all(|item| item.operation.is_for_callers()) {
+            return Err(Error::new(Code::BadRequest, "only nodes ask shards to take part in transactions"));
+        }
+        let time = Duration::from_millis(u64::from(batch.deadline_ms)).min(self.batch_time_max);
+        let (deadline, after) = (Instant::now() + time, ReadAfterWrite::of(&after));
+        let options = RequestOptions::new(space, deadline, batch.request_id);
+        let options = RequestOptions { consistency: batch.consistency, after: after.as_ref(), ..options };
+        let span = tracing::debug_span!("batch", id = %format_args!("{:032x}", batch.request_id));
+        let (mut routed, forwarded) = self.router.route_counted(&batch.items, options).instrument(span).await;
+        if space != SpaceId::DEFAULT {
+            Box::pin(self.rename((space, name), &mut routed.answers, deadline)).await;
+        }
+        let reply = encoded::join(&routed.answers, routed.lag);
+        Ok(Reply::Batch(BatchAnswer { reply, epoch: self.router.routes.epoch(), forwarded }))
+    }
+
+    async fn items(&self, named: RequestScope<&str>, items: Items) -> Result<Reply, Error> {
+        let RequestScope { space: name, deadline, request_id } = named;
+        let Items { operations, consistency, after, idempotency_key, answer_bytes_max } = items;
+        let call = Call { operations, consistency, deadline, request_id, idempotency_key, answer_bytes_max };
+        let (space, after) = (self.space_named(name, deadline).await?, ReadAfterWrite::of(&after));
+        let router = &*self.router;
+        let (mut answers, lag) =
+            settle(router, &self.stamps, router.shards, space, &call, after.as_ref()).await;
+        for answer in &mut answers {
+            if let Err(error @ Error { code: Code::UnknownSpace, .. }) = answer {
+                *error = Box::pin(self.of_name(name, space, error.clone(), deadline)).await;
+            }
+        }
+        Ok(Reply::Items(Answers { answers, lag_ms: millis(lag), node: router.host.node() }))
+    }
+
+    async fn transact(
+        &self,
+        named: RequestScope<&str>,
+        request: request::Transaction,
+    ) -> Result<Reply, Error> {
+        let RequestScope { space, deadline, request_id } = named;
+        if request.reliance.is_none() {
+            self.all_read(Level::SPACES)?;
+        }
+        let mut ids = BTreeMap::new();
+        for name in request.places().map(|place| &place.space).collect::<BTreeSet<_>>() {
+            ids.insert(name.clone(), self.space_named(name.as_deref().unwrap_or(space), deadline).await?);
+        }
+        let id = |name: Option<String>| ids[&name];
+        let transaction = Transaction {
+            leases: request.leases,
+            conditions: request
+                .conditions
+                .into_iter()
+                .map(|(place, test)| (place.within(&id), test))
+                .collect(),
+            then: request.then.into_iter().map(|action| action.within(&id)).collect(),
+            otherwise: request.otherwise.into_iter().map(|action| action.within(&id)).collect(),
+            deadline,
+            request_id,
+        };
+        let Some(reliance) = request.reliance else {
+            let class = if request.is_bulk { SizeClass::Bulk } else { SizeClass::Ordinary };
+            return self.coordinator.execute(transaction, class).await.map(Reply::Transaction);
+        };
+        // Not `self.all_read`: a node without a map must not assume the level, since earlier builds misread range guards.
+        self.router.routes.map()?;
+        self.router.all_read(Level::RANGES)?;
+        self.coordinator.commit_extended(transaction, *reliance, &id).await.map(Reply::Extended)
+    }
+
+    async fn watch(&self, named: RequestScope<&str>, request: WatchRequest) -> Result<Reply, Error> {
+        let (WatchRequest { watched, values, token, wait }, began) = (request, Instant::now());
+        let RequestScope { space, deadline, .. } = self.resolve(named).await?;
+        let (hub, selection) = (self.hub.clone(), Selection { space, watched, values });
+        let watch =
+            match Watcher::begin(hub, self.cluster.clone(), selection, token.as_deref(), deadline).await {
+                Ok(watcher) => Box::new(watcher),
+                Err(error) => return Err(self.of_name(named.space, space, error, deadline).await),
+            };
+        match wait {
+            Some(wait) => first_changes(watch, began, wait, token.is_some()).await.map(Reply::Changes),
+            None => Ok(Reply::Watch(watch)),
+        }
+    }
+}

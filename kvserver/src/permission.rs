@@ -1,0 +1,364 @@
+//! Access control for requests. It refuses what a caller's token does not cover before the node sees the request, and records
+//! writes to protected spaces in the audit log.
+//!
+//! It knows no operation: [`Request::for_each_need`] lists what each one needs. A route's own permission is only the minimum, since
+//! the keys of a request may be in its body.
+
+use crate::service::Service;
+use crate::tokens::Leases;
+use access::{Authenticator, Caller, Mode, SPACE, What, Witness, is_protected_space};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use proto::request::{
+    KeyAccess, KeyPlace, LeaseAsk, LeaseClaim, LeaseTerms, Need, Operation, Reply, Request, item,
+};
+use proto::{BatchReply, BatchRequest, Code, Error, Expect, LeaseId, Right, Stay};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A lease with more keys than these is closed to tokens that do not own it.
+const LEASE_KEYS_MAX: u32 = 100;
+
+/// The most keys that one entry of the audit log names.
+const AUDITED_KEYS_MAX: usize = 10;
+
+/// The node, as far as one caller may use it.
+#[derive(Clone, Copy)]
+pub(crate) struct Permitted<'a> {
+    pub(crate) service: &'a dyn Service,
+    pub(crate) caller: &'a Caller,
+    pub(crate) authenticator: &'a Authenticator,
+    pub(crate) leases: &'a Leases,
+}
+
+/// The deadline and the request id for the node's own lookups on behalf of a request.
+type Lookup = (Instant, u128);
+
+/// What the token alone does not settle, because it takes reads or writes in the cluster.
+#[derive(Default)]
+struct DeferredChecks {
+    /// The existing leases that the request uses.
+    leases: Vec<(LeaseId, LeaseClaim)>,
+    /// Those that it attaches keys of protected spaces to.
+    protected_leases: Vec<LeaseId>,
+    /// Its first writes to protected spaces, as the audit log names them.
+    writes: Vec<String>,
+    /// How many more there are.
+    more_writes: usize,
+    /// Whether one of them is in the space of tokens.
+    changes_tokens: bool,
+    /// Whether it is granted a lease, whose owner the node must record.
+    grants_lease: bool,
+    /// A batch has its own deadline and request id.
+    lookup: Option<Lookup>,
+}
+
+impl DeferredChecks {
+    fn add(&mut self, access: &KeyAccess<'_>) {
+        self.leases.extend(access.lease.map(|lease| (lease, LeaseClaim::Use)));
+        let Some(verb) = access.verb.filter(|_| is_protected_space(access.space)) else { return };
+        self.protected_leases.extend(access.lease.filter(|lease| !self.protected_leases.contains(lease)));
+        self.changes_tokens |= access.space == SPACE;
+        match self.writes.len() {
+            AUDITED_KEYS_MAX => self.more_writes += 1,
+            _ => self.writes.push(format!("{verb} {}/{}", access.space, access.key.escape_ascii())),
+        }
+    }
+
+    /// The entry for the audit log; `None` without writes to protected spaces.
+    fn audit_entry(&self) -> Option<String> {
+        match self.more_writes {
+            0 => Some(self.writes.join(", ")).filter(|entry| !entry.is_empty()),
+            more => Some(format!("{} and {more} more", self.writes.join(", "))),
+        }
+    }
+}
+
+/// Refuses what no service may do. A service acts for its callers, who must not decide who may do what.
+pub(crate) fn check_service(request: &Request<'_>) -> Result<(), Error> {
+    let check_space = |space: &str| match space {
+        SPACE => Err(Error::new(Code::Forbidden, "services have nothing to do with this space")),
+        _ => Ok(()),
+    };
+    check_space(request.space)?;
+    request.for_each_need(|need| match need {
+        Need::Keys(access) => check_space(access.space),
+        Need::Batch(_) | Need::NewLease { .. } | Need::Lease(..) => Ok(()),
+        Need::Backup | Need::Internal => Err(only_for_nodes()),
+    })
+}
+
+impl<'a> Permitted<'a> {
+    /// Sends `request` to the node. What the token alone forbids is refused at once.
+    pub(crate) fn send(self, request: Request<'a>) -> Result<BoxFuture<'a, Result<Reply, Error>>, Error> {
+        let mut deferred = DeferredChecks::default();
+        request.for_each_need(|need| self.check(request.space, need, &mut deferred))?;
+        Ok(match deferred.leases.is_empty() && deferred.writes.is_empty() && !deferred.grants_lease {
+            true => self.service.send(request),
+            false => Box::pin(self.send_after(deferred, request)),
+        })
+    }
+
+    fn check(&self, space: &str, need: Need<'_>, deferred: &mut DeferredChecks) -> Result<(), Error> {
+        match need {
+            Need::Keys(access) => {
+                let what = if access.is_prefix { What::Keys } else { What::Key };
+                deferred.add(&access);
+                self.caller.may(access.right, what(access.space, access.key))
+            }
+            Need::Batch(_) if self.caller.may_write_all_keys() && !is_protected_space(space) => Ok(()),
+            Need::Batch(message) => {
+                // The node refuses what is no batch.
+                if let Ok(batch) = proto::decode::<BatchRequest<'_>>(message) {
+                    for item in &batch.items {
+                        self.check(space, Need::of_item(space, &item.operation, Stay::Forever), deferred)?;
+                    }
+                    let deadline = Instant::now() + Duration::from_millis(batch.deadline_ms.into());
+                    deferred.lookup = Some((deadline, batch.request_id));
+                }
+                // After the keys, whose refusal says more.
+                self.caller.may(Right::Read, What::SomeKeys(space))
+            }
+            Need::NewLease { near } => {
+                deferred.grants_lease = true;
+                // The lease's number tells how many leases there were in the shard of `near`.
+                self.caller.may(Right::Write, near.map_or(What::Anything, What::KeyAnywhere))
+            }
+            Need::Lease(lease, claim) => {
+                deferred.leases.push((lease, claim));
+                self.caller.may(right_for(claim), What::Anything)
+            }
+            Need::Backup => self.caller.may_back_up(),
+            Need::Internal => Err(only_for_nodes()),
+        }
+    }
+
+    /// Runs the deferred checks, sends `request`, and records it in the audit log if it touches a protected space.
+    async fn send_after(self, deferred: DeferredChecks, request: Request<'a>) -> Result<Reply, Error> {
+        let lookup = deferred.lookup.unwrap_or((request.deadline.into(), request.request_id));
+        let mut entry = deferred.audit_entry().filter(|_| self.is_audited());
+        for &(lease, claim) in &deferred.leases {
+            self.check_lease(lease, claim, lookup).await?;
+            if claim == LeaseClaim::Revoke && self.is_protected_lease(lease, lookup).await? {
+                self.caller.may(Right::Admin, What::Anything)?;
+                entry = Some(format!("revoke the lease {lease}, which holds keys of a protected space"));
+            }
+        }
+        if self.is_audited() {
+            if deferred.changes_tokens {
+                self.authenticator.check_maker(self.caller)?;
+            }
+            for &lease in &deferred.protected_leases {
+                self.set_owner(lease, Leases::PROTECTED, lookup).await?;
+            }
+        }
+        let witness = entry.map(|entry| Witness::new(self.authenticator, self.caller, entry));
+        let reply = self.service.send(request).await;
+        if let Some(witness) = witness {
+            witness.saw(audit_status(&reply));
+        }
+        if let (true, Ok(Reply::Lease(view)), Caller::Holder(holder)) =
+            (deferred.grants_lease, &reply, self.caller)
+            && !self.caller.may_write_all_keys()
+        {
+            // If this fails the caller never learns of the lease, and it expires.
+            self.set_owner(view.lease, &holder.token, lookup).await?;
+        }
+        reply
+    }
+
+    /// Whether the caller's writes to protected spaces are audited. A node's are not: the service that received the request has
+    /// written the entry, and the cluster's clock would fill the log.
+    fn is_audited(&self) -> bool {
+        self.authenticator.mode() != Mode::Off && !self.caller.is_node()
+    }
+
+    /// Whether the lease is marked as protected. `check_lease` has refused such a lease to tokens for some keys.
+    async fn is_protected_lease(&self, lease: LeaseId, lookup: Lookup) -> Result<bool, Error> {
+        if !self.is_audited() || !self.caller.may_write_all_keys() {
+            return Ok(false);
+        }
+        match self.owner(lease, lookup).await {
+            // No node has created the space of tokens yet, so no lease is marked.
+            Err(error) if error.code == Code::UnknownSpace => Ok(false),
+            owner => Ok(owner?.as_deref() == Some(Leases::PROTECTED.as_bytes())),
+        }
+    }
+
+    /// A token for some keys may use the leases that it was granted, and those whose keys it may all change.
+    async fn check_lease(&self, lease: LeaseId, claim: LeaseClaim, lookup: Lookup) -> Result<(), Error> {
+        let needs = right_for(claim);
+        let Caller::Holder(holder) = self.caller else { return Ok(()) };
+        if self.caller.may(needs, What::AllKeys).is_ok() {
+            return Ok(());
+        }
+        let owner = self.owner(lease, lookup).await?;
+        if owner.as_deref() == Some(holder.token.as_bytes()) {
+            return Ok(());
+        }
+        // One more than the limit, and the owner's note.
+        let list = Operation::LeaseKeys { lease, limit: LEASE_KEYS_MAX + 2 };
+        let mut keys: Vec<KeyPlace<String>> = self.service.call(own_request(list, lookup)).await?;
+        keys.retain(|place| !Leases::is_note(place));
+        let may = |place: &KeyPlace<String>| self.caller.may(needs, What::Key(&place.space, &place.key));
+        let mays = keys.len() <= LEASE_KEYS_MAX as usize && keys.iter().all(|place| may(place).is_ok());
+        if is_open_to_others(claim, owner.is_some(), (!keys.is_empty()).then_some(mays)) {
+            return Ok(());
+        }
+        if keys.is_empty() {
+            // A lease that has ended is `not_found`.
+            self.service.send(own_request(Operation::Lease(LeaseAsk::Look(lease)), lookup)).await?;
+        }
+        let why = format!(
+            "the token {} was not granted the lease {lease}, and is not for all that hangs on it",
+            holder.token
+        );
+        Err(Error::new(Code::Forbidden, why))
+    }
+
+    /// The name of the token that owns a lease, if one was recorded.
+    async fn owner(&self, lease: LeaseId, (deadline, request_id): Lookup) -> Result<Option<Bytes>, Error> {
+        let get = item::Operation::Get { key: self.leases.key(lease) };
+        match self.service.execute(SPACE, get, deadline, request_id).await {
+            Ok(item::Reply::Value { value, .. }) => Ok(Some(value)),
+            Err(error) if error.code != Code::NotFound => Err(error),
+            _ => Ok(None),
+        }
+    }
+
+    async fn set_owner(&self, lease: LeaseId, token: &str, lookup: Lookup) -> Result<(), Error> {
+        let (key, value) = (self.leases.key(lease), Bytes::copy_from_slice(token.as_bytes()));
+        let write = item::Operation::Put { key, value, expect: Expect::Any };
+        let terms = LeaseTerms { demands: None, stay: Stay::WithLease(lease) };
+        self.service.send(own_request(Operation::LeasedWrite { write, terms }, lookup)).await.map(drop)
+    }
+}
+
+fn own_request(operation: Operation, (deadline, request_id): Lookup) -> Request<'static> {
+    Request::new(SPACE, deadline, request_id, operation)
+}
+
+fn right_for(claim: LeaseClaim) -> Right {
+    if claim == LeaseClaim::Read { Right::Read } else { Right::Write }
+}
+
+fn only_for_nodes() -> Error {
+    Error::new(Code::Forbidden, "only the node itself sends this request")
+}
+
+/// Whether a lease is open to tokens for some keys that it was not granted to: `owned` says whether it is some other's, `mays`
+/// whether they may change all of its keys, where it has any.
+///
+/// One without an owner was granted to a token for all keys, or by a node of an earlier build. Who was granted it there is about to
+/// attach the first key: that must go on, and nobody else may end the lease meanwhile.
+fn is_open_to_others(claim: LeaseClaim, owned: bool, mays: Option<bool>) -> bool {
+    match (claim, mays) {
+        (_, Some(false)) => false,
+        (LeaseClaim::Revoke, mays) => !owned && mays.is_some(),
+        (LeaseClaim::Read | LeaseClaim::Use, mays) => !owned || mays.is_some(),
+    }
+}
+
+/// The HTTP status of the request's error, or of its first item that was refused; otherwise 200.
+fn audit_status(reply: &Result<Reply, Error>) -> u16 {
+    let refused = match reply {
+        Err(error) => Some(error.clone()),
+        Ok(Reply::Items(items)) => items.answers.iter().find_map(|answer| answer.as_ref().err().cloned()),
+        Ok(Reply::Batch(batch)) => {
+            let reply = proto::decode::<BatchReply<'_>>(&batch.reply).ok();
+            reply.and_then(|reply| reply.answers.into_iter().find_map(Result::err))
+        }
+        Ok(_) => None,
+    };
+    refused.map_or(200, |error| error.code.http_status())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Who was not granted a lease uses it where they may change all of its keys, and ends no other's.
+    #[test]
+    fn leases_are_their_tokens_own() {
+        for (claim, owned, mays, expected) in [
+            (LeaseClaim::Use, true, Some(true), true),
+            (LeaseClaim::Use, true, Some(false), false),
+            (LeaseClaim::Use, true, None, false),
+            (LeaseClaim::Use, false, None, true),
+            (LeaseClaim::Use, false, Some(false), false),
+            (LeaseClaim::Read, true, None, false),
+            (LeaseClaim::Read, true, Some(true), true),
+            (LeaseClaim::Revoke, true, Some(true), false),
+            (LeaseClaim::Revoke, false, Some(true), true),
+            (LeaseClaim::Revoke, false, Some(false), false),
+            (LeaseClaim::Revoke, false, None, false),
+        ] {
+            assert_eq!(is_open_to_others(claim, owned, mays), expected, "{claim:?} {owned} {mays:?}");
+        }
+    }
+
+    fn puts(space: &str, count: usize) -> Request<'_> {
+        let put =
+            item::Operation::Put { key: "{tokens}/a\n".into(), value: Bytes::new(), expect: Expect::Any };
+        Request::new(space, Instant::now(), 0, Operation::Items(proto::request::Items::new(vec![put; count])))
+    }
+
+    /// The audit log names the keys written to a protected space, and no others.
+    #[test]
+    fn audit_entries_name_keys() {
+        let entry = |space, count| {
+            let mut deferred = DeferredChecks::default();
+            let add = |need: Need<'_>| {
+                let Need::Keys(access) = need else { panic!("a put needs its key, not {need:?}") };
+                deferred.add(&access);
+                Ok(())
+            };
+            puts(space, count).for_each_need(add).unwrap();
+            deferred.audit_entry()
+        };
+        assert_eq!(entry("s", 1), None);
+        assert_eq!(entry(SPACE, 0), None);
+        assert_eq!(entry(SPACE, 1).unwrap(), "put access/{tokens}/a\\n");
+        assert!(entry(SPACE, 12).unwrap().ends_with(" and 2 more"));
+    }
+
+    /// No operation of a service reaches the space of tokens, as the request's space or from within a transaction.
+    #[test]
+    fn services_do_not_reach_tokens() {
+        use proto::request::{KeyAction, Transaction, TransactionReliance, WatchRequest, Watched};
+        let code = |space, operation| {
+            check_service(&Request::new(space, Instant::now(), 0, operation)).map_err(|error| error.code)
+        };
+        let key = Bytes::from("k");
+        for operation in [
+            puts("s", 1).operation,
+            Operation::Batch { message: Bytes::new(), after: Vec::new() },
+            Operation::PutNext { prefix: key.clone(), value: Bytes::new(), terms: LeaseTerms::default() },
+            Operation::RaiseSequence { prefix: key.clone(), last: 1 },
+            Operation::LastChange { key: key.clone() },
+            Operation::Watch(WatchRequest {
+                watched: Watched::Key(key.clone()),
+                values: true,
+                token: None,
+                wait: None,
+            }),
+        ] {
+            assert_eq!(code("s", operation.clone()), Ok(()));
+            assert_eq!(code(SPACE, operation), Err(Code::Forbidden));
+        }
+        let place = KeyPlace { space: Some(SPACE.to_owned()), key };
+        let reliance =
+            TransactionReliance { sequences: vec![place.clone()], ..TransactionReliance::default() };
+        for operation in [
+            Operation::Transaction(Transaction {
+                otherwise: vec![KeyAction::Get(place)],
+                ..Transaction::default()
+            }),
+            Operation::Transaction(Transaction { reliance: Some(reliance.into()), ..Transaction::default() }),
+            Operation::Backup(Bytes::new()),
+            Operation::LeaseKeys { lease: LeaseId(1), limit: 1 },
+        ] {
+            assert_eq!(code("s", operation), Err(Code::Forbidden));
+        }
+    }
+}

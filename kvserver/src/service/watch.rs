@@ -1,0 +1,53 @@
+//! Long polls on an open watch.
+
+use bytes::Bytes;
+use proto::request::{Changes, Operation, Told, Watch, WatchRequest, Watched};
+use proto::{Code, Error};
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// How long a watch may take to learn how far its shards are.
+pub(crate) const WATCH_BEGIN_TIME: Duration = Duration::from_secs(5);
+
+/// The error where that time was not enough.
+const BEHIND: &str = "no replica has told in time what has changed since the token";
+
+/// A watch to open. It converts into the [`Operation`] that opens it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wanted<'a> {
+    /// The keys.
+    pub watched: Watched,
+    /// Whether the caller wants values.
+    pub values: bool,
+    /// The token of an earlier watch of the same keys; `None` for the changes from now on.
+    pub token: Option<&'a [u8]>,
+}
+
+impl From<Wanted<'_>> for Operation {
+    fn from(Wanted { watched, values, token }: Wanted<'_>) -> Self {
+        Self::Watch(WatchRequest { watched, values, token: token.map(Bytes::copy_from_slice), wait: None })
+    }
+}
+
+/// The answer to a long poll: the first changes, or none after `wait`. A watch with a token begins `is_behind`.
+pub(crate) async fn first_changes(
+    mut watch: Box<dyn Watch>,
+    began: Instant,
+    wait: Duration,
+    mut is_behind: bool,
+) -> Result<Changes, Error> {
+    let (changes, compacted) = loop {
+        // However short the wait, the poll returns what has changed since the token.
+        let until = began + if is_behind { wait.max(WATCH_BEGIN_TIME) } else { wait };
+        match timeout_at(until, watch.next()).await {
+            Ok(told) => match told? {
+                Told::Progress => is_behind = false,
+                Told::Changes(changes) => break (changes, false),
+                Told::Compacted => break (Vec::new(), true),
+            },
+            Err(_) if is_behind => return Err(Error::new(Code::Unavailable, BEHIND)),
+            Err(_) => break (Vec::new(), false),
+        }
+    };
+    Ok(Changes { changes, compacted, token: watch.token() })
+}
