@@ -1,6 +1,5 @@
 //! The first thing that people run: a cluster in one process.
 
-use serde_json::Value;
 use std::fs::File;
 use std::path::Path;
 use std::process::Stdio;
@@ -15,7 +14,7 @@ const PORTS: u16 = 110;
 const LOG: &str = "log";
 
 /// Starts `flotilla dev` with its temporary files and its log in `scratch` and waits for its line.
-async fn start(base: u16, scratch: &Path, more: &[&str]) -> (Child, String) {
+pub(crate) async fn start(base: u16, scratch: &Path, more: &[&str]) -> (Child, String) {
     let mut child = Command::new(binary())
         .args(["dev", "--port", &base.to_string()])
         .args(more)
@@ -33,18 +32,18 @@ async fn start(base: u16, scratch: &Path, more: &[&str]) -> (Child, String) {
 }
 
 /// Where programs are found, the binary among them: pages call it by its name, as its users do.
-fn path() -> String {
+pub(crate) fn path() -> String {
     let binaries = binary().parent().expect("the binary is in a folder");
     format!("{}:{}", binaries.display(), std::env::var("PATH").expect("there is a path"))
 }
 
-async fn signal(child: &Child, name: &str) {
+pub(crate) async fn signal(child: &Child, name: &str) {
     let id = child.id().expect("a running child has a number").to_string();
     let sent = Command::new("kill").args([name, &id]).status().await.expect("kill can be started");
     assert!(sent.success());
 }
 
-async fn exit_code(mut child: Child) -> Option<i32> {
+pub(crate) async fn exit_code(mut child: Child) -> Option<i32> {
     tokio::time::timeout(PATIENCE, child.wait())
         .await
         .expect("it ends in time")
@@ -195,88 +194,4 @@ async fn an_older_copy_begins_anew() {
 async fn copy_folder(from: &str, to: &str) {
     let copied = Command::new("cp").args(["-a", from, to]).status().await;
     assert!(copied.expect("cp can be started").success());
-}
-
-/// The examples of the HTTP API's page work word for word, in their order, on a fresh cluster, and are answered what
-/// the page prints.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_http_page_is_true() {
-    assert!(answers_of(include_str!("../../../docs/reference/http-api.md")).await >= 2);
-}
-
-/// So are those of the pages on what programs build on together, and of the services.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_pages_on_working_together_are_true() {
-    let pages = [
-        (include_str!("../../../docs/together/watches.md"), 0),
-        (include_str!("../../../docs/together/leases.md"), 2),
-        (include_str!("../../../docs/together/transactions.md"), 1),
-        (include_str!("../../../docs/together/sequences.md"), 1),
-        (include_str!("../../../docs/together/locks.md"), 0),
-        (include_str!("../../../docs/registry.md"), 2),
-        (include_str!("../../../docs/consul.md"), 2),
-        (include_str!("../../../docs/balancer.md"), 1),
-        (include_str!("../../../docs/members.md"), 0),
-        (include_str!("../../../docs/web.md"), 0),
-        (include_str!("../../../docs/redis.md"), 0),
-        (include_str!("../../../docs/pubsub.md"), 0),
-        (include_str!("../../../docs/chat.md"), 0),
-        (include_str!("../../../docs/worker.md"), 0),
-        (include_str!("../../../docs/scheduler.md"), 0),
-        (include_str!("../../../docs/backup.md"), 0),
-        (include_str!("../../../docs/mapreduce.md"), 0),
-        (include_str!("../../../docs/stream.md"), 0),
-        (include_str!("../../../docs/reference/observability.md"), 0),
-    ];
-    for (page, answers) in pages {
-        assert_eq!(answers_of(page).await, answers);
-    }
-}
-
-/// Runs a page's examples on a cluster of their own, and holds the answers against those that it prints; how many these are.
-async fn answers_of(page: &str) -> usize {
-    let ports = Ports::take(PORTS);
-    let scratch = tempfile::tempdir().expect("a directory");
-    let (child, _) = start(ports.port(0), scratch.path(), &[]).await;
-    let mut script =
-        "set -e\ncurl() { command curl --silent --show-error --fail --noproxy '*' \"$@\"; }\n".to_owned();
-    let mut printed = Vec::new();
-    for section in page.split("```sh\n").skip(1) {
-        let (commands, rest) = section.split_once("```\n").expect("a block that ends");
-        let commands = (1..=PORTS - 1).fold(commands.to_owned(), |commands, above| {
-            // Bash has a slash before the port.
-            let commands = commands
-                .replace(&format!("127.0.0.1/{}", 7100 + above), &ports.address(above).replace(':', "/"));
-            // Some programs take the port by itself.
-            let commands = commands
-                .replace(&format!("127.0.0.1 {}", 7100 + above), &ports.address(above).replace(':', " "));
-            let commands =
-                commands.replace(&format!("-p {} ", 7100 + above), &format!("-p {} ", ports.port(above)));
-            let port = format!("\"port\":{}", ports.port(above));
-            let commands = commands.replace(&format!("\"port\":{}", 7100 + above), &port);
-            commands.replace(&format!("127.0.0.1:{}", 7100 + above), &ports.address(above))
-        });
-        script.push_str(&commands);
-        script.push_str("printf '\\036'\n");
-        let answer = rest.strip_prefix("```json\n").and_then(|rest| rest.split_once("```\n"));
-        printed.push(answer.map(|(json, _)| json));
-    }
-    let mut bash = Command::new("bash");
-    bash.args(["-c", &script]).env("PATH", path()).env("FLOTILLA_NODES", ports.address(1));
-    let bash = bash.current_dir(scratch.path()).kill_on_drop(true).output();
-    let title = page.lines().next().unwrap_or_default();
-    let ran = tokio::time::timeout(PATIENCE, bash).await;
-    let ran = ran.unwrap_or_else(|_| panic!("does not end in time: {title}")).expect("bash can be started");
-    assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
-    let answered = String::from_utf8(ran.stdout).expect("the examples print text");
-    let json =
-        |text: &str| serde_json::from_str::<Value>(text).unwrap_or_else(|error| panic!("{error}: {text}"));
-    for (printed, answered) in printed.iter().zip(answered.split('\u{1e}')) {
-        if let Some(printed) = printed {
-            assert_eq!(json(printed), json(answered));
-        }
-    }
-    signal(&child, "-TERM").await;
-    assert_eq!(exit_code(child).await, Some(0));
-    printed.iter().flatten().count()
 }

@@ -38,6 +38,7 @@ mod leadership;
 mod lock_waiters;
 mod logs;
 mod manifests;
+mod manual;
 mod mapreduce;
 mod membership;
 mod messaging;

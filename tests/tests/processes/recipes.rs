@@ -240,9 +240,9 @@ fn is_running(command: &str) -> bool {
     !found.stdout.is_empty()
 }
 
-/// Runs the two requests of the locks page that take the lock `backup`. Returns the lease and the fencing token.
+/// Runs the two requests of the manual that take the lock `backup`. Returns the lease and the fencing token.
 async fn lock_by_curl(node: &str) -> Option<(u64, u64)> {
-    let page = include_str!("../../../docs/together/locks.md");
+    let page = include_str!("../../../docs/coordination.md");
     let block = page.split("```sh\n").find(|block| block.contains("If-None-Match")).expect("the example");
     let commands = block.split_once("```").expect("its end").0.replace("127.0.0.1:7101", node);
     let script = format!("set -e\n{commands}echo \"$lease $token\"");
