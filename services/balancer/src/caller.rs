@@ -32,11 +32,6 @@ impl Caller {
         Self { peer, local, peer_text, address, key, is_trusted, is_secure: false }
     }
 
-    /// How programs are told by what it has come: those that want TLS send their callers there.
-    pub(crate) fn protocol(&self) -> &'static str {
-        if self.is_secure { "https" } else { "http" }
-    }
-
     /// Who asks through a proxy that is trusted, as it says last in a request's lines of `x-forwarded-for`. Some proxies add a
     /// line of their own behind the caller's.
     pub(crate) fn behind<'l>(&self, lines: impl Iterator<Item = &'l [u8]>) -> Option<IpAddr> {

@@ -2,17 +2,13 @@
 
 use crate::backend::{AtWork, Http1Connection};
 use crate::balancer::Balancer;
-use crate::body::{BodyPart, Responder, Source};
-use crate::caller::Caller;
-use crate::download::Download;
-use crate::exchange::Exchange;
-use crate::moving::Moving;
-use crate::plan::{Plan, RequestDelivery, Trouble};
-use crate::tries::Tries;
-use crate::upload::Upload;
+use crate::plan::Plan;
+use crate::symptom::Symptom;
 use crate::{http1_backend, http2_backend};
-use axum::http::StatusCode;
-use service_http1::{Framing, Header, Response};
+use service_http1::proxy::{
+    BodyPart, Exchange, ExchangeError, RequestDelivery, Responder, Source, UploadProgress,
+};
+use service_http1::{Framing, Header, Response, reason_phrase};
 use std::io;
 use std::pin::Pin;
 use tokio::time::{Instant, Sleep};
@@ -29,29 +25,19 @@ pub(crate) enum ForwardOutcome {
 
 /// Forwards the request of `plan`, whose body comes from `source`. After an error the caller must abort the response.
 pub(crate) async fn forward(
-    (balancer, caller, plan): (&Balancer, &Caller, &Plan),
-    source: impl Source,
+    balancer: &Balancer,
+    plan: &Plan<'_>,
+    source: &mut impl Source,
     responder: &mut impl Responder,
     timer: Pin<&mut Sleep>,
 ) -> io::Result<ForwardOutcome> {
-    let (log, moving) = (plan.line.as_ref().map(|line| (line, Instant::now())), &Moving::default());
-    if plan.expects_leave {
-        let (headers, framing) = (&[][..], Framing::Empty);
-        responder.stage(&Response {
-            status: 100,
-            reason: "Continue",
-            headers,
-            framing,
-            keeps_alive: true,
-        })?;
-        responder.send(BodyPart::default()).await?;
+    let (log, progress) = (plan.line.as_ref().map(|line| (line, Instant::now())), UploadProgress::default());
+    if plan.request.expects_continue {
+        responder.send_continue().await?;
     }
     balancer.budget.earn();
-    let outcome = match Upload::new(source) {
-        Ok(upload) => {
-            let download = Download::new(plan, responder, moving, timer);
-            try_backends(balancer, &mut Exchange { plan, caller, moving, upload, download }).await?
-        }
+    let outcome = match Exchange::new(&plan.request, source, responder, &progress, timer) {
+        Ok(ref mut exchange) => try_backends(balancer, plan, exchange).await?,
         Err(error) => client_failure(error)?,
     };
     if let Some((line, began)) = log {
@@ -78,51 +64,58 @@ pub(crate) async fn refuse(
     if matches!(status, 429 | 503) {
         headers.push(Header { name: "retry-after", value: b"1" });
     }
-    let reason =
-        StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason()).unwrap_or_default();
-    let framing = Framing::Length(text.len() as u64);
+    let (reason, framing) = (reason_phrase(status), Framing::Length(text.len() as u64));
     responder.stage(&Response { status, reason, headers: &headers, framing, keeps_alive: false })?;
     let data = if to_head { String::new() } else { text };
     responder.send(BodyPart { data: data.into(), is_last: true, trailers: None }).await
 }
 
-async fn try_backends<S: Source, R: Responder>(
+/// Sends the request to one backend after the other, as long as none has started it.
+async fn try_backends(
     balancer: &Balancer,
-    exchange: &mut Exchange<'_, S, R>,
+    plan: &Plan<'_>,
+    exchange: &mut Exchange<'_, impl Source, impl Responder>,
 ) -> io::Result<ForwardOutcome> {
-    let plan = exchange.plan;
-    let pool = &plan.route.pool;
-    let mut tries = Tries::new(pool, &balancer.budget);
+    let (pool, mut failed) = (&plan.route.pool, Vec::new());
     loop {
-        let (member, work) = match tries.next(plan.key) {
+        let (member, work) = match pool.choose(plan.key, &failed) {
             Ok(chosen) => chosen,
-            Err(unavailable) => return Ok(ForwardOutcome::Refused(503, unavailable.to_string())),
+            Err(why) => return Ok(ForwardOutcome::Refused(503, why)),
         };
         let backend = &pool.members[member].backend;
         let ended = match pool.config.http2 {
             // Boxed, or its state would enlarge the task of every connection.
-            true => Box::pin(http2_backend::send(exchange, backend)).await.map(|status| (status, None)),
-            false => http1_backend::send(exchange, backend).await,
+            true => Box::pin(http2_backend::send(plan, exchange, backend)).await.map(|status| (status, None)),
+            false => http1_backend::send(plan, exchange, backend).await,
         };
-        match ended {
+        let (error, delivery) = match ended {
             Ok((status, tunnel)) => {
-                tries.answered(member, status);
-                return Ok(match tunnel {
-                    Some(connection) => ForwardOutcome::Upgraded(connection, work),
-                    None => ForwardOutcome::Answered(status),
-                });
+                pool.answered(member, status);
+                let upgraded = tunnel.map(|connection| ForwardOutcome::Upgraded(connection, work));
+                return Ok(upgraded.unwrap_or(ForwardOutcome::Answered(status)));
             }
-            Err(Trouble::Caller(why) | Trouble::Program { why, .. }) if exchange.download.has_started => {
-                return Err(why);
+            Err(ExchangeError::Client(error) | ExchangeError::Upstream(error, _))
+                if exchange.download.has_started =>
+            {
+                return Err(error);
             }
-            Err(Trouble::Caller(why)) => return client_failure(why),
-            Err(Trouble::Program { why, delivery }) => {
-                let delivery =
-                    if exchange.may_resend(delivery) { delivery } else { RequestDelivery::MayHaveStarted };
-                if let Err((status, why)) = tries.failed(member, &why, delivery) {
-                    return Ok(ForwardOutcome::Refused(status, why));
-                }
-            }
+            Err(ExchangeError::Client(error)) => return client_failure(error),
+            Err(ExchangeError::Upstream(error, delivery)) => (error, delivery),
+        };
+        tracing::debug!(pool = pool.name, backend = backend.address, %error, ?delivery, "a request failed");
+        // The node's own shortage says nothing about the backend.
+        if error.kind() == io::ErrorKind::QuotaExceeded {
+            return Ok(ForwardOutcome::Refused(503, "the balancer has too many connections".to_owned()));
+        }
+        let symptom = Symptom::of_error(&error);
+        pool.failed(member, symptom);
+        failed.push(member);
+        let has_others = failed.len() <= pool.config.retries as usize && failed.len() < pool.members.len();
+        // A request that no backend has started adds no load, so its retry needs no budget.
+        let is_affordable = || delivery == RequestDelivery::NotStarted || balancer.budget.spend();
+        if !(has_others && exchange.may_resend(delivery) && is_affordable()) {
+            let status = if symptom == Symptom::TimedOut { 504 } else { 502 };
+            return Ok(ForwardOutcome::Refused(status, format!("a backend of pool {} {symptom}", pool.name)));
         }
     }
 }

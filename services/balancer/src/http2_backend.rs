@@ -1,17 +1,17 @@
 //! Sends a request to a backend by HTTP/2.
 
 use crate::backend::Backend;
-use crate::body::{Responder, Source, malformed};
-use crate::download::{Download, in_both_directions};
-use crate::exchange::Exchange;
 use crate::http2_body::{Http2Sink, Http2Source};
 use crate::http2_head::{self, HEADER_LIST_BYTES_MAX};
 use crate::http2_pool::Http2Connection;
-use crate::plan::Trouble;
-use axum::http::Request;
+use crate::plan::Plan;
+use axum::http::{Method, Request};
 use bytes::Bytes;
 use h2::Reason;
 use h2::client::{Builder, ResponseFuture, SendRequest};
+use service_http1::proxy::{
+    Download, Exchange, ExchangeError, Responder, Source, in_both_directions, malformed,
+};
 use std::future::poll_fn;
 use std::io;
 use tokio::net::TcpStream;
@@ -29,28 +29,28 @@ const FRAME_OVERHEAD_BYTES_MAX: usize = 16 << 20;
 const INITIAL_STREAMS_MAX: usize = 100;
 
 /// Sends the request on a shared connection, or on a new one if none takes more. Returns the status.
-pub(crate) async fn send<S: Source, R: Responder>(
-    exchange: &mut Exchange<'_, S, R>,
+pub(crate) async fn send(
+    plan: &Plan<'_>,
+    exchange: &mut Exchange<'_, impl Source, impl Responder>,
     backend: &Backend,
-) -> Result<u16, Trouble> {
+) -> Result<u16, ExchangeError> {
     let mut shared = backend.http2().with_room();
     loop {
-        let request =
-            http2_head::backend_request(exchange.plan, &backend.address).map_err(Trouble::Caller)?;
+        let request = http2_head::backend_request(plan, &backend.address).map_err(ExchangeError::Client)?;
         let is_reused = shared.is_some();
         let connection = match shared.take() {
             Some(connection) => connection,
-            None => handshake(exchange.connect(backend).await?, backend).await?,
+            None => handshake(plan.connect(backend, &mut exchange.download).await?, backend).await?,
         };
         match attempt(exchange, SendRequest::clone(&connection), request).await {
             // A backend that retires a connection has not failed.
-            Err(Trouble::Program { delivery, .. }) if is_reused && exchange.may_resend(delivery) => {}
+            Err(ExchangeError::Upstream(_, delivery)) if is_reused && exchange.may_resend(delivery) => {}
             ended => return ended,
         }
     }
 }
 
-async fn handshake(stream: TcpStream, backend: &Backend) -> Result<Http2Connection, Trouble> {
+async fn handshake(stream: TcpStream, backend: &Backend) -> Result<Http2Connection, ExchangeError> {
     let handshake = Builder::new()
         .enable_push(false)
         .initial_window_size(STREAM_WINDOW_BYTES)
@@ -72,17 +72,16 @@ async fn handshake(stream: TcpStream, backend: &Backend) -> Result<Http2Connecti
     Ok(sender)
 }
 
-async fn attempt<S: Source, R: Responder>(
-    exchange: &mut Exchange<'_, S, R>,
+async fn attempt(
+    Exchange { upload, download, .. }: &mut Exchange<'_, impl Source, impl Responder>,
     sender: SendRequest<Bytes>,
     request: Request<()>,
-) -> Result<u16, Trouble> {
-    let Exchange { plan, moving, upload, download, .. } = exchange;
-    let has_ended = upload.is_empty();
+) -> Result<u16, ExchangeError> {
+    let (has_ended, to_head) = (upload.is_empty(), request.method() == Method::HEAD);
     let mut sender = sender.ready().await.map_err(not_started)?;
     let (response, stream) = sender.send_request(request, has_ended).map_err(not_started)?;
     let mut sink = Http2Sink { stream, has_ended };
-    let ended = in_both_directions(upload.run(&mut sink, moving), receive(response, plan.to_head, download));
+    let ended = in_both_directions(upload.run(&mut sink), receive(response, to_head, download));
     Ok(ended.await?.0)
 }
 
@@ -91,8 +90,8 @@ async fn receive<R: Responder>(
     mut response: ResponseFuture,
     to_head: bool,
     download: &mut Download<'_, R>,
-) -> Result<(u16, ()), Trouble> {
-    let invalid = |why| Trouble::delivered(malformed(why));
+) -> Result<(u16, ()), ExchangeError> {
+    let invalid = |why| ExchangeError::delivered(malformed(why));
     while let Some(interim) =
         download.wait(async { Ok(poll_fn(|context| response.poll_informational(context)).await) }).await?
     {
@@ -111,13 +110,13 @@ async fn receive<R: Responder>(
 
 /// A backend has not processed a stream that it refuses, or that lies beyond the last one of its GOAWAY (RFC 9113, 8.7). The
 /// library reports a GOAWAY only to such streams.
-fn stream_failure(error: h2::Error) -> Trouble {
+fn stream_failure(error: h2::Error) -> ExchangeError {
     match error.is_remote() && (error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM)) {
         true => not_started(error),
-        false => Trouble::delivered(io::Error::other(error)),
+        false => ExchangeError::delivered(io::Error::other(error)),
     }
 }
 
-fn not_started(error: h2::Error) -> Trouble {
-    Trouble::not_started(io::Error::other(error))
+fn not_started(error: h2::Error) -> ExchangeError {
+    ExchangeError::not_started(io::Error::other(error))
 }

@@ -1,11 +1,11 @@
 //! Bodies on HTTP/2 streams, with flow control: the balancer takes a part only after it has passed on the previous one.
 
-use crate::body::{BodyPart, Sink, Source};
-use crate::headers::HeaderFilter;
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use h2::{RecvStream, SendStream};
+use service_http1::HeaderFilter;
+use service_http1::proxy::{BodyPart, Sink, Source};
 use std::future::poll_fn;
 use std::io;
 use std::time::Duration;

@@ -3,7 +3,6 @@
 //! This uses the `h2` library directly, because hyper's server cannot send interim responses.
 
 use crate::balancer::Balancer;
-use crate::body::{BodyPart, Responder, Sink};
 use crate::caller::Caller;
 use crate::forward::{ForwardOutcome, forward, refuse};
 use crate::http2_body::{Http2Sink, Http2Source};
@@ -15,6 +14,7 @@ use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong, Reason, RecvStream};
 use service_host::{Connection, Failure};
 use service_http1::Refusal;
+use service_http1::proxy::{BodyPart, Responder, Sink};
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -105,9 +105,9 @@ async fn answer(
         Err(Refusal { status, why }) => return refuse(balancer, responder, (status, why), to_head).await,
     };
     // A client that has begun its body waits for no 100.
-    plan.expects_leave &= stream.flow_control().used_capacity() == 0;
-    let (source, timer) = (Http2Source { stream, is_request: true }, pin!(sleep(Duration::ZERO)));
-    match forward((balancer, caller, &plan), source, responder, timer).await? {
+    plan.request.expects_continue &= stream.flow_control().used_capacity() == 0;
+    let (mut source, timer) = (Http2Source { stream, is_request: true }, pin!(sleep(Duration::ZERO)));
+    match forward(balancer, &plan, &mut source, responder, timer).await? {
         ForwardOutcome::Answered(_) => Ok(()),
         ForwardOutcome::Upgraded(..) => unreachable!("an HTTP/2 request offers no upgrade"),
         ForwardOutcome::Refused(status, why) => refuse(balancer, responder, (status, &why), to_head).await,
@@ -115,12 +115,12 @@ async fn answer(
 }
 
 /// Plans the request from its HTTP/1 form, so that both versions pass the same checks and filters.
-fn plan(
+fn plan<'a>(
     balancer: &Balancer,
-    caller: &Caller,
+    caller: &'a Caller,
     head: &request::Parts,
     has_ended: bool,
-) -> Result<Plan, Refusal> {
+) -> Result<Plan<'a>, Refusal> {
     let (text, mut headers) = (http2_head::to_http1(head, has_ended)?, Vec::new());
     let read = service_http1::Request::read_as_proxy(&text, &mut headers)?;
     let (request, _) = read.expect("the head was written to its end");

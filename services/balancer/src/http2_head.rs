@@ -2,12 +2,11 @@
 //!
 //! The `http` types cannot hold CR, LF or NUL, nor a space in a method, name or path, so no field can break out of its line.
 
-use crate::body::malformed;
-use crate::http1_head::{self, header};
 use crate::plan::Plan;
 use axum::http::header::{CONTENT_LENGTH, COOKIE, HOST, HeaderValue, TE};
 use axum::http::{Method, Request, Response, Version, request, response};
-use service_http1::{Framing, Header, Refusal, is_hop_by_hop};
+use service_http1::proxy::{ConnectionMode, malformed};
+use service_http1::{Framing, HeadWriter, Header, Refusal, is_hop_by_hop};
 use std::io;
 
 /// The largest header list that the balancer accepts from an HTTP/2 peer; the same as an HTTP/1 head.
@@ -19,29 +18,30 @@ pub(crate) fn to_http1(head: &request::Parts, has_ended: bool) -> Result<Vec<u8>
     if !(target.starts_with('/') || (target == "*" && head.method == Method::OPTIONS)) {
         return Err(Refusal { status: 400, why: "the target must be a path" });
     }
-    let mut text = format!("{} {target} HTTP/1.1\r\n", head.method).into_bytes();
+    let mut text = Vec::new();
+    let mut writer = HeadWriter::request(head.method.as_str(), target, true, &mut text);
     let authority = head.uri.authority().map(|authority| authority.as_str().as_bytes());
     let host = authority.or_else(|| head.headers.get(HOST).map(HeaderValue::as_bytes));
-    header(&mut text, "host", host.unwrap_or_default());
+    writer.header("host", host.unwrap_or_default());
     if !has_ended && !head.headers.contains_key(CONTENT_LENGTH) {
-        header(&mut text, "transfer-encoding", b"chunked");
+        writer.header("transfer-encoding", "chunked");
     }
     // HTTP/2 may split the cookie header; HTTP/1 servers expect one line (RFC 9113, 8.2.3).
     let cookies: Vec<&[u8]> = head.headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
     if !cookies.is_empty() {
-        header(&mut text, "cookie", &cookies.join(&b"; "[..]));
+        writer.header("cookie", cookies.join(&b"; "[..]));
     }
     for (name, value) in head.headers.iter().filter(|(name, _)| **name != HOST && **name != COOKIE) {
-        header(&mut text, name.as_str(), value.as_bytes());
+        writer.header(name.as_str(), value.as_bytes());
     }
-    text.extend_from_slice(b"\r\n");
+    writer.end();
     Ok(text)
 }
 
 /// The request for an HTTP/2 backend at `address`, from the head that the balancer wrote for `plan`.
-pub(crate) fn backend_request(plan: &Plan, address: &str) -> io::Result<Request<()>> {
+pub(crate) fn backend_request(plan: &Plan<'_>, address: &str) -> io::Result<Request<()>> {
     let invalid = || malformed("the request has no HTTP/2 form");
-    let mut lines = plan.head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end);
+    let mut lines = plan.request.head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end);
     let mut words = lines.next().ok_or_else(invalid)?.split(|byte| *byte == b' ');
     let (method, target) = words.next().zip(words.next()).ok_or_else(invalid)?;
     let mut request = Request::builder().method(method).version(Version::HTTP_2);
@@ -77,7 +77,7 @@ pub(crate) fn read_response<'h, 'b>(
     let (status, reason) = (head.status.as_u16(), head.status.canonical_reason().unwrap_or_default());
     let mut response =
         service_http1::Response { status, reason, headers, framing: Framing::Empty, keeps_alive: true };
-    http1_head::check_status(&response, http1_head::ConnectionMode::KeepAlive)?;
+    response.check_status(ConnectionMode::KeepAlive)?;
     let mut lengths = head.headers.get_all(CONTENT_LENGTH).iter();
     if lengths
         .next()
@@ -99,10 +99,10 @@ pub(crate) fn client_response(response: &service_http1::Response<'_, '_>) -> io:
     let mut head = Response::builder().status(response.status);
     // A head that ends the stream needs no length, and gRPC would take one for a trailer.
     let is_implied = response.framing == Framing::Length(0) && response.content_length().is_none();
-    if let Some(length) = http1_head::announced_length(response).filter(|_| !is_implied) {
+    if let Some(length) = response.announced_length().filter(|_| !is_implied) {
         head = head.header(CONTENT_LENGTH, length);
     }
-    for copied in http1_head::end_to_end_headers(response) {
+    for copied in response.end_to_end_headers() {
         head = head.header(copied.name, copied.value);
     }
     head.body(()).map_err(malformed)

@@ -5,8 +5,8 @@
 //!   config in the store ──┬▶ table ──▶ route, pool ──▶ choose: a backend that has room, is well, and did not just fail
 //!   registry ─────────────┘
 //!
-//!   relay (HTTP/1) ──┬▶ plan ──▶ forward ──┬▶ http1_backend      upload: the request's body ──▶
-//!   http2_client ────┘                     └▶ http2_backend      ◀── download: the response
+//!   relay (HTTP/1) ──┬▶ plan ──▶ forward ──┬▶ http1_backend ──┬▶ service_http1::proxy
+//!   http2_client ────┘                     └▶ http2_backend ──┘
 //!   tcp: any protocol, as bytes
 //! ```
 //! All balancers follow one document in the store. A change of it is one change of the store, and takes effect everywhere as soon as
@@ -14,28 +14,20 @@
 
 mod backend;
 mod balancer;
-mod body;
 mod caller;
 mod choose;
 mod command;
 mod config;
-mod cookies;
 mod document;
-mod download;
-mod exchange;
 mod forward;
-mod headers;
 mod health;
 mod http1_backend;
-mod http1_body;
-mod http1_head;
 mod http2_backend;
 mod http2_body;
 mod http2_client;
 mod http2_head;
 mod http2_pool;
 mod limit;
-mod moving;
 mod page;
 mod plan;
 mod proxy;
@@ -45,9 +37,7 @@ mod store;
 mod symptom;
 mod table;
 mod tcp;
-mod tries;
 mod trusts;
-mod upload;
 
 pub use config::{Choice, Config, Key, Pool, ProxyProtocol, Route};
 pub use store::Revisions;
@@ -55,7 +45,6 @@ pub use store::Revisions;
 use balancer::Balancer;
 use caller::Caller;
 use proxy::{Announced, announced};
-use relay::Relay;
 use service_host::{
     Connection, Door, Failure, Host, Page, Parts, Right, Service, Settings, Task, with_state,
 };
@@ -161,7 +150,7 @@ async fn serve(balancer: Arc<Balancer>, connection: Connection) -> Result<(), Fa
                     connection.outlast();
                     return Box::pin(http2_client::serve(&balancer, connection, caller)).await;
                 }
-                return Ok(Relay::new(&balancer, connection, caller).run().await?);
+                return Ok(relay::serve(&balancer, connection, &caller).await?);
             }
         }
         if !client.read().await? {

@@ -1,44 +1,37 @@
-//! What is to be done with a request, and what may come in between.
+//! Routes a request, and prepares it for the backends of its pool.
 
+use crate::backend::Backend;
 use crate::caller::Caller;
 use crate::config::Key;
-use crate::headers::{FORWARDED_FOR, list_items};
-use crate::http1_head::{self, ConnectionMode};
 use crate::table::{Route, Table};
-use service_http1::{Framing, Refusal, Request};
+use service_http1::proxy::{Download, ExchangeError, ProxyOptions, ProxyRequest, Responder};
+use service_http1::{FORWARDED_FOR, Framing, Refusal, Request, list_items};
 use service_recipes::draw;
-use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
 
-/// Room for the head of a usual request, in bytes.
-const HEAD_BYTES: usize = 1 << 10;
-
-/// A request that is to be handed on.
-pub(crate) struct Plan {
+/// A routed request.
+pub(crate) struct Plan<'a> {
     pub(crate) route: Arc<Route>,
-    /// The head as an HTTP/1 backend receives it.
-    pub(crate) head: Vec<u8>,
-    /// Who asks, also through a proxy.
+    pub(crate) request: ProxyRequest,
+    caller: &'a Caller,
+    /// The client's address, also behind a trusted proxy.
     pub(crate) address: IpAddr,
-    /// Callers with the same come to the same program, where the pool wants that.
+    /// Requests with the same key go to the same backend, if the pool hashes.
     pub(crate) key: u64,
-    pub(crate) framing: Framing,
-    pub(crate) to_head: bool,
     /// Whether it only reads (RFC 9110, 9.2.1) and has no body.
     pub(crate) is_safe: bool,
-    pub(crate) is_modern: bool,
-    pub(crate) mode: ConnectionMode,
-    pub(crate) expects_leave: bool,
     /// Whether it has `TE: trailers`, which gRPC servers require.
     pub(crate) accepts_trailers: bool,
-    /// The request's first line, where it is logged.
+    /// The request's first line, if the route logs it.
     pub(crate) line: Option<String>,
 }
 
-impl Plan {
+impl<'a> Plan<'a> {
     /// Finds the route of `request`, counts the request against its limit, and writes the head to forward.
-    pub(crate) fn new(table: &Table, caller: &Caller, request: &Request<'_, '_>) -> Result<Self, Refusal> {
+    pub(crate) fn new(table: &Table, caller: &'a Caller, request: &Request<'_, '_>) -> Result<Self, Refusal> {
         // A backend that answers 2xx to it would stop reading the connection as HTTP.
         if request.method == "CONNECT" {
             return Err(Refusal { status: 400, why: "CONNECT is not supported" });
@@ -51,58 +44,39 @@ impl Plan {
         if route.limit.as_ref().is_some_and(|limit| !limit.admits(address)) {
             return Err(Refusal { status: 429, why: "too many requests come from this address" });
         }
-        let mut head = Vec::with_capacity(HEAD_BYTES);
-        let mode = http1_head::write_request(request, caller, &mut head);
+        let timeout = Duration::from_millis(route.pool.config.answer_ms);
+        let options = ProxyOptions {
+            client_address: &caller.peer_text,
+            scheme: if caller.is_secure { "https" } else { "http" },
+            is_trusted: caller.is_trusted,
+            private_cookie: service_host::COOKIE,
+            drops_interim: false,
+            head_timeout: timeout,
+            body_timeout: timeout,
+        };
         let mut codings = request.headers_of("te").flat_map(list_items);
         Ok(Self {
-            head,
+            request: ProxyRequest::new(request, &options),
+            caller,
             address,
             key: key_of(&route.pool.config.key, (caller, behind), request, &target),
             line: route.config.log.then(|| format!("{} {}{target}", request.method, request.host)),
             route,
-            framing: request.framing,
-            to_head: request.method == "HEAD",
             is_safe: matches!(request.method, "GET" | "HEAD" | "OPTIONS")
                 && request.framing == Framing::Empty,
-            is_modern: request.is_modern,
-            mode,
-            expects_leave: request.expects_leave,
             accepts_trailers: codings.any(|coding| coding.eq_ignore_ascii_case(b"trailers")),
         })
     }
-}
 
-/// Why a program's answer did not come.
-#[derive(Debug)]
-pub(crate) enum Trouble {
-    /// The client is gone, too slow (`TimedOut`), or sent a malformed request (`InvalidData`).
-    Caller(io::Error),
-    /// The backend failed.
-    Program { why: io::Error, delivery: RequestDelivery },
-}
-
-impl Trouble {
-    /// A failure of a backend that may have started the request.
-    pub(crate) fn delivered(why: io::Error) -> Self {
-        Self::Program { why, delivery: RequestDelivery::MayHaveStarted }
+    /// Opens a new connection to `backend`, unless the client cancels the request.
+    pub(crate) async fn connect(
+        &self,
+        backend: &Backend,
+        download: &mut Download<'_, impl Responder>,
+    ) -> Result<TcpStream, ExchangeError> {
+        let connecting = backend.connect(&self.route.pool.config, (self.caller.peer, self.caller.local));
+        download.unless_cancelled(connecting).await?.map_err(ExchangeError::not_started)
     }
-
-    /// A failure of a backend that certainly has not started the request.
-    pub(crate) fn not_started(why: io::Error) -> Self {
-        Self::Program { why, delivery: RequestDelivery::NotStarted }
-    }
-}
-
-/// What the balancer knows about a request that a backend did not answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RequestDelivery {
-    /// No byte of it was written, or an HTTP/2 backend declared that it had not processed it.
-    NotStarted,
-    /// It is safe, and the backend reset the connection before any byte of a response. A kernel does that when a socket is
-    /// closed with the request unread. A server can also force a reset after reading, so other requests never get this verdict.
-    Discarded,
-    /// It must not be sent again.
-    MayHaveStarted,
 }
 
 /// By what callers are told apart.

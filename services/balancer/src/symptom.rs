@@ -2,7 +2,7 @@
 //!
 //! A symptom holds a status code at most. Addresses, URLs, bodies and error texts stay in the log and in `/v1/balancer/status`.
 
-use axum::http::StatusCode;
+use service_http1::reason_phrase;
 use service_registry::{Check, Finding};
 use std::collections::BTreeMap;
 use std::{fmt, io};
@@ -55,10 +55,7 @@ impl fmt::Display for Symptom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match *self {
             Self::Status(code) => {
-                return match StatusCode::from_u16(code).ok().and_then(|status| status.canonical_reason()) {
-                    Some(reason) => write!(f, "answered {code} {reason}"),
-                    None => write!(f, "answered {code}"),
-                };
+                return f.write_str(format!("answered {code} {}", reason_phrase(code)).trim_end());
             }
             Self::Refused => "refused the connection",
             Self::TimedOut => "did not answer in time",

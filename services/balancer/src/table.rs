@@ -12,7 +12,6 @@ use crate::trusts::TrustedRange;
 use service_http1::name_of;
 use service_registry::{Program, Status};
 use std::collections::{BTreeMap, HashMap};
-use std::fmt;
 use std::sync::Arc;
 
 /// See the module.
@@ -47,36 +46,6 @@ pub(crate) struct Pool {
     /// One for each instance that the registry calls critical. Those are no members.
     critical: Vec<Symptom>,
     chooser: Chooser,
-}
-
-/// Why nobody takes a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Nobody {
-    pool: String,
-    members: usize,
-    unwell: usize,
-    resting: usize,
-    busy: usize,
-    /// Summaries of the failed health checks, and of the failures after which backends rest.
-    checks: String,
-    failures: String,
-}
-
-impl fmt::Display for Nobody {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { pool, members, unwell, resting, busy, checks, failures } = self;
-        match members {
-            0 => write!(f, "pool {pool} has no programs"),
-            _ => write!(
-                f,
-                "pool {pool} has nobody left of {members}: {unwell} are not well, {resting} rest after failures, {busy} \
-                 have all that they take"
-            ),
-        }?;
-        let summaries = [("health checks", checks), ("last requests", failures)];
-        let mut summaries = summaries.into_iter().filter(|(_, summary)| !summary.is_empty());
-        summaries.try_for_each(|(label, summary)| write!(f, "; {label}: {summary}"))
-    }
 }
 
 impl Table {
@@ -207,7 +176,7 @@ impl Pool {
     ///
     /// # Errors
     /// Why there is nobody.
-    pub(crate) fn choose(&self, key: u64, tried: &[usize]) -> Result<(usize, AtWork), Nobody> {
+    pub(crate) fn choose(&self, key: u64, tried: &[usize]) -> Result<(usize, AtWork), String> {
         let most = self.config.connections_max;
         let is_free = |member: usize| {
             let Member { backend, weight } = &self.members[member];
@@ -215,27 +184,43 @@ impl Pool {
             *weight > 0 && has_room && backend.is_well() && !backend.rests() && !tried.contains(&member)
         };
         let chosen = self.chooser.choose(&self.members, key, is_free);
-        chosen.map(|member| (member, self.members[member].backend.begin())).ok_or_else(|| {
-            let count = |is_so: &dyn Fn(&Backend) -> bool| {
-                self.members.iter().filter(|member| is_so(&member.backend)).count()
-            };
-            let backends = || self.members.iter().map(|member| &member.backend);
-            Nobody {
-                pool: self.name.clone(),
-                members: self.members.len() + self.critical.len(),
-                unwell: count(&|backend| !backend.is_well()) + self.critical.len(),
-                resting: count(&Backend::rests),
-                busy: count(&|backend| most != 0 && backend.at_work() >= most),
-                checks: summary(
-                    backends()
-                        .filter_map(|backend| backend.check_symptom())
-                        .chain(self.critical.iter().copied()),
-                ),
-                failures: summary(
-                    backends().filter(|backend| backend.rests()).filter_map(|backend| backend.last_failure()),
-                ),
+        let member = chosen.ok_or_else(|| self.why_unavailable())?;
+        Ok((member, self.members[member].backend.begin()))
+    }
+
+    /// Explains to a client why no backend takes its request.
+    fn why_unavailable(&self) -> String {
+        let (name, most, count) =
+            (&self.name, self.config.connections_max, self.members.len() + self.critical.len());
+        if count == 0 {
+            return format!("pool {name} has no programs");
+        }
+        let backends = || self.members.iter().map(|member| &*member.backend);
+        let unwell = backends().filter(|backend| !backend.is_well()).count() + self.critical.len();
+        let busy = backends().filter(|backend| most != 0 && backend.at_work() >= most).count();
+        let resting = || backends().filter(|backend| backend.rests());
+        let mut why = format!(
+            "pool {name} has nobody left of {count}: {unwell} are not well, {} rest after failures, {busy} have all \
+             that they take",
+            resting().count()
+        );
+        let checks =
+            summary(backends().filter_map(Backend::check_symptom).chain(self.critical.iter().copied()));
+        let failures = summary(resting().filter_map(Backend::last_failure));
+        for (label, summary) in [("health checks", checks), ("last requests", failures)] {
+            if !summary.is_empty() {
+                why.extend(["; ", label, ": ", &summary]);
             }
-        })
+        }
+        why
+    }
+
+    /// Counts a backend's response. One that reports that it is unavailable or too slow has failed.
+    pub(crate) fn answered(&self, member: usize, status: u16) {
+        match status {
+            502..=504 => self.failed(member, Symptom::Status(status)),
+            _ => self.members[member].backend.succeeded(),
+        }
     }
 
     /// Counts that a program failed. No more than half of a pool rest.
@@ -297,7 +282,7 @@ mod tests {
         let pool = &table.pools["web"];
         let (one, _work) = pool.choose(0, &[]).unwrap();
         let (other, work) = pool.choose(0, &[one]).unwrap();
-        let why = pool.choose(0, &[]).err().unwrap().to_string();
+        let why = pool.choose(0, &[]).unwrap_err();
         assert!(why.contains("of 3") && why.contains("2 have all"), "{why}");
         drop(work);
         assert_eq!(pool.choose(0, &[]).ok().map(|(chosen, _)| chosen), Some(other));
@@ -305,7 +290,7 @@ mod tests {
         (0..20).for_each(|_| pool.failed(other, Symptom::Refused));
         let rest: Vec<bool> = pool.members.iter().map(|member| member.backend.rests()).collect();
         assert_eq!(rest.iter().filter(|rests| **rests).count(), 1);
-        let why = pool.choose(0, &[other]).err().unwrap().to_string();
+        let why = pool.choose(0, &[other]).unwrap_err();
         assert!(why.ends_with("; last requests: 1 answered 503 Service Unavailable"), "{why}");
         // What is known of programs stays when the configuration changes.
         let config = ConfigDocument::read(json.as_bytes()).unwrap();

@@ -19,7 +19,7 @@ pub(crate) async fn serve(
     let caller = Caller::new(connection.peer(), connection.local()?, &table.trusts);
     let mut tried = Vec::new();
     loop {
-        let (member, _work) = pool.choose(caller.key, &tried).map_err(|nobody| nobody.to_string())?;
+        let (member, _work) = pool.choose(caller.key, &tried)?;
         let backend = &pool.members[member].backend;
         match backend.connect(&pool.config, (caller.peer, caller.local)).await {
             Ok(mut program) => {

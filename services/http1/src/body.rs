@@ -1,6 +1,8 @@
 //! Where a body ends. It is followed as it stands on the wire, so that it can be handed on without being copied.
 
-use crate::head::{Framing, Header, LENGTH_MAX, is_hop_by_hop};
+use crate::head::{Framing, Header, LENGTH_MAX};
+use crate::headers::HeaderFilter;
+use crate::parser::parse_trailers;
 use std::fmt;
 
 /// What stands around the data of a chunked body is no longer, in bytes: chunks' extensions, and trailers.
@@ -37,9 +39,10 @@ pub struct Body {
     /// The bytes around the data since the last data.
     beside: usize,
     is_chunked: bool,
-    accepts_line_feeds: bool,
-    /// The trailer section so far, if it is kept. At most [`BESIDE_BYTES_MAX`].
-    trailers: Option<Vec<u8>>,
+    /// See [`of_response`](Self::of_response).
+    is_response: bool,
+    /// A response's trailer section so far. At most [`BESIDE_BYTES_MAX`].
+    trailers: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,31 +80,32 @@ impl Body {
             at,
             beside: 0,
             is_chunked: framing == Framing::Chunked,
-            accepts_line_feeds: false,
-            trailers: None,
+            is_response: false,
+            trailers: Vec::new(),
         }
     }
 
-    /// Keeps the trailer section for [`trailers`](Self::trailers).
-    #[must_use]
-    pub fn keeping_trailers(self) -> Self {
-        Self { trailers: Some(Vec::new()), ..self }
+    /// A response's body. It keeps its trailers, and accepts a line feed without a carriage return after data and in the trailer
+    /// section, but never after a size. A request is stricter: its end must be where any proxy in front has seen it.
+    pub(crate) fn of_response(framing: Framing) -> Self {
+        Self { is_response: true, ..Self::new(framing) }
     }
 
-    /// Accepts a line feed without a carriage return after data and in the trailer section, but never after a size. This is for
-    /// responses: a request's end must be where any proxy in front has seen it.
-    #[must_use]
-    pub fn accepting_line_feeds(self) -> Self {
-        Self { accepts_line_feeds: true, ..self }
+    /// Whether more than the final empty line was kept of the trailer section.
+    pub(crate) fn has_trailers(&self) -> bool {
+        self.trailers.len() > 2
     }
 
     /// The kept trailers of a complete body, except those that describe framing or the connection; none if one is malformed.
-    pub fn trailers(&self) -> Vec<Header<'_>> {
-        kept_fields(self.trailers.as_deref().unwrap_or_default())
+    pub(crate) fn trailers(&self) -> Vec<Header<'_>> {
+        let fields = parse_trailers(&self.trailers).filter(|fields| fields.len() <= TRAILERS_MAX);
+        let mut fields = fields.unwrap_or_default();
+        fields.retain(|field| HeaderFilter::default().is_end_to_end(field.name));
+        fields
     }
 
     /// Whether the body consists of chunks.
-    pub fn is_chunked(&self) -> bool {
+    pub(crate) fn is_chunked(&self) -> bool {
         self.is_chunked
     }
 
@@ -120,13 +124,7 @@ impl Body {
     /// # Errors
     /// Where they are no chunks.
     pub fn take(&mut self, bytes: &[u8]) -> Result<usize, Broken> {
-        let mut taken = 0;
-        while taken < bytes.len() && !self.is_done() {
-            taken += match self.next(&bytes[taken..])? {
-                Piece::Data(count) | Piece::Beside(count) => count,
-            };
-        }
-        Ok(taken)
+        self.take_with(bytes, |_| {})
     }
 
     /// Adds the data among the bytes to `data`, without what says where data are. How many of the bytes belong to the body.
@@ -134,11 +132,15 @@ impl Body {
     /// # Errors
     /// Where they are no chunks.
     pub fn take_data(&mut self, bytes: &[u8], data: &mut Vec<u8>) -> Result<usize, Broken> {
+        self.take_with(bytes, |piece| data.extend_from_slice(piece))
+    }
+
+    fn take_with(&mut self, bytes: &[u8], mut on_data: impl FnMut(&[u8])) -> Result<usize, Broken> {
         let mut taken = 0;
         while taken < bytes.len() && !self.is_done() {
             taken += match self.next(&bytes[taken..])? {
                 Piece::Data(count) => {
-                    data.extend_from_slice(&bytes[taken..taken + count]);
+                    on_data(&bytes[taken..taken + count]);
                     count
                 }
                 Piece::Beside(count) => count,
@@ -177,10 +179,10 @@ impl Body {
             if matches!(self.at, At::Data(_) | At::Done) {
                 break;
             }
-            if matches!(self.at, At::Trailer | At::InTrailer | At::TrailerEnd | At::LastEnd)
-                && let Some(trailers) = &mut self.trailers
+            if self.is_response
+                && matches!(self.at, At::Trailer | At::InTrailer | At::TrailerEnd | At::LastEnd)
             {
-                trailers.push(byte);
+                self.trailers.push(byte);
             }
             self.at = self.after(byte)?;
             passed += 1;
@@ -211,9 +213,9 @@ impl Body {
             (At::InTrailer, b'\r') => At::TrailerEnd,
             (At::TrailerEnd, b'\n') => At::Trailer,
             (At::LastEnd, b'\n') => At::Done,
-            (At::DataEnd, b'\n') if self.accepts_line_feeds => At::SizeStart,
-            (At::InTrailer, b'\n') if self.accepts_line_feeds => At::Trailer,
-            (At::Trailer, b'\n') if self.accepts_line_feeds => At::Done,
+            (At::DataEnd, b'\n') if self.is_response => At::SizeStart,
+            (At::InTrailer, b'\n') if self.is_response => At::Trailer,
+            (At::Trailer, b'\n') if self.is_response => At::Done,
             _ => return Err(Broken),
         })
     }
@@ -222,15 +224,6 @@ impl Body {
 fn append_digit(size: u64, byte: u8) -> Result<u64, Broken> {
     let digit = char::from(byte).to_digit(16).ok_or(Broken)?;
     if size > LENGTH_MAX >> 4 { Err(Broken) } else { Ok((size << 4) | u64::from(digit)) }
-}
-
-fn kept_fields(section: &[u8]) -> Vec<Header<'_>> {
-    let mut room = [httparse::EMPTY_HEADER; TRAILERS_MAX];
-    let Ok(httparse::Status::Complete((_, fields))) = httparse::parse_headers(section, &mut room) else {
-        return Vec::new();
-    };
-    let is_framing = |name: &str| is_hop_by_hop(name) || name.eq_ignore_ascii_case("content-length");
-    fields.iter().filter(|field| !is_framing(field.name)).copied().collect()
 }
 
 #[cfg(test)]
@@ -257,7 +250,7 @@ mod tests {
         assert_eq!((body.take(b"abc"), body.take(b"defg"), body.is_done()), (Ok(3), Ok(2), true));
     }
 
-    /// Only well-formed trailers that do not describe the framing are kept, and only on request.
+    /// Only well-formed trailers that do not describe the framing are kept, and only of a response.
     #[test]
     fn harmless_trailers_are_kept() {
         let kept = |mut body: Body, trailers: &str| {
@@ -267,7 +260,7 @@ mod tests {
         };
         let body = Body::new(Framing::Chunked);
         assert_eq!(kept(body.clone(), "x: y\r\n"), "");
-        let body = body.keeping_trailers();
+        let body = Body::of_response(Framing::Chunked);
         assert_eq!(kept(body.clone(), "x: y\r\nGET / HTTP/1.1\r\n"), "");
         assert_eq!(kept(body, "Content-Length: 1\r\nx:y\r\n"), "x");
     }

@@ -1,23 +1,33 @@
-//! HTTP/1.1 as it stands on the wire, for services that answer or hand on many requests at little cost.
+//! HTTP/1.1 for services that answer or forward many requests at little cost: one parser, and one [proxy].
 //!
-//! Where two readers could take the same bytes for different messages, somebody smuggles requests past one of them. So what
-//! [RFC 9112](https://www.rfc-editor.org/rfc/rfc9112) lets a reader forgive is refused here: two lengths, a length beside chunks,
-//! codings that nobody knows, chunks with line ends of their own.
+//! If two parsers can take the same bytes for different messages, an attacker can smuggle a request past one of them. So this
+//! crate refuses what [RFC 9112](https://www.rfc-editor.org/rfc/rfc9112) lets a parser forgive: two lengths, a length beside
+//! chunks, unknown codings, and chunks with other line ends.
 //!
 //! ```text
 //!   bytes ──▶ Wire ──▶ Request or Response, with the Framing of what follows ──▶ Body: which bytes still belong to it
 //! ```
-//! Nothing is copied out of the buffer until somebody wants to keep it. A proxy, which writes every head anew, may use the more
-//! tolerant [`Request::read_as_proxy`] and [`Response::read_as_proxy`].
+//! Parsed heads borrow the buffer. A proxy, which writes every head anew, may use the more tolerant
+//! [`Request::read_as_proxy`] and [`Response::read_as_proxy`].
+//!
+//! # Why not hyper
+//! The balancer's tests require three things that hyper does not offer. Its server cannot send interim responses such as 103.
+//! Its parser refuses heads that nginx and HAProxy both forward, such as those with several spaces in the first line. And it
+//! owns the socket, which the balancer must examine after a failure to decide whether a retry is safe.
 
 mod body;
+mod cookies;
 mod head;
-mod proxied;
+mod head_writer;
+mod headers;
+mod parser;
+pub mod proxy;
 mod wire;
 
 pub use body::{Body, Broken, Piece};
-pub use head::{
-    Framing, HEAD_BYTES_MAX, Header, Refusal, Request, Response, Slots, is_hop_by_hop, is_host, name_of,
-    slots,
-};
+pub use cookies::{cookie_name, retain_cookies};
+pub use head::{Framing, Header, Refusal, Request, Response, is_host, name_of};
+pub use head_writer::{HeadWriter, reason_phrase};
+pub use headers::{FORWARDED_FOR, HeaderFilter, is_hop_by_hop, list_items};
+pub use parser::{HEAD_BYTES_MAX, Slots, slots};
 pub use wire::{HEAD_TIME, Wire};

@@ -4,6 +4,7 @@
 
 use client::Client;
 use ipnet::IpNet;
+use service_http1::Refusal;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -65,13 +66,10 @@ impl FromStr for ProxyAllow {
     }
 }
 
-/// Why an origin has no address to connect to.
-#[derive(Debug)]
-pub(crate) enum EgressError {
-    Forbidden,
-    /// With the cause.
-    Unresolved(String),
-}
+const FORBIDDEN: Refusal = Refusal {
+    status: 502,
+    why: "the origin's address is not public, and services.web.proxy_allow does not list it",
+};
 
 /// See the module.
 pub(crate) struct Egress {
@@ -91,19 +89,20 @@ impl Egress {
     ///
     /// # Errors
     /// If there is none.
-    pub(crate) async fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, EgressError> {
-        let resolved = lookup_host((host.trim_matches(['[', ']']), port)).await;
-        let resolved: Vec<SocketAddr> = resolved.map_err(unresolved)?.collect();
+    pub(crate) async fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, Refusal> {
+        let resolved =
+            lookup_host((host, port)).await.map_err(|error| unresolved(format!("{host}: {error}")));
+        let resolved: Vec<SocketAddr> = resolved?.collect();
         let needs_members = resolved.iter().any(|address| is_public(destination(*address)));
         let members = if needs_members { self.members().await? } else { BTreeSet::new() };
         let is_own = |ip| members.contains(&ip) || is_of_this_machine(ip);
         let permitted: Vec<_> =
             resolved.into_iter().filter(|to| is_permitted(*to, &self.allow, is_own)).collect();
-        if permitted.is_empty() { Err(EgressError::Forbidden) } else { Ok(permitted) }
+        if permitted.is_empty() { Err(FORBIDDEN) } else { Ok(permitted) }
     }
 
     /// While the cluster does not answer, the last list stays in use.
-    async fn members(&self) -> Result<BTreeSet<IpAddr>, EgressError> {
+    async fn members(&self) -> Result<BTreeSet<IpAddr>, Refusal> {
         let Some(client) = &self.client else { return Ok(BTreeSet::new()) };
         let mut cached = self.members.lock().await;
         let members = match cached.as_ref() {
@@ -119,7 +118,7 @@ impl Egress {
     }
 }
 
-async fn member_addresses(client: &Client) -> Result<BTreeSet<IpAddr>, EgressError> {
+async fn member_addresses(client: &Client) -> Result<BTreeSet<IpAddr>, Refusal> {
     let mut members = BTreeSet::new();
     for node in client.cluster().await.map_err(unresolved)?.nodes {
         match lookup_host(&node.http).await {
@@ -131,8 +130,9 @@ async fn member_addresses(client: &Client) -> Result<BTreeSet<IpAddr>, EgressErr
     Ok(members)
 }
 
-fn unresolved(error: impl fmt::Display) -> EgressError {
-    EgressError::Unresolved(error.to_string())
+fn unresolved(error: impl fmt::Display) -> Refusal {
+    tracing::debug!(%error, "cannot resolve the origin of a proxy rule");
+    Refusal { status: 502, why: "the origin's name cannot be resolved" }
 }
 
 /// `is_own` says whether a public address belongs to this machine or another node.

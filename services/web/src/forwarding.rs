@@ -2,13 +2,19 @@
 //! the origin, so a flotilla token never leaves here.
 
 use crate::request_path::decode_parameter;
-use crate::visitor::Visitor;
-use axum::http::header::{CONNECTION, SET_COOKIE, TRANSFER_ENCODING, VIA};
-use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use crate::visitor::{Vary, Visitor};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use percent_encoding::percent_decode_str;
 use reqwest::Url;
 use service_host::{COOKIE, PROGRAM_HEADER};
-use service_http1::{Framing, Refusal, is_hop_by_hop};
+use service_http1::proxy::{BodyPart, Http1Responder, ProxyOptions, ProxyRequest, Responder, Sink};
+use service_http1::{
+    FORWARDED_FOR, Framing, Header, HeaderFilter, Refusal, Request, Response, cookie_name, retain_cookies,
+};
+use std::io;
 use std::net::IpAddr;
+use std::time::Duration;
+use tokio::io::AsyncWrite;
 
 /// This server's name in `Via`.
 const PSEUDONYM: &str = "flotilla-web";
@@ -19,89 +25,121 @@ const HOPS_MAX: usize = 3;
 /// The number of hexadecimal digits in a token's secret.
 const SECRET_DIGITS: usize = 64;
 
-/// The headers for the origin.
+/// How long the origin may take to start its response after the last piece of the request.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a response's body may pause.
+const BODY_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The request as the origin at `url` receives it.
 ///
 /// # Errors
-/// If the request is in a loop, or has a malformed header.
-pub(crate) fn request_headers(visitor: &Visitor<'_>, peer: IpAddr) -> Result<HeaderMap, Refusal> {
+/// If the request is in a loop, or asks for a tunnel.
+pub(crate) fn origin_request(
+    visitor: &Visitor<'_>,
+    peer: IpAddr,
+    url: &Url,
+) -> Result<ProxyRequest, Refusal> {
     let request = visitor.request;
+    if request.method == "CONNECT" {
+        return Err(Refusal { status: 501, why: "this method is not proxied" });
+    }
     let hops = request.headers_of("via").map(|via| String::from_utf8_lossy(via).matches(PSEUDONYM).count());
     if hops.sum::<usize>() >= HOPS_MAX {
         return Err(Refusal { status: 508, why: "proxy rules send this request round in a loop" });
     }
-    let malformed = Refusal { status: 400, why: "a header is malformed" };
-    let value = |bytes: &[u8]| HeaderValue::from_bytes(bytes).map_err(|_| malformed);
-    let (mut headers, options) = (HeaderMap::new(), connection_options(request.headers_of("connection")));
-    for header in request.headers {
-        let name = HeaderName::try_from(header.name).map_err(|_| malformed)?;
-        let kept = match name.as_str() {
-            name if is_for_this_hop(name, &options) || is_replaced(name) => None,
-            "cookie" => cookies_without_tokens(header.value),
-            _ => (!has_token(header.value)).then(|| header.value.to_vec()),
-        };
-        if let Some(kept) = kept {
-            headers.append(name, value(&kept)?);
+    let mut headers = OwnedHeaders::filter(request.headers, |name, value| match name {
+        "cookie" => retain_cookies(value, |cookie| !has_token(cookie)).map(Vec::from),
+        "forwarded" | "x-real-ip" | PROGRAM_HEADER => None,
+        _ if name.starts_with("x-forwarded-") && name != FORWARDED_FOR => None,
+        _ => (!has_token(value)).then(|| value.to_vec()),
+    });
+    headers.push("x-forwarded-host", request.host);
+    headers.push("via", format!("1.1 {PSEUDONYM}"));
+    headers.push_default("accept", "*/*");
+    headers.push_default("user-agent", "flotilla");
+    if !url.username().is_empty() || url.password().is_some() {
+        let credentials = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+        let credentials = BASE64_STANDARD.encode(Vec::from_iter(percent_decode_str(&credentials)));
+        headers.push_default("authorization", format!("Basic {credentials}"));
+    }
+    let options = ProxyOptions {
+        client_address: &peer.to_canonical().to_string(),
+        scheme: visitor.scheme(),
+        // Of the browser's forwarding headers only the chain of addresses is left.
+        is_trusted: true,
+        private_cookie: COOKIE,
+        drops_interim: true,
+        head_timeout: RESPONSE_TIMEOUT,
+        body_timeout: BODY_TIMEOUT,
+    };
+    let host = url.authority().rsplit('@').next().unwrap_or_default();
+    let (target, headers) = (&target_without_tokens(url), &headers.borrowed());
+    Ok(ProxyRequest::new(&Request { host, target, headers, upgrades: false, ..*request }, &options))
+}
+
+/// Writes an origin's response to the browser, without trailers. An origin may not sign the browser in to the console.
+pub(crate) struct OriginResponder<'a, W> {
+    pub(crate) browser: Http1Responder<W>,
+    pub(crate) vary: &'a Vary,
+}
+
+impl<W: AsyncWrite + Unpin + Send> Sink for OriginResponder<'_, W> {
+    async fn send(&mut self, part: BodyPart) -> io::Result<()> {
+        self.browser.send(BodyPart { trailers: None, ..part }).await
+    }
+}
+
+impl<W: AsyncWrite + Unpin + Send> Responder for OriginResponder<'_, W> {
+    fn stage(&mut self, response: &Response<'_, '_>) -> io::Result<()> {
+        let mut headers = OwnedHeaders::filter(response.headers, |name, value| {
+            (name != "set-cookie" || cookie_name(value) != COOKIE.as_bytes()).then(|| value.to_vec())
+        });
+        if !self.vary.0.is_empty() && response.status >= 200 {
+            headers.push("vary", self.vary.0.join(", "));
+        }
+        // With chunks the browser keeps its connection.
+        let framing =
+            if response.framing == Framing::UntilClose { Framing::Chunked } else { response.framing };
+        self.browser.stage(&Response { headers: &headers.borrowed(), framing, ..*response })
+    }
+}
+
+/// Headers with lowercase names.
+struct OwnedHeaders(Vec<(String, Vec<u8>)>);
+
+impl OwnedHeaders {
+    /// The length and the end-to-end headers, with the values that `rewrite` returns. `Connection` is applied here, so that it
+    /// cannot remove a header that is added later.
+    fn filter(headers: &[Header<'_>], rewrite: impl Fn(&str, &[u8]) -> Option<Vec<u8>>) -> Self {
+        let filter = HeaderFilter::new(headers);
+        let named = headers.iter().map(|header| (header.name.to_ascii_lowercase(), header.value));
+        let kept = named.filter(|(name, _)| {
+            name == "content-length" || (filter.is_end_to_end(name) && !name.starts_with("proxy-"))
+        });
+        Self(kept.filter_map(|(name, value)| rewrite(&name, value).map(|value| (name, value))).collect())
+    }
+
+    fn push(&mut self, name: &str, value: impl Into<Vec<u8>>) {
+        self.0.push((name.to_owned(), value.into()));
+    }
+
+    fn push_default(&mut self, name: &str, value: impl Into<Vec<u8>>) {
+        if self.0.iter().all(|(known, _)| known != name) {
+            self.push(name, value);
         }
     }
-    let peer = peer.to_canonical().to_string();
-    let before = request.headers_of("x-forwarded-for").filter(|before| !has_token(before));
-    let chain = before.chain([peer.as_bytes()]).collect::<Vec<_>>().join(&b", "[..]);
-    headers.insert("x-forwarded-for", value(&chain)?);
-    headers.insert("x-forwarded-host", value(request.host.as_bytes())?);
-    headers.insert("x-forwarded-proto", HeaderValue::from_static(visitor.scheme()));
-    headers.append(VIA, value(format!("1.1 {PSEUDONYM}").as_bytes())?);
-    match request.framing {
-        Framing::Length(length) => drop(headers.insert("content-length", length.into())),
-        // Without it, the client would drop the body of a GET.
-        Framing::Chunked => drop(headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"))),
-        Framing::Empty | Framing::UntilClose => {}
+
+    fn borrowed(&self) -> Vec<Header<'_>> {
+        self.0.iter().map(|(name, value)| Header { name, value }).collect()
     }
-    Ok(headers)
 }
 
-/// Removes the query parameters that hold a token.
-pub(crate) fn remove_tokens(url: &mut Url) {
-    let is_kept = |pair: &&str| !has_token(&decode_parameter(pair));
-    let query = url.query().map(|query| query.split('&').filter(is_kept).collect::<Vec<_>>().join("&"));
-    url.set_query(query.as_deref());
-}
-
-/// The origin's headers that the browser gets, apart from the body's length. An origin may not sign the browser in to the console.
-pub(crate) fn response_headers(headers: &HeaderMap) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
-    let options = connection_options(headers.get_all(CONNECTION).iter().map(HeaderValue::as_bytes));
-    headers.iter().filter(move |(name, value)| {
-        let sets_token = *name == SET_COOKIE && is_token_cookie(value.as_bytes());
-        !(is_for_this_hop(name.as_str(), &options) || *name == "content-length" || sets_token)
-    })
-}
-
-/// The header names that `Connection` lists, in lowercase.
-fn connection_options<'a>(lines: impl Iterator<Item = &'a [u8]>) -> Vec<Vec<u8>> {
-    let names = lines.flat_map(|line| line.split(|byte| *byte == b','));
-    names.map(|name| name.trim_ascii().to_ascii_lowercase()).collect()
-}
-
-fn is_for_this_hop(name: &str, options: &[Vec<u8>]) -> bool {
-    is_hop_by_hop(name)
-        || name.starts_with("proxy-")
-        || options.iter().any(|option| option == name.as_bytes())
-}
-
-/// Whether the proxy answers or writes this request header itself.
-fn is_replaced(name: &str) -> bool {
-    matches!(name, "expect" | "forwarded" | "host" | "x-real-ip" | PROGRAM_HEADER)
-        || name.starts_with("x-forwarded-")
-}
-
-fn is_token_cookie(cookie: &[u8]) -> bool {
-    cookie.split(|byte| *byte == b'=').next().is_some_and(|name| name.trim_ascii() == COOKIE.as_bytes())
-}
-
-fn cookies_without_tokens(line: &[u8]) -> Option<Vec<u8>> {
-    let cookies =
-        line.split(|byte| *byte == b';').filter(|cookie| !is_token_cookie(cookie) && !has_token(cookie));
-    let kept = cookies.collect::<Vec<_>>().join(&b';').trim_ascii().to_vec();
-    (!kept.is_empty()).then_some(kept)
+/// The URL's path and query, without the parameters that hold a token.
+fn target_without_tokens(url: &Url) -> String {
+    let Some(query) = url.query() else { return url.path().to_owned() };
+    let kept: Vec<&str> = query.split('&').filter(|pair| !has_token(&decode_parameter(pair))).collect();
+    format!("{}?{}", url.path(), kept.join("&"))
 }
 
 /// Whether the text contains `fl_<name>_<secret>`. An origin's own credentials pass.

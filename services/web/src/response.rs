@@ -5,8 +5,7 @@ use crate::headers::CustomHeaders;
 use crate::routing::{Resolution, ResponseSource};
 use crate::site::{Content, File};
 use crate::visitor::Vary;
-use axum::http::StatusCode;
-use service_http1::{Refusal, Request};
+use service_http1::{HeadWriter, Refusal, Request, reason_phrase};
 
 /// Unless the site says otherwise, browsers ask each time whether a file has changed.
 const CACHE_CONTROL: &str = "public, max-age=0, must-revalidate";
@@ -19,63 +18,30 @@ pub(crate) struct Part {
     pub(crate) bytes: u64,
 }
 
-/// A head that is being written. Its callers pass only names and values without line breaks.
-pub(crate) struct Head<'a>(&'a mut Vec<u8>);
-
-impl<'a> Head<'a> {
-    pub(crate) fn new(status: u16, out: &'a mut Vec<u8>) -> Self {
-        let status = StatusCode::from_u16(status).expect("rules and origins have three-digit statuses");
-        for part in ["HTTP/1.1 ", status.as_str(), " ", status.canonical_reason().unwrap_or_default(), "\r\n"]
-        {
-            out.extend_from_slice(part.as_bytes());
-        }
-        Self(out)
-    }
-
-    pub(crate) fn header(&mut self, name: &str, value: impl AsRef<[u8]>) {
-        for part in [name.as_bytes(), b": ", value.as_ref(), b"\r\n"] {
-            self.0.extend_from_slice(part);
-        }
-    }
-
-    pub(crate) fn vary(&mut self, vary: &Vary) {
-        if !vary.0.is_empty() {
-            self.header("vary", vary.0.join(", "));
-        }
-    }
-
-    pub(crate) fn connection(&mut self, keeps_alive: bool, is_modern: bool) {
-        match (keeps_alive, is_modern) {
-            (true, true) => {}
-            (true, false) => self.header("connection", "keep-alive"),
-            (false, _) => self.header("connection", "close"),
-        }
-    }
-
-    pub(crate) fn end(self) {
-        self.0.extend_from_slice(b"\r\n");
-    }
-
-    /// Ends the head, and adds a line of text as the body unless the request is a `HEAD`.
-    pub(crate) fn end_with_text(mut self, text: &str, has_body: bool) {
-        self.header("content-type", "text/plain; charset=utf-8");
-        self.header("content-length", (text.len() + 1).to_string());
-        self.0.extend_from_slice(b"\r\n");
-        if has_body {
-            self.0.extend_from_slice(text.as_bytes());
-            self.0.push(b'\n');
-        }
-    }
-}
-
-/// Writes a whole response that ends the connection.
-pub(crate) fn write_refusal(refusal: Refusal, out: &mut Vec<u8>) {
-    let mut head = Head::new(refusal.status, out);
+/// Writes a whole response that ends the connection. `has_body` is false for a `HEAD`.
+pub(crate) fn write_refusal(refusal: Refusal, has_body: bool, out: &mut Vec<u8>) {
+    let mut head = HeadWriter::response(refusal.status, reason_phrase(refusal.status), out);
     if refusal.status == 405 {
         head.header("allow", "GET, HEAD");
     }
     head.connection(false, true);
-    head.end_with_text(refusal.why, true);
+    end_with_text(head, refusal.why, has_body);
+}
+
+/// Ends the head, and adds a line of text as the body unless the request is a `HEAD`.
+fn end_with_text(mut head: HeadWriter<'_>, text: &str, has_body: bool) {
+    head.header("content-type", "text/plain; charset=utf-8");
+    head.header("content-length", (text.len() + 1).to_string());
+    let out = head.end();
+    if has_body {
+        out.extend(text.bytes().chain([b'\n']));
+    }
+}
+
+fn write_vary(head: &mut HeadWriter<'_>, vary: &Vary) {
+    if !vary.0.is_empty() {
+        head.header("vary", vary.0.join(", "));
+    }
 }
 
 /// Writes the head for anything but a proxied request, and returns the part of a file that follows it.
@@ -90,7 +56,7 @@ pub(crate) fn write_head(
     let start = move |status| {
         // Moves the borrow into the head.
         let out = out;
-        let mut head = Head::new(status, out);
+        let mut head = HeadWriter::response(status, reason_phrase(status), out);
         head.header("date", date);
         head.connection(keeps_alive, request.is_modern);
         head
@@ -105,14 +71,14 @@ pub(crate) fn write_head(
         ResponseSource::Proxy(_) => unreachable!("the proxy writes its own heads"),
     };
     let mut head = start(status);
-    head.vary(&resolved.vary);
+    write_vary(&mut head, &resolved.vary);
     match location {
         Some(location) => {
             head.header("location", location);
             head.header("content-length", "0");
             head.end();
         }
-        None => head.end_with_text(text, has_body),
+        None => end_with_text(head, text, has_body),
     }
     None
 }
@@ -121,7 +87,7 @@ fn write_file<'a>(
     request: &Request<'_, '_>,
     (file, status, custom): (&File, u16, &CustomHeaders),
     vary: &Vary,
-    start: impl FnOnce(u16) -> Head<'a>,
+    start: impl FnOnce(u16) -> HeadWriter<'a>,
 ) -> Option<Part> {
     let answer = if status == 200 { Answer::to(request, file) } else { Answer::Whole };
     let gzip = file
@@ -153,7 +119,7 @@ fn write_file<'a>(
     match (file.gzip.is_some(), vary.0.is_empty()) {
         (true, true) => head.header("vary", "accept-encoding"),
         (true, false) => head.header("vary", format!("accept-encoding, {}", vary.0.join(", "))),
-        (false, _) => head.vary(vary),
+        (false, _) => write_vary(&mut head, vary),
     }
     // The type of an `.svgz` file is SVG, so only this header says that its bytes are compressed.
     if part.is_some() && (gzip.is_some() || file.path.ends_with(".svgz")) {

@@ -2,7 +2,7 @@
 
 use crate::blobs::PIECE_BYTES;
 use crate::folder::Folder;
-use crate::proxy::{Proxy, ProxyRequest};
+use crate::proxy::{OriginRequest, Proxy};
 use crate::response::{Part, write_head, write_refusal};
 use crate::routing::{Resolution, ResponseSource};
 use crate::site::Content;
@@ -15,7 +15,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeekExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{
+    AsyncRead, AsyncReadExt, AsyncSeekExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf, split,
+};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
@@ -46,7 +48,7 @@ enum Step {
     /// The folder must be looked at first, for the request with this head.
     Look(Arc<Folder>, Vec<u8>),
     /// Another origin answers. The request's body is still to be read.
-    Proxy(Box<ProxyRequest>),
+    Proxy(Box<OriginRequest>),
     More,
 }
 
@@ -77,12 +79,13 @@ pub(crate) struct Visit<'a, S> {
     proxy: &'a Proxy,
     answered: &'a AtomicU64,
     peer: Peer,
-    client: Wire<S>,
+    reader: Wire<ReadHalf<S>>,
+    writer: WriteHalf<S>,
     out: Vec<u8>,
     clock: Clock,
 }
 
-impl<'a, S: AsyncRead + AsyncWrite + Unpin> Visit<'a, S> {
+impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> Visit<'a, S> {
     pub(crate) fn new(
         source: &'a Source,
         proxy: &'a Proxy,
@@ -91,7 +94,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Visit<'a, S> {
         peer: Peer,
     ) -> Self {
         let clock = Clock { text: String::new(), at: None };
-        Self { source, proxy, answered, peer, client: Wire::new(stream), out: Vec::new(), clock }
+        let (reader, writer) = split(stream);
+        Self { source, proxy, answered, peer, reader: Wire::new(reader), writer, out: Vec::new(), clock }
     }
 
     /// Answers one request after the other, until the browser has no more.
@@ -99,7 +103,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Visit<'a, S> {
         let (mut resolved, mut since) = (None, None);
         loop {
             let goes_on = match self.step(resolved.take()) {
-                Step::More if self.client.read_head(&mut since).await? => continue,
+                Step::More if self.reader.read_head(&mut since).await? => continue,
                 Step::More => return Ok(()),
                 Step::Look(folder, head) => {
                     resolved = Some(look(folder, head, self.peer).await?);
@@ -112,7 +116,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Visit<'a, S> {
                 }
                 Step::Proxy(request) => {
                     self.answered.fetch_add(1, Relaxed);
-                    self.proxy.forward(*request, &mut self.client).await?
+                    // Boxed, or its state would enlarge the task of every connection.
+                    Box::pin(self.proxy.forward(&request, &mut self.reader, &mut self.writer)).await?
                 }
             };
             since = None;
@@ -126,7 +131,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Visit<'a, S> {
     fn step(&mut self, resolved: Option<Resolution>) -> Step {
         self.out.clear();
         let mut room = slots();
-        let (request, end) = match Request::read(self.client.arrived(), &mut room) {
+        let (request, end) = match Request::read(self.reader.arrived(), &mut room) {
             Ok(Some(read)) => read,
             Ok(None) => return Step::More,
             Err(refusal) => return refuse(&mut self.out, refusal),
@@ -139,12 +144,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Visit<'a, S> {
             (Some(resolved), _) => resolved,
             (None, Source::Cluster(sites)) => sites.find(&visitor),
             (None, Source::Folder(folder)) => {
-                return Step::Look(folder.clone(), self.client.arrived()[..end].to_vec());
+                return Step::Look(folder.clone(), self.reader.arrived()[..end].to_vec());
             }
         };
         let step = match (&resolved.found, check_is_read(&request)) {
             (ResponseSource::Proxy(url), _) => {
-                match ProxyRequest::new(&visitor, self.peer.address, url, resolved.vary) {
+                match OriginRequest::new(&visitor, self.peer.address, url, resolved.vary) {
                     Ok(request) => Step::Proxy(Box::new(request)),
                     Err(refusal) => refuse(&mut self.out, refusal),
                 }
@@ -161,13 +166,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Visit<'a, S> {
                 )
             }
         };
-        self.client.take(end);
+        self.reader.take(end);
         step
     }
 
     async fn send(&mut self, part: Option<Part>) -> io::Result<()> {
         let Some(Part { content, mut from, mut bytes }) = part.filter(|part| part.bytes > 0) else {
-            return self.client.stream.write_all(&self.out).await;
+            return self.writer.write_all(&self.out).await;
         };
         let (hash, sites) = match (&content, self.source) {
             (Content::Stored(hash), Source::Cluster(sites)) => (hash, sites),
@@ -175,14 +180,14 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Visit<'a, S> {
                 let mut file = tokio::fs::File::open(place).await?;
                 file.seek(SeekFrom::Start(from)).await?;
                 let mut file = file.take(bytes);
-                self.client.stream.write_all(&self.out).await?;
+                self.writer.write_all(&self.out).await?;
                 let mut buffer = vec![0; DISK_BYTES];
                 while bytes > 0 {
                     match file.read(&mut buffer).await? {
                         // It has become shorter: the browser must notice.
                         0 => return Err(io::ErrorKind::UnexpectedEof.into()),
                         read => {
-                            self.client.stream.write_all(&buffer[..read]).await?;
+                            self.writer.write_all(&buffer[..read]).await?;
                             bytes -= read as u64;
                         }
                     }
@@ -211,9 +216,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Visit<'a, S> {
     async fn write(&mut self, piece: Bytes) -> io::Result<()> {
         if self.out.len() as u64 + piece.len() as u64 <= COPIED_MAX {
             self.out.extend_from_slice(&piece);
-            self.client.stream.write_all(&self.out).await?;
+            self.writer.write_all(&self.out).await?;
         } else {
-            self.client.stream.write_all_buf(&mut Buf::chain(self.out.as_slice(), piece)).await?;
+            self.writer.write_all_buf(&mut Buf::chain(self.out.as_slice(), piece)).await?;
         }
         self.out.clear();
         Ok(())
@@ -243,6 +248,6 @@ fn check_is_read(request: &Request<'_, '_>) -> Result<(), Refusal> {
 
 /// Answers a request that is none, and ends the connection: what follows it cannot be told from it.
 fn refuse(out: &mut Vec<u8>, refusal: Refusal) -> Step {
-    write_refusal(refusal, out);
+    write_refusal(refusal, true, out);
     Step::Answer(None, false)
 }

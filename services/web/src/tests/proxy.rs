@@ -83,9 +83,30 @@ async fn headers_pass_and_tokens_do_not() {
     let head = "HTTP/1.1 302 Found\r\nLocation: /next\r\nSet-Cookie: flotilla_token=x\r\nSet-Cookie: s=1\r\nConnection: close, x-hop\r\n\
                 X-Hop: 1\r\nContent-Encoding: gzip\r\nContent-Length: 2\r\n\r\n";
     send(&mut upstream, &format!("{head}zz")).await;
-    let expected = "HTTP/1.1 302 Found\r\nlocation: /next\r\nset-cookie: s=1\r\ncontent-encoding: gzip\r\ncontent-length: 2\r\n\r\nzz";
+    let expected = "HTTP/1.1 302 Found\r\ncontent-length: 2\r\nlocation: /next\r\nset-cookie: s=1\r\ncontent-encoding: gzip\r\n\r\nzz";
     assert_eq!(read_until(&mut browser, "\r\n\r\nzz").await, expected);
     assert!(read_rest(&mut browser).await.starts_with("HTTP/1.1 307 "));
+}
+
+/// The origin gets the rule's credentials, and the proxy's headers even if `Connection` names them. The browser gets no interim
+/// response, and gets chunks for a body that ends with the origin's connection.
+#[tokio::test]
+async fn the_proxy_adds_its_own_headers_and_framing() {
+    let (mut browser, origin) = connect("u:p%40@127.0.0.1", true).await;
+    let headers = "Host: site.test\r\nConnection: via, x-forwarded-host\r\nX-Forwarded-For: 192.0.2.1\r\nX_Forwarded_For: x";
+    send(&mut browser, &format!("GET /api/ HTTP/1.1\r\n{headers}\r\n\r\n")).await;
+    let mut upstream = accept(&origin).await;
+    let expected = format!(
+        "GET /v1/ HTTP/1.1\r\nhost: {}\r\nx-forwarded-for: 192.0.2.1, 192.0.2.7\r\nx-forwarded-proto: http\r\n\
+         x-forwarded-host: site.test\r\nvia: 1.1 flotilla-web\r\naccept: */*\r\nuser-agent: flotilla\r\n\
+         authorization: Basic dTpwQA==\r\n\r\n",
+        origin.local_addr().unwrap()
+    );
+    assert_eq!(read_until(&mut upstream, "\r\n\r\n").await, expected);
+    send(&mut upstream, "HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 200 OK\r\n\r\nz").await;
+    drop(upstream);
+    let expected = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\nz\r\n0\r\n\r\n";
+    assert_eq!(read_until(&mut browser, "0\r\n\r\n").await, expected);
 }
 
 /// Both bodies pass piece by piece and at the same time, and a response that breaks off does not look complete.
@@ -126,6 +147,24 @@ async fn a_silent_origin_times_out() {
     tokio::time::pause();
     assert!(read_rest(&mut browser).await.starts_with("HTTP/1.1 504 "));
     assert!(origin.accept().now_or_never().is_none());
+}
+
+/// Interim responses do not extend the time that an origin has for its response.
+#[tokio::test]
+async fn interim_responses_gain_no_time() {
+    let (mut browser, origin) = connect("127.0.0.1", true).await;
+    send(&mut browser, "GET /api/ HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    let mut upstream = accept(&origin).await;
+    read_until(&mut upstream, "\r\n\r\n").await;
+    tokio::time::pause();
+    for _ in 0..100 {
+        if upstream.write_all(b"HTTP/1.1 102 Processing\r\n\r\n").await.is_err() {
+            break;
+        }
+        tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    }
+    let response = read_rest(&mut browser).now_or_never().expect("the proxy has given up");
+    assert!(response.starts_with("HTTP/1.1 504 "), "{response}");
 }
 
 /// Without the operator's setting no spelling of a loopback address is connected to, and a request in a loop goes no further.

@@ -1,13 +1,13 @@
-//! Forwarded messages, parsed again by a reader that shares no code with the balancer and maps names as CGI does.
+//! Forwarded messages, parsed again by a reader that shares no code with the proxy and maps names as CGI does.
 
+use super::http1_stream::{BodyEncoding, Http1Sink};
 use super::*;
-use crate::body::{Sink, Source};
-use crate::http1_body::{BodyEncoding, Http1Sink, Http1Source};
+use crate::{Body, Framing, Request, Response, Wire};
 use futures_util::FutureExt;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
-use service_http1::{Body, Wire};
+use std::time::Duration;
 
 /// `PROPTEST_RNG_SEED` selects another.
 const SEED: u64 = 0x5eed;
@@ -141,21 +141,27 @@ fn take_line<'a>(text: &mut &'a str) -> &'a str {
 }
 
 /// Forwards the body at the start of `bytes`, which arrive `step` at a time, and returns what follows it.
-fn forward_body(mut body: Body, mut bytes: &[u8], step: usize, out: &mut Vec<u8>) -> Vec<u8> {
+fn forward_body(body: Body, mut bytes: &[u8], step: usize, out: &mut Vec<u8>) -> Vec<u8> {
     let encoding = if body.is_chunked() { BodyEncoding::ChunksWithTrailers } else { BodyEncoding::Plain };
-    let (mut sink, mut wire) = (Http1Sink::new(out, Vec::new(), encoding), Wire::new(&bytes[..0]));
-    while !body.is_done() {
-        (wire.stream, bytes) = bytes.split_at(step.min(bytes.len()));
-        assert!(wire.read().now_or_never().unwrap().unwrap(), "the body has no end");
-        let part = Http1Source { wire: &mut wire, body: &mut body }.buffered().unwrap();
-        sink.send(part).now_or_never().unwrap().unwrap();
+    let mut sink = Http1Sink::new(out, Vec::new(), encoding);
+    let mut source = Http1Source { wire: &mut Wire::new(&bytes[..0]), body };
+    while !source.body.is_done() {
+        (source.wire.stream, bytes) = bytes.split_at(step.min(bytes.len()));
+        assert!(source.wire.read().now_or_never().unwrap().unwrap(), "the body has no end");
+        sink.send(source.buffered().unwrap()).now_or_never().unwrap().unwrap();
     }
-    [wire.arrived(), bytes].concat()
+    [source.wire.arrived(), bytes].concat()
 }
 
-fn client() -> Caller {
-    Caller::new("192.0.2.1:4000".parse().unwrap(), "192.0.2.2:80".parse().unwrap(), &[])
-}
+const OPTIONS: ProxyOptions<'_> = ProxyOptions {
+    client_address: "192.0.2.1",
+    scheme: "http",
+    is_trusted: false,
+    private_cookie: "token",
+    drops_interim: false,
+    head_timeout: Duration::ZERO,
+    body_timeout: Duration::ZERO,
+};
 
 fn config() -> ProptestConfig {
     let default = ProptestConfig::default();
@@ -178,8 +184,7 @@ proptest! {
         let parsed = Request::read_as_proxy(wire.as_bytes(), &mut room);
         prop_assert_eq!(parsed.is_err(), sent.has_conflict);
         let Ok(Some((request, end))) = parsed else { return Ok(()) };
-        let mut out = Vec::new();
-        write_request(&request, &client(), &mut out);
+        let mut out = ProxyRequest::new(&request, &OPTIONS).head;
         let rest = forward_body(Body::new(request.framing), &wire.as_bytes()[end..], step, &mut out);
         prop_assert_eq!(rest, NEXT_MESSAGE.as_bytes());
         let received = Reparsed::new(&out);
@@ -205,8 +210,8 @@ proptest! {
         // A conflicting header has announced chunks that the generator did not write.
         prop_assume!(response.framing != Framing::Chunked || sent.wire.contains("ChunKed"));
         let mut out = Vec::new();
-        write_response(&response, ClientCapabilities { is_modern: true, keeps_alive: true }, &mut out);
-        let body = Body::new(response.framing).keeping_trailers();
+        response.write_head(ClientCapabilities { is_modern: true, keeps_alive: true }, &mut out);
+        let body = Body::of_response(response.framing);
         prop_assert_eq!(forward_body(body, &wire.as_bytes()[end..], step, &mut out), NEXT_MESSAGE.as_bytes());
         let received = Reparsed::new(&out);
         prop_assert_eq!(&received.body, &sent.body);
@@ -233,7 +238,7 @@ fn the_request_decides_the_connection_mode() {
         let wire = format!("{line}\r\nhost: a\r\n{headers}\r\n\r\n");
         let mut room = Vec::new();
         let (request, _) = Request::read_as_proxy(wire.as_bytes(), &mut room).unwrap().unwrap();
-        assert_eq!(write_request(&request, &client(), &mut Vec::new()), expected, "{wire}");
+        assert_eq!(ProxyRequest::new(&request, &OPTIONS).mode, expected, "{wire}");
     }
 }
 
@@ -252,10 +257,9 @@ fn doubtful_responses_end_the_backend_connection() {
         let wire = format!("{head}\r\n\r\n");
         let mut room = Vec::new();
         let (response, _) = Response::read_as_proxy(wire.as_bytes(), &mut room, false).unwrap().unwrap();
-        assert_eq!(allows_reuse(&response, ConnectionMode::KeepAlive), expected, "{head}");
+        assert_eq!(response.allows_reuse(ConnectionMode::KeepAlive), expected, "{head}");
         assert!(
-            !allows_reuse(&response, ConnectionMode::Close)
-                && !allows_reuse(&response, ConnectionMode::Upgrade)
+            !response.allows_reuse(ConnectionMode::Close) && !response.allows_reuse(ConnectionMode::Upgrade)
         );
     }
 }

@@ -1,55 +1,45 @@
-//! Which headers the balancer forwards, for HTTP/1 and HTTP/2 alike.
+//! Which headers a proxy forwards, for HTTP/1 and HTTP/2 alike.
 //!
-//! Headers that frame a message or describe the connection are never copied: the balancer writes them from what it parsed.
+//! Headers that frame a message or describe the connection are never copied: the proxy writes them from what it parsed.
 //! Names are compared the way CGI, WSGI and PHP map them to variables, where `X_Forwarded_For` and `X.Forwarded.For` both become
 //! `HTTP_X_FORWARDED_FOR`.
 
+use httparse::Header;
+
 /// The chain of client addresses, to which each proxy appends its peer.
-pub(crate) const FORWARDED_FOR: &str = "x-forwarded-for";
+pub const FORWARDED_FOR: &str = "x-forwarded-for";
 
-/// The scheme that the client used.
-pub(crate) const FORWARDED_PROTO: &str = "x-forwarded-proto";
-
-/// The host that the client asked for.
-pub(crate) const FORWARDED_HOST: &str = "x-forwarded-host";
-
-/// Headers that apply to one connection or say where a body ends.
-const HOP_BY_HOP: [&str; 8] = [
-    "connection",
-    "content-length",
-    "keep-alive",
-    "proxy-connection",
-    "te",
-    "trailer",
-    "transfer-encoding",
-    "upgrade",
-];
+/// Headers that apply to one connection.
+const HOP_BY_HOP: [&str; 7] =
+    ["connection", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"];
 
 /// Decides which headers or trailers of one message are copied to the next hop.
 #[derive(Debug, Default)]
-pub(crate) struct HeaderFilter<'a> {
+pub struct HeaderFilter<'a> {
     /// The names that the message's `Connection` headers list.
     connection_options: Vec<&'a [u8]>,
 }
 
 impl<'a> HeaderFilter<'a> {
-    /// The filter for a message with these values of `Connection`.
-    pub(crate) fn new(connection: impl Iterator<Item = &'a [u8]>) -> Self {
-        Self { connection_options: connection.flat_map(list_items).collect() }
+    /// The filter for a message with these headers.
+    pub fn new(headers: &[Header<'a>]) -> Self {
+        let connection = headers.iter().filter(|header| header.name.eq_ignore_ascii_case("connection"));
+        Self { connection_options: connection.flat_map(|header| list_items(header.value)).collect() }
     }
 
     /// Whether a header of a response is copied.
-    pub(crate) fn is_end_to_end(&self, name: &str) -> bool {
-        let mut dropped =
-            HOP_BY_HOP.iter().map(|name| name.as_bytes()).chain(self.connection_options.iter().copied());
-        !dropped.any(|dropped| is_same_variable(name.as_bytes(), dropped))
+    pub fn is_end_to_end(&self, name: &str) -> bool {
+        let is_same = |dropped: &[u8]| is_same_variable(name.as_bytes(), dropped);
+        !(is_same(b"content-length")
+            || HOP_BY_HOP.iter().any(|dropped| is_same(dropped.as_bytes()))
+            || self.connection_options.iter().any(|dropped| is_same(dropped)))
     }
 
     /// Whether a header of a request is copied. `is_trusted` says that the client is a proxy that the configuration trusts.
     ///
     /// `Connection` has no effect on forwarding headers, or a client could have one proxy remove what another has set. Other
     /// spellings are dropped from a trusted proxy too, which may have passed them on from its own client.
-    pub(crate) fn forwards(&self, name: &str, is_trusted: bool) -> bool {
+    pub fn forwards(&self, name: &str, is_trusted: bool) -> bool {
         if is_forwarding_header(name.as_bytes()) {
             let is_standard_spelling = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
             return is_trusted && is_standard_spelling && !name.eq_ignore_ascii_case(FORWARDED_FOR);
@@ -58,16 +48,13 @@ impl<'a> HeaderFilter<'a> {
     }
 }
 
-/// Whether an HTTP/1 backend connection must end after this request.
-///
-/// Many servers read a body only for methods that usually have one, and would parse it as the next request. Others answer `HEAD`
-/// with a body, which the balancer would parse as the next response.
-pub(crate) fn needs_own_connection(method: &str, has_body: bool) -> bool {
-    method == "HEAD" || (has_body && !matches!(method, "POST" | "PUT" | "PATCH"))
+/// Whether a header applies to one connection. `Connection` can name more such headers.
+pub fn is_hop_by_hop(name: &str) -> bool {
+    HOP_BY_HOP.iter().any(|known| name.eq_ignore_ascii_case(known))
 }
 
 /// The items of a comma-separated header value.
-pub(crate) fn list_items(value: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub fn list_items(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
 }
 
@@ -87,10 +74,11 @@ fn is_same_variable(one: &[u8], other: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    /// No spelling of a header that the balancer sets or removes is copied, except the standard one from a trusted proxy.
+    /// No spelling of a header that the proxy sets or removes is copied, except the standard one from a trusted proxy.
     #[test]
     fn other_spellings_are_dropped() {
-        let filter = HeaderFilter::new([&b"X-Private, x-forwarded-proto"[..]].into_iter());
+        let filter =
+            HeaderFilter::new(&[Header { name: "Connection", value: b"X-Private, x-forwarded-proto" }]);
         for (name, from_client, from_proxy) in [
             ("X-Forwarded-For", false, false),
             ("X_Forwarded_For", false, false),

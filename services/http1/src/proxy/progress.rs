@@ -7,31 +7,36 @@ use tokio::time::{Instant, Sleep};
 
 /// The party that an exchange waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Party {
+pub(super) enum Party {
     Client,
-    Backend,
+    Upstream,
 }
 
 /// When the request last moved, and who owes the next step. The upload writes it and the download reads it.
 #[derive(Debug, Default)]
-pub(crate) struct Moving(Mutex<Option<(Instant, Party)>>);
+pub struct UploadProgress(Mutex<Option<(Instant, Party)>>);
 
-impl Moving {
+impl UploadProgress {
     /// Records that the request has moved and now waits for `party`.
-    pub(crate) fn awaits(&self, party: Party) {
+    pub(super) fn awaits(&self, party: Party) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), party));
     }
 
-    /// Waits for `limit`, and further until the request has not moved for that long. Returns who is late.
-    pub(crate) async fn stopped(&self, limit: Duration, mut timer: Pin<&mut Sleep>) -> Party {
-        let mut since = Instant::now();
+    /// Waits for `limit` from `since` or from now, and further until the request has not moved for that long. Returns who is late.
+    pub(super) async fn stopped(
+        &self,
+        since: Option<Instant>,
+        limit: Duration,
+        mut timer: Pin<&mut Sleep>,
+    ) -> Party {
+        let mut since = since.unwrap_or_else(Instant::now);
         loop {
             timer.as_mut().reset(since + limit);
             timer.as_mut().await;
             let last = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
             match last {
                 Some((moved, _)) if moved > since => since = moved,
-                _ => return last.map_or(Party::Backend, |(_, party)| party),
+                _ => return last.map_or(Party::Upstream, |(_, party)| party),
             }
         }
     }
@@ -48,15 +53,15 @@ mod tests {
     /// An upload may take many times the limit while it moves; the timeout then names the party that stopped.
     #[tokio::test(start_paused = true)]
     async fn only_silence_times_out() {
-        for party in [Party::Client, Party::Backend] {
-            let (moving, started, timer) = (Moving::default(), Instant::now(), pin!(sleep(LIMIT)));
+        for party in [Party::Client, Party::Upstream] {
+            let (progress, started, timer) = (UploadProgress::default(), Instant::now(), pin!(sleep(LIMIT)));
             let upload = async {
                 for _ in 0..20 {
                     sleep(LIMIT / 2).await;
-                    moving.awaits(party);
+                    progress.awaits(party);
                 }
             };
-            let ((), late) = tokio::join!(upload, moving.stopped(LIMIT, timer));
+            let ((), late) = tokio::join!(upload, progress.stopped(None, LIMIT, timer));
             assert_eq!((late, started.elapsed()), (party, 11 * LIMIT));
         }
     }

@@ -1,0 +1,30 @@
+//! Forwards a request to an upstream server and its response to the client. The balancer and the web server both use this.
+//!
+//! ```text
+//!   client ──▶ Source ──▶ Upload ────▶ Sink ─────▶ upstream      one Exchange runs both at the same time
+//!   client ◀── Responder ◀── Download ◀── Source ◀── upstream
+//! ```
+//! The caller chooses the upstream, connects to it, and answers in its place after a failure. The proxy writes all framing
+//! itself, so the next hop finds the end of a body where the proxy found it.
+
+mod download;
+mod error;
+mod exchange;
+mod http1_stream;
+mod progress;
+mod request;
+mod response;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod upload;
+
+pub use download::Download;
+pub use error::{ExchangeError, RequestDelivery, malformed};
+pub use exchange::{Exchange, in_both_directions};
+pub use http1_stream::{Http1Responder, Http1Source};
+pub use progress::UploadProgress;
+pub use request::{ConnectionMode, ProxyOptions, ProxyRequest};
+pub use response::ClientCapabilities;
+pub use stream::{BodyPart, Responder, Sink, Source};
+pub use upload::Upload;
