@@ -4,10 +4,9 @@
 //! A change is sent to one node and never said again: only a node that could not be connected to is passed over for
 //! the next, because nothing can have reached it.
 
-use crate::arguments::{NO_ANSWER_ADVICE, NODES_DEFAULT, NOTICE, nodes_help, parse_nodes, parse_timeout};
-use crate::cause::{self, Cause, Remedy};
+use crate::arguments::{NOTICE, parse_timeout};
+use crate::cause::{self, Cause};
 use crate::credentials;
-use crate::error::Error;
 use crate::escape;
 use crate::kv::Failure;
 use crate::output::OutputFormat;
@@ -16,6 +15,9 @@ use kvserver::service::{ChangedJson, MapJson};
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use service_cli::Nodes;
+use service_cli::Remedy;
+use service_cli::nodes::NO_ANSWER_ADVICE;
 use std::fmt::Display;
 use std::pin::pin;
 use std::time::Duration;
@@ -47,8 +49,8 @@ const ANSWER_BYTES_MAX: u64 = 16 << 20;
 /// Which nodes to ask, and how.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AdminArgs {
-    #[arg(long, global = true, value_name = "URL,URL", help = nodes_help())]
-    pub(crate) nodes: Option<String>,
+    #[command(flatten)]
+    pub(crate) nodes: Nodes,
     /// What results look like
     #[arg(long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
@@ -62,7 +64,7 @@ pub(crate) struct AdminArgs {
 
 impl AdminArgs {
     /// What it takes to ask `nodes` something for another command.
-    pub(crate) fn asking(nodes: Option<String>, timeout: Duration) -> Self {
+    pub(crate) fn asking(nodes: Nodes, timeout: Duration) -> Self {
         Self { nodes, output: OutputFormat::Text, timeout, expect: None }
     }
 
@@ -74,20 +76,12 @@ impl AdminArgs {
 
 /// What the commands for operators take: which nodes to ask, and for what.
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXIT_CODES)]
+#[command(about = None, long_about = None, after_help = EXIT_CODES)]
 pub(crate) struct AdminCommand<C: clap::Subcommand> {
     #[command(flatten)]
     pub(crate) admin: AdminArgs,
     #[command(subcommand)]
     pub(crate) command: C,
-}
-
-impl<C: clap::Subcommand> AdminCommand<C> {
-    /// Asks `nodes` where the command line names none.
-    pub(crate) fn or_nodes(mut self, nodes: Option<String>) -> Self {
-        self.admin.nodes = self.admin.nodes.or(nodes);
-        self
-    }
 }
 
 /// A request.
@@ -154,8 +148,8 @@ pub(crate) fn show(
     text: impl FnOnce() -> Result<String, Failure>,
 ) -> Result<(), Failure> {
     match args.output {
-        OutputFormat::Json => Ok(print_data(&format!("{json}\n"))?),
-        OutputFormat::Text => Ok(say(&text()?)?),
+        OutputFormat::Json => print_data(&format!("{json}\n")),
+        OutputFormat::Text => say(&text()?),
     }
 }
 
@@ -241,7 +235,7 @@ enum Told {
 
 async fn exchange(args: &AdminArgs, asking: &Asking) -> Result<Told, Failure> {
     if args.expect.is_some() && asking.method == Method::GET {
-        return Err(Error::Usage("--expect is for what would change the map".into()).into());
+        return Err(Failure::Usage("--expect is for what would change the map".into()));
     }
     let credentials = credentials::own();
     let http = credentials
@@ -251,7 +245,7 @@ async fn exchange(args: &AdminArgs, asking: &Asking) -> Result<Told, Failure> {
         .build()
         .map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))?;
     let mut unreached = Vec::new();
-    for node in parse_nodes(args.nodes.as_deref().unwrap_or(NODES_DEFAULT))? {
+    for node in args.nodes.seeds()? {
         let target = format!("{}?timeout={}{}", asking.path, args.timeout.as_millis(), asking.query);
         let mut request = http.request(asking.method.clone(), credentials.url(&node, &target));
         if let Some(epoch) = args.expect {
@@ -319,12 +313,6 @@ fn unknown(asking: &Asking, why: String) -> Failure {
     }
 }
 
-/// The nodes in `list`, each as `http://host:port`, or `https` where connections are encrypted.
-pub(crate) fn nodes(list: &str) -> Result<Vec<String>, Error> {
-    let credentials = credentials::own();
-    Ok(parse_nodes(list)?.into_iter().map(|node| credentials.url(&node, "")).collect())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -344,7 +332,7 @@ mod tests {
             read
         });
         let timeout = Duration::from_secs(60);
-        let args = AdminArgs { nodes: Some(node), output: OutputFormat::Text, timeout, expect: None };
+        let args = AdminArgs { nodes: node.into(), output: OutputFormat::Text, timeout, expect: None };
         let failure = send(&args, &Asking::delete("/v1/cluster/groups/1")).await.expect_err("it is refused");
         assert!(answering.await.expect("it answers") > 0);
         assert_eq!(failure.to_string(), "it will not do");

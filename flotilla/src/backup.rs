@@ -22,9 +22,9 @@ mod spool;
 #[cfg(test)]
 mod tests;
 
-use crate::arguments::{nodes_help, parse_bytes};
+use crate::arguments::parse_bytes;
+use crate::kv::Failure;
 use crate::kv::progress::bar;
-use crate::kv::{self, Failure};
 use crate::output::{OutputFormat, write_line};
 use crate::signals::Signals;
 use crate::terminal::human_bytes;
@@ -46,12 +46,10 @@ use parts::{PartReader, Written};
 use raftstore::{Clock, SystemClock};
 use rustix::process::{getpriority_process, setpriority_process};
 use serde_json::json;
+use service_cli::Nodes;
 pub(crate) use space_list::RESTORE_SPACE;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-
-/// How long one question to the cluster may take: a group may be electing a leader.
-pub(crate) const CALL_TIME: Duration = Duration::from_secs(30);
 
 /// How long one question to a replica may take: copies of others end where nobody asks for them for a minute.
 const ASK_TIME: Duration = Duration::from_secs(10);
@@ -98,8 +96,8 @@ pub(crate) struct BackupArgs {
     /// keys are written too fast for that]
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     rate: Option<u64>,
-    #[arg(long, value_name = "URL,URL", help = nodes_help())]
-    pub(crate) nodes: Option<String>,
+    #[command(flatten)]
+    nodes: Nodes,
     /// What results look like
     #[arg(long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
@@ -163,8 +161,8 @@ struct SourceCluster {
 }
 
 impl SourceCluster {
-    async fn connect(nodes: Option<&str>) -> Result<Self, Failure> {
-        let client = kv::connect(nodes, CALL_TIME).await?;
+    async fn connect(nodes: &Nodes) -> Result<Self, Failure> {
+        let client = nodes.connect().await?;
         let cluster = client.cluster().await?;
         let clock_offset_ms = clock::offset_ms(&client, &cluster.nodes).await?;
         Ok(Self { client, cluster, clock_offset_ms })
@@ -179,8 +177,7 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
     let named = args.since.as_deref().filter(|_| !is_since_last).map(Base::named).transpose()?;
     // Before the cluster is asked, so that a folder that exists is reported at once.
     let undated = (!args.dated).then(|| Draft::new(folder)).transpose()?;
-    let (source, shelf) =
-        (SourceCluster::connect(args.nodes.as_deref()).await?, Shelf::of(folder, args.keep));
+    let (source, shelf) = (SourceCluster::connect(&args.nodes).await?, Shelf::of(folder, args.keep));
     let (draft, position, base) = match undated {
         Some(draft) => (draft, None, named),
         None => {
@@ -220,7 +217,7 @@ async fn make(
     let progress = bar(Some(0), "bytes");
     let copying = Copying {
         client: &client.with_deadline(ASK_TIME)?,
-        nodes: args.nodes.as_deref(),
+        nodes: &args.nodes,
         shards: cluster.shards,
         folder: draft.folder(),
         rate: args.rate,
@@ -286,7 +283,7 @@ pub(crate) fn merged(chain: &[Backup]) -> Result<Merge<PartReader>, Failure> {
 ///
 /// # Errors
 /// Where no node is sure.
-pub(crate) async fn spaces(client: &Client, named: Option<&str>) -> Result<Vec<SpaceJson>, Failure> {
+pub(crate) async fn spaces(client: &Client, named: &Nodes) -> Result<Vec<SpaceJson>, Failure> {
     Ok(space_list::latest(client, named).await?)
 }
 

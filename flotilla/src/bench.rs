@@ -1,11 +1,11 @@
 //! `flotilla bench …`: measures a running cluster, or clusters that it starts itself.
 
-use crate::admin;
-use crate::arguments::{NODES_DEFAULT, nodes_help};
 use crate::credentials;
-use crate::kv::{self, Failure};
-use crate::signals::{Signal, Signals};
+use crate::kv::Failure;
 use clap::{Args, Subcommand};
+use service_cli::Nodes;
+use service_cli::Signal;
+use service_cli::signals::Signals;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -26,8 +26,8 @@ const CONNECT_TIME: Duration = Duration::from_secs(10);
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct BenchArgs {
-    #[arg(long, global = true, value_name = "URL,URL", help = nodes_help())]
-    pub(crate) nodes: Option<String>,
+    #[command(flatten)]
+    nodes: Nodes,
     #[command(subcommand)]
     command: Command,
 }
@@ -120,34 +120,33 @@ pub(crate) async fn run(args: BenchArgs) -> Result<(), Failure> {
     const NO_SERVER: &str = "no server is left";
     const NO_KEY: &str = "its keys are removed";
     let cluster = async || running_cluster(&args).await;
-    let catch = || Ok::<_, Failure>(Signals::catch()?);
     match &args.command {
         Command::Load(load) => {
-            let (nodes, mut signals) = (cluster().await?, catch()?);
+            let (nodes, mut signals) = (cluster().await?, Signals::catch()?);
             ended(bench::load(&nodes, load, async || signals.recv().await).await, NO_KEY)
         }
         Command::Move(moves) => {
-            let (nodes, mut signals) = (cluster().await?, catch()?);
+            let (nodes, mut signals) = (cluster().await?, Signals::catch()?);
             ended(bench::moves(&nodes, moves, async || signals.recv().await).await, NO_KEY)
         }
         Command::Watch(watch) => {
-            let (nodes, mut signals) = (cluster().await?, catch()?);
+            let (nodes, mut signals) = (cluster().await?, Signals::catch()?);
             ended(bench::watch(&nodes, watch, async || signals.recv().await).await, NO_KEY)
         }
         Command::Agree(agree) => {
-            let (nodes, mut signals) = (cluster().await?, catch()?);
+            let (nodes, mut signals) = (cluster().await?, Signals::catch()?);
             ended(bench::agree(&nodes, agree, async || signals.recv().await).await, NO_KEY)
         }
         Command::Peers(peers) => {
-            let mut signals = catch()?;
+            let mut signals = Signals::catch()?;
             ended(bench::peers(peers, &executable()?, signals.recv()).await, NO_SERVER)
         }
         Command::Growth(growth) => {
-            let mut signals = catch()?;
+            let mut signals = Signals::catch()?;
             ended(bench::growth(growth, &executable()?, signals.recv()).await, NO_SERVER)
         }
         Command::Rolling(rolling) => {
-            let mut signals = catch()?;
+            let mut signals = Signals::catch()?;
             ended(bench::rolling(rolling, &executable()?, signals.recv()).await, NO_SERVER)
         }
     }
@@ -156,8 +155,8 @@ pub(crate) async fn run(args: BenchArgs) -> Result<(), Failure> {
 /// The nodes of the cluster to measure. Where none answers, it says so like every command, before it measures
 /// anything.
 async fn running_cluster(args: &BenchArgs) -> Result<Vec<String>, Failure> {
-    let nodes = admin::nodes(args.nodes.as_deref().unwrap_or(NODES_DEFAULT))?;
-    drop(kv::connect(args.nodes.as_deref(), CONNECT_TIME).await?);
+    let nodes = args.nodes.seeds()?.iter().map(|node| credentials::own().url(node, "")).collect();
+    drop(args.nodes.connect_with_timeout(CONNECT_TIME).await?);
     bench::introduce(credentials::own());
     Ok(nodes)
 }

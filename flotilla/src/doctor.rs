@@ -9,12 +9,11 @@ mod formation;
 mod machine;
 mod service_user;
 
-use crate::arguments::{nodes_help, parse_timeout};
+use crate::arguments::parse_timeout;
 use crate::config::LoadedConfig;
 use crate::error::Error;
 use crate::figures::Figures;
 use crate::output::OutputFormat;
-use crate::ready::unready;
 use crate::status::{Asker, get, get_bytes};
 use crate::terminal::say;
 use cluster::{Ahead, Answers};
@@ -22,6 +21,8 @@ use finding::{Finding, Level};
 use formation::OwnAddress;
 use kvserver::service::{ClusterView, MapJson, NodeStatus};
 use raftstore::{Clock, SystemClock};
+use service_cli::Nodes;
+use service_cli::readyz::unready;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -49,8 +50,8 @@ const OWN_TIME_MAX: Duration = Duration::from_secs(2);
 Exit codes: 0 nothing is bad, though there may be warnings, 1 something is, or no node answered, 2 wrong command line or
 configuration.")]
 pub(crate) struct DoctorArgs {
-    #[arg(long, value_name = "URL,URL", help = nodes_help())]
-    pub(crate) nodes: Option<String>,
+    #[command(flatten)]
+    nodes: Nodes,
     /// Look at this machine, for a node that is to run on it.
     #[arg(long, conflicts_with = "nodes")]
     pub(crate) machine: bool,
@@ -70,7 +71,7 @@ pub(crate) struct DoctorArgs {
 
 /// Examines a cluster.
 pub(crate) async fn of_cluster(args: DoctorArgs) -> Result<ExitCode, Error> {
-    let asker = Asker::new(args.nodes.as_deref(), args.timeout)?;
+    let asker = Asker::new(&args.nodes, args.timeout)?;
     let looked = asker.look().await;
     let members = looked.iter().flat_map(|(view, _)| &view.nodes).map(|node| node.http.clone());
     let addresses: BTreeSet<String> = members.chain(asker.seeds.iter().cloned()).collect();
@@ -108,7 +109,7 @@ pub(crate) async fn of_machine(
 ) -> Result<ExitCode, Error> {
     // Where it listens everywhere, it is asked on this machine's own address.
     let address = config.http_listen.replace("0.0.0.0:", "127.0.0.1:").replace("[::]:", "[::1]:");
-    let asker = Asker::new(Some(&address), OWN_TIME_MAX)?;
+    let asker = Asker::new(&address.clone().into(), OWN_TIME_MAX)?;
     let running = get::<NodeStatus>(&asker.http, &address, "/v1/status").await.ok();
     let mut findings: Vec<Finding> = warnings
         .into_iter()

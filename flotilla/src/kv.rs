@@ -1,10 +1,9 @@
 //! `flotilla kv …`: keys and values from the command line, through the same client that applications use.
 //!
-//! This owns the arguments and the way from a command to its exit code. It reads no environment: `main` fills
-//! [`KvArgs::nodes`] in. It never prints an error itself: `main` prints the [`Failure`] that comes back.
+//! This owns the arguments and the way from a command to its exit code.
+//! It never prints an error itself: `main` prints the [`Failure`] that comes back.
 
 mod export;
-mod failure;
 mod format;
 mod import;
 mod lease;
@@ -15,14 +14,13 @@ mod transaction;
 mod watch;
 mod who;
 
-use crate::arguments::{NO_ANSWER_ADVICE, NODES_DEFAULT, nodes_help, parse_nodes, parse_time};
-use crate::credentials;
+use crate::arguments::parse_time;
 use crate::output::OutputFormat;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use client::Client;
-pub(crate) use failure::Failure;
 pub(crate) use removal::confirm;
+pub(crate) use service_cli::Failure;
+use service_cli::Nodes;
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -39,8 +37,8 @@ const EXIT_CODES: &str = "Exit codes:
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct KvArgs {
-    #[arg(long, global = true, value_name = "URL,URL", help = nodes_help())]
-    pub(crate) nodes: Option<String>,
+    #[command(flatten)]
+    nodes: Nodes,
     /// What results look like
     #[arg(long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
@@ -160,26 +158,13 @@ fn key_parser() -> impl TypedValueParser<Value = OsString> {
     })
 }
 
-/// How long one node is waited for, of the time that a call has: several can be tried within it. A slow line needs a long
-/// `--timeout`.
-fn attempt_timeout(timeout: Duration) -> Duration {
-    client::Config::default().attempt_timeout.max(timeout / 5)
-}
-
-/// Carries the command out. A closed pipe is a quiet end.
+/// Runs the command.
 pub(crate) async fn run(args: KvArgs) -> Result<(), Failure> {
-    match carry_out(args).await {
-        Err(Failure::ClosedPipe) => Ok(()),
-        result => result,
-    }
-}
-
-async fn carry_out(args: KvArgs) -> Result<(), Failure> {
     let KvArgs { nodes, output, timeout, space, command } = args;
     if let Command::Del(args) = &command {
         args.check()?;
     }
-    let client = connect(nodes.as_deref(), timeout).await?.space(&space);
+    let client = nodes.connect_with_timeout(timeout).await?.space(&space);
     match command {
         Command::Get { key, token } => {
             let client = if let Some(token) = token { client.following(token)? } else { client };
@@ -202,34 +187,6 @@ async fn carry_out(args: KvArgs) -> Result<(), Failure> {
         Command::Who { key } => who::run(&client, output, &space, &bytes(key)).await,
         Command::Import(args) => import::run(&client, output, args).await,
         Command::Export(args) => export::run(&client, output, args).await,
-    }
-}
-
-/// How a client asks the cluster of `nodes`, or of the default ones. Where no address listens, it gives up at once rather
-/// than at the end of the time that a call may take.
-pub(crate) fn config(nodes: Option<&str>, timeout: Duration) -> Result<client::Config, Failure> {
-    Ok(client::Config {
-        seeds: parse_nodes(nodes.unwrap_or(NODES_DEFAULT))?,
-        awaits_seeds: false,
-        deadline: timeout,
-        attempt_timeout: attempt_timeout(timeout).min(client::ATTEMPT_TIMEOUT_MAX),
-        credentials: credentials::own(),
-        ..client::Config::default()
-    })
-}
-
-/// A client of the cluster of `nodes`, see [`config`].
-pub(crate) async fn connect(nodes: Option<&str>, timeout: Duration) -> Result<Client, Failure> {
-    let config = config(nodes, timeout)?;
-    let seeds = config.seeds.clone();
-    match Client::builder().config(config).connect().await {
-        Err(client::Error::Unavailable { last, .. }) => {
-            let unready = crate::ready::first_unready(seeds).await?;
-            Err(Failure::Failed(
-                unready.unwrap_or_else(|| format!("no node answered: {last}; {NO_ANSWER_ADVICE}")),
-            ))
-        }
-        connected => Ok(connected?),
     }
 }
 
@@ -299,7 +256,10 @@ mod tests {
     fn attempts_follow_the_timeout() {
         for (timeout, attempt) in [("500ms", 2_000), ("10s", 2_000), ("60s", 12_000), ("5m", 60_000)] {
             let args = parse(&format!("kv get k --timeout {timeout}")).unwrap();
-            assert_eq!(attempt_timeout(args.timeout), Duration::from_millis(attempt));
+            assert_eq!(
+                args.nodes.config(args.timeout).unwrap().attempt_timeout,
+                Duration::from_millis(attempt)
+            );
         }
     }
 

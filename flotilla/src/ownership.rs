@@ -27,22 +27,6 @@ pub(crate) fn check(node: NodeId, data: &Path) -> Result<(), Error> {
     )))
 }
 
-/// Says who must own `file` if this process may not read it; empty otherwise. The text continues an error message.
-pub(crate) fn read_hint(file: &Path) -> String {
-    if access(file, Access::READ_OK) != Err(Errno::ACCESS) {
-        return String::new();
-    }
-    let own = rustix::process::geteuid().as_raw();
-    match file.metadata() {
-        Ok(metadata) => format!(
-            "; user {} owns the file and this process runs as user {own}: chown {own} {}",
-            metadata.uid(),
-            file.display()
-        ),
-        Err(_) => format!("; this process runs as user {own}, who may not enter the file's directory"),
-    }
-}
-
 /// Tells the operator, on stderr, who must own the secret file that a command has just written for a node.
 pub(crate) fn note_required_owner(what: &str, example: &Path) -> Result<(), Error> {
     let note = format!(

@@ -1,14 +1,10 @@
 //! `flotilla ready`: whether nodes serve, as an exit code. Owns the asking again until they do or the time is over;
 //! what keeps a node from serving, it says itself at `/readyz`.
 
-use crate::arguments::{NODES_DEFAULT, nodes_help, parse_nodes, parse_wait};
-use crate::cause::{self, Cause};
-use crate::credentials;
-use crate::error::Error;
-use crate::terminal::say;
-use futures_util::future::join_all;
-use reqwest::StatusCode;
-use serde_json::Value;
+use service_cli::arguments::parse_wait;
+use service_cli::readyz::{http_client, probe};
+use service_cli::terminal::say;
+use service_cli::{Failure, Nodes};
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -16,12 +12,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 /// The pause before the command asks a node again.
 const PACE: Duration = Duration::from_millis(100);
-
-/// The longest time for one answer: a node that died before it answered is asked again.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
-
-/// How the reason of a node that answers 503 begins.
-const NOT_READY: &str = "is not ready: ";
 
 /// Waits until every one of the given nodes is ready.
 ///
@@ -34,18 +24,18 @@ const NOT_READY: &str = "is not ready: ";
 
 Exit codes: 0 all are ready, 1 one is not, with the reason, 2 wrong command line.")]
 pub(crate) struct ReadyArgs {
-    #[arg(long, value_name = "URL,URL", help = nodes_help())]
-    pub(crate) nodes: Option<String>,
+    #[command(flatten)]
+    nodes: Nodes,
     /// How long to wait for them: 500ms, 2s (or 2), 10m
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_wait)]
     timeout: Duration,
 }
 
 /// Runs the command.
-pub(crate) async fn run(args: ReadyArgs) -> Result<ExitCode, Error> {
+pub(crate) async fn run(args: ReadyArgs) -> Result<ExitCode, Failure> {
     let until = Instant::now() + args.timeout;
     let http = http_client()?;
-    let nodes = parse_nodes(args.nodes.as_deref().unwrap_or(NODES_DEFAULT))?;
+    let nodes = args.nodes.seeds()?;
     let mut waiting = JoinSet::new();
     for node in &nodes {
         let (http, node) = (http.clone(), node.clone());
@@ -53,31 +43,10 @@ pub(crate) async fn run(args: ReadyArgs) -> Result<ExitCode, Error> {
     }
     let missing: Vec<String> = waiting.join_all().await.into_iter().filter_map(Result::err).collect();
     if !missing.is_empty() {
-        return Err(Error::Failed(missing.join("; ")));
+        return Err(Failure::Failed(missing.join("; ")));
     }
     say(&format!("ready: {}\n", nodes.join(" ")))?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// Those of `nodes` that answer that they are not ready, each with its reason. `/readyz` answers where nothing else does: before
-/// the cluster has formed, no token is known.
-pub(crate) async fn unready(nodes: impl IntoIterator<Item = String>) -> Result<Vec<(String, String)>, Error> {
-    let http = &http_client()?;
-    let reasons = nodes.into_iter().map(|node| async move {
-        let why = ask(http, &node).await.err()?.why.strip_prefix(NOT_READY)?.to_owned();
-        Some((node, why))
-    });
-    Ok(join_all(reasons).await.into_iter().flatten().collect())
-}
-
-/// Why the first of `nodes` that answers is not ready, to replace a command's "no node answered".
-pub(crate) async fn first_unready(nodes: impl IntoIterator<Item = String>) -> Result<Option<String>, Error> {
-    Ok(unready(nodes).await?.first().map(|(node, why)| format!("{node} {NOT_READY}{why}")))
-}
-
-fn http_client() -> Result<reqwest::Client, Error> {
-    let built = credentials::own().http().timeout(ANSWER_TIME_MAX).build();
-    built.map_err(|error| Error::Failed(format!("cannot make HTTP requests: {error}")))
 }
 
 /// Asks until the node is ready.
@@ -86,7 +55,7 @@ fn http_client() -> Result<reqwest::Client, Error> {
 /// What it lacked when the time was over.
 async fn ready(http: &reqwest::Client, node: &str, until: Instant) -> Result<(), String> {
     let mut missing = "did not answer in time".to_owned();
-    while let Ok(asked) = timeout_at(until, ask(http, node)).await {
+    while let Ok(asked) = timeout_at(until, probe(http, node)).await {
         match asked {
             Ok(()) => return Ok(()),
             // Time alone changes nothing there.
@@ -99,30 +68,6 @@ async fn ready(http: &reqwest::Client, node: &str, until: Instant) -> Result<(),
         sleep(PACE).await;
     }
     Err(missing)
-}
-
-async fn ask(http: &reqwest::Client, node: &str) -> Result<(), Cause> {
-    let unanswered = |error| Cause::from(format!("did not answer: {}", cause::chain(error)));
-    let response = match http.get(credentials::own().url(node, "/readyz")).send().await {
-        Ok(response) => response,
-        Err(error) => {
-            let misfit = Cause::misfit(http, node, &error).await;
-            let misfit = misfit.map(|cause| Cause { why: format!("did not answer: {cause}"), ..cause });
-            return Err(misfit.unwrap_or_else(|| unanswered(error)));
-        }
-    };
-    match response.status() {
-        StatusCode::OK => Ok(()),
-        StatusCode::SERVICE_UNAVAILABLE => {
-            let body = response.text().await.map_err(unanswered)?;
-            let problem: Value = serde_json::from_str(&body).unwrap_or_default();
-            Err(format!("{NOT_READY}{}", problem["detail"].as_str().unwrap_or(body.trim())).into())
-        }
-        other => match Cause::https_required(other, &response.bytes().await.map_err(unanswered)?) {
-            Some(cause) => Err(Cause { why: format!("did not answer: {cause}"), ..cause }),
-            None => Err(format!("answered {other}: it is no node of flotilla").into()),
-        },
-    }
 }
 
 #[cfg(test)]
@@ -156,7 +101,7 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_starts_is_waited_for() {
         let node = node(vec![LEADERLESS, LEADERLESS, READY]).await;
-        let args = ReadyArgs { nodes: Some(node), timeout: Duration::from_secs(60) };
+        let args = ReadyArgs { nodes: Nodes::from(node), timeout: Duration::from_secs(60) };
         assert_eq!(run(args).await.expect("it is ready"), ExitCode::SUCCESS);
     }
 
@@ -164,7 +109,7 @@ mod tests {
     #[tokio::test]
     async fn every_node_counts() {
         let (well, ill) = (node(vec![READY]).await, node(vec![LEADERLESS]).await);
-        let args = ReadyArgs { nodes: Some(format!("{well},{ill}")), timeout: PACE };
+        let args = ReadyArgs { nodes: Nodes::from(format!("{well},{ill}")), timeout: PACE };
         let why = run(args).await.expect_err("one is not ready").to_string();
         assert_eq!(why, format!("{ill} is not ready: g1 has no leader"));
     }

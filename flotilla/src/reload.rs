@@ -5,11 +5,11 @@
 use crate::config::{self, Config, Layers};
 use crate::error::Error;
 use crate::logging::{Log, NODE_FILTER};
-use crate::ownership::read_hint;
 use crate::signals::catch;
 use crate::terminal::human_time;
 use access::AuditedSpaces;
 use raftstore::{Clock, SystemClock};
+use service_cli::credentials::read_hint;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;

@@ -13,10 +13,9 @@ mod selection;
 mod spaces;
 
 use crate::admin::AdminArgs;
-use crate::arguments::nodes_help;
-use crate::backup::{self, Backup, CALL_TIME, Entries, Entry, Thing};
+use crate::backup::{self, Backup, Entries, Entry, Thing};
+use crate::kv::Failure;
 use crate::kv::progress::bar;
-use crate::kv::{self, Failure};
 use crate::output::{OutputFormat, write_line};
 use crate::signals::Signals;
 use clap::Args;
@@ -27,6 +26,8 @@ use own::Own;
 use puts::Puts;
 use selection::SpaceSelection;
 use serde_json::json;
+use service_cli::Nodes;
+use service_cli::nodes::REQUEST_TIMEOUT;
 use spaces::Spaces;
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -74,8 +75,8 @@ pub(crate) struct RestoreArgs {
     /// Write into a cluster that holds keys; with --space, into a space that does
     #[arg(long)]
     into_existing: bool,
-    #[arg(long, value_name = "URL,URL", help = nodes_help())]
-    pub(crate) nodes: Option<String>,
+    #[command(flatten)]
+    nodes: Nodes,
     /// What results look like
     #[arg(long, value_enum, default_value_t)]
     output: OutputFormat,
@@ -152,9 +153,9 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<Spaces>) -> Result<Stri
     let id = selection
         .map_or_else(|| manifest.id.clone(), |selection| format!("{} {}", manifest.id, selection.options));
     backup::verify(&chain).await?;
-    let client = kv::connect(args.nodes.as_deref(), CALL_TIME).await?;
+    let client = args.nodes.connect().await?;
     let own = Own::new();
-    let mut there = backup::spaces(&client, args.nodes.as_deref()).await?;
+    let mut there = backup::spaces(&client, &args.nodes).await?;
     let mut noted = note::read(&client, &there).await?;
     let mut full = None;
     if noted.is_none() {
@@ -162,7 +163,7 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<Spaces>) -> Result<Stri
             refuse_full(&client, &own, &there, selection).await?;
         }
         let has_begun = begin(args, (&chain, &id), &client, &there).await?;
-        there = backup::spaces(&client, args.nodes.as_deref()).await?;
+        there = backup::spaces(&client, &args.nodes).await?;
         noted = note::read(&client, &there).await?;
         if has_begun && !args.into_existing {
             // Another restore may have come to its end since the first look. None does from here on.
@@ -220,7 +221,7 @@ async fn begin(
         before.is_new && args.space.is_empty() && there.iter().any(|space| space.name == access::SPACE);
     let audited = manifest.spaces.iter().filter(|space| has_audit && space.name == access::SPACE);
     numbers::raise(chain, client, &audited.collect::<Vec<_>>()).await?;
-    spaces::add(&AdminArgs::asking(args.nodes.clone(), CALL_TIME), note::SPACE).await?;
+    spaces::add(&AdminArgs::asking(args.nodes.clone(), REQUEST_TIMEOUT), note::SPACE).await?;
     note::begin(client, id, &before).await
 }
 

@@ -1,55 +1,31 @@
-//! The services that this binary brings, and their place in a node. A new one is a line in [`all`], a dependency, and its
-//! settings in config/sample.toml and docs/reference/configuration.md.
+//! The place of the [catalog](service_catalog)'s services in a node.
 
-mod command;
 mod inside;
 
-pub(crate) use command::ServiceArgs;
+pub(crate) use service_catalog::all;
 
 use crate::error::Error;
 use crate::exporting::Destination;
 use client::Credentials;
 use inside::Inside;
 use kvserver::{Mount, NodeConfig};
-use service_console::Console;
 use service_host::{
     Access, ClockSkew, Environment, LogTail, NodeContext, Playground, Service, Services, Settings,
 };
 use service_web::{ProxyAllow, Web};
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use tls::Tls;
 use tokio::sync::oneshot;
 use traces::Tracer;
 
-/// The nodes of one process share it, so that they show the same.
-static CONSOLE: LazyLock<Console> = LazyLock::new(Console::default);
-
-/// Every service, in the order in which they start.
-pub(crate) fn all() -> Vec<Box<dyn Service>> {
-    configured(ProxyAllow::default())
-}
-
 /// [`all`], with the settings that a service takes when it is made.
 fn configured(proxy_allow: ProxyAllow) -> Vec<Box<dyn Service>> {
-    vec![
-        Box::new(CONSOLE.clone()),
-        Box::new(service_sample::Sample),
-        Box::new(service_registry::Discovery),
-        Box::new(service_dns::Dns),
-        Box::new(service_consul::Consul),
-        Box::new(service_balancer::Balance),
-        Box::new(Web::with_proxy_allow(proxy_allow)),
-        Box::new(service_members::Membership),
-        Box::new(service_bus::Messages),
-        Box::new(service_redis::Redis),
-        Box::new(service_pubsub::PubSub),
-        Box::new(service_chat::Chat),
-        Box::new(service_work::Work::new(crate::worker::hands)),
-        Box::new(service_mapreduce::MapReduce),
-        Box::new(service_scheduler::Scheduling),
-        Box::new(service_stream::Streams),
-    ]
+    let mut services = all();
+    if let Some(web) = services.iter_mut().find(|service| service.name() == service_web::SPACE) {
+        *web = Box::new(Web::with_proxy_allow(proxy_allow));
+    }
+    services
 }
 
 /// What a node's services are given beside the node itself.

@@ -3,18 +3,21 @@
 
 mod summary;
 
-use crate::arguments::{NO_ANSWER_ADVICE, NODES_DEFAULT, nodes_help, parse_nodes, parse_timeout};
-use crate::cause::{Cause, Remedy};
+use crate::arguments::parse_timeout;
+use crate::cause::Cause;
 use crate::credentials;
 use crate::error::Error;
 use crate::idle_nodes;
 use crate::output::OutputFormat;
-use crate::ready::first_unready;
 use crate::terminal::say;
 use futures_util::future::join_all;
 use kvserver::service::{ClusterView, MapJson, NodeStatus, SpaceJson, SpacesJson};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use service_cli::Nodes;
+use service_cli::Remedy;
+use service_cli::nodes::NO_ANSWER_ADVICE;
+use service_cli::readyz::first_unready;
 use service_host::{CLOCK_PATH, NodeClock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -48,8 +51,8 @@ const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 Exit codes: 0 every group is serving, 1 a group is not or no node answered, 2 wrong command line.")]
 pub(crate) struct StatusArgs {
-    #[arg(long, value_name = "URL,URL", help = nodes_help())]
-    pub(crate) nodes: Option<String>,
+    #[command(flatten)]
+    nodes: Nodes,
     /// What the answer looks like.
     #[arg(long, value_enum, default_value_t)]
     output: OutputFormat,
@@ -66,13 +69,13 @@ pub(crate) struct Asker {
 
 impl Asker {
     /// Begins with `nodes`, or those of `flotilla dev`.
-    pub(crate) fn new(nodes: Option<&str>, timeout: Duration) -> Result<Self, Error> {
+    pub(crate) fn new(nodes: &Nodes, timeout: Duration) -> Result<Self, Error> {
         let http = credentials::own()
             .http()
             .timeout(timeout)
             .build()
             .map_err(|error| Error::Failed(format!("cannot make HTTP requests: {error}")))?;
-        Ok(Self { http, seeds: addresses(nodes.unwrap_or(NODES_DEFAULT))? })
+        Ok(Self { http, seeds: addresses(nodes)? })
     }
 
     /// The cluster, and what each of its nodes says of itself, by id.
@@ -94,7 +97,7 @@ impl Asker {
 
 /// Runs the command.
 pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Error> {
-    let asker = Asker::new(args.nodes.as_deref(), args.timeout)?;
+    let asker = Asker::new(&args.nodes, args.timeout)?;
     let (cluster, reports) = asker.look().await?;
     let (spaces, skews, idle) = tokio::join!(
         spaces(&asker.http, &reports),
@@ -116,8 +119,8 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Error> {
 }
 
 /// The nodes in `list`, each as `host:port`.
-fn addresses(list: &str) -> Result<BTreeSet<String>, Error> {
-    let addresses: BTreeSet<String> = parse_nodes(list)?.into_iter().collect();
+fn addresses(nodes: &Nodes) -> Result<BTreeSet<String>, Error> {
+    let addresses: BTreeSet<String> = nodes.seeds()?.into_iter().collect();
     match addresses.len() {
         ..=NODES_MAX => Ok(addresses),
         more => Err(Error::Usage(format!("--nodes names more than {NODES_MAX} nodes: {more}"))),

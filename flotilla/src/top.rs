@@ -3,7 +3,7 @@
 
 mod scene;
 
-use crate::arguments::{nodes_help, parse_timeout};
+use crate::arguments::parse_timeout;
 use crate::error::Error;
 use crate::figures::Figures;
 use crate::output::OutputFormat;
@@ -11,6 +11,7 @@ use crate::signals::Signals;
 use crate::status::{Asker, get_bytes};
 use crate::terminal::{draw, say};
 use scene::{Moment, Scene};
+use service_cli::Nodes;
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -37,8 +38,8 @@ const CLOSE_PAGE: &str = "\x1b[?25h\x1b[?1049l";
 
 Exit codes: 0 shown, 1 no node answered, 2 wrong command line.")]
 pub(crate) struct TopArgs {
-    #[arg(long, value_name = "URL,URL", help = nodes_help())]
-    pub(crate) nodes: Option<String>,
+    #[command(flatten)]
+    nodes: Nodes,
     /// Show one picture and end.
     #[arg(long)]
     once: bool,
@@ -55,7 +56,7 @@ pub(crate) struct TopArgs {
 
 /// Runs the command.
 pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Error> {
-    let asker = Asker::new(args.nodes.as_deref(), args.timeout)?;
+    let asker = Asker::new(&args.nodes, args.timeout)?;
     let mut before = look(&asker).await?;
     let is_live = !args.once && args.output == OutputFormat::Text && std::io::stdout().is_terminal();
     if !is_live {

@@ -3,8 +3,8 @@
 //! one idea has one name, and a script that uses another is told so.
 
 use crate::likeness::nearest;
-use crate::{escape, output};
-use clap::Parser;
+use crate::{escape, terminal};
+use clap::ArgMatches;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use std::ffi::OsString;
@@ -70,18 +70,17 @@ const FLAGS: [(bool, &[&str], &str); 7] = [
 const LOG_FLAGS: [&str; 6] = ["--verbose", "--quiet", "--debug", "--log-level", "--loglevel", "-q"];
 
 /// The command line, or the end of the process with what is wrong with it.
-pub(crate) fn parse<C: Parser>(arguments: Vec<OsString>) -> C {
+pub(crate) fn parse(mut top: clap::Command, arguments: Vec<OsString>) -> ArgMatches {
     let arguments = topic_first(arguments);
-    C::try_parse_from(&arguments).unwrap_or_else(|mut error| {
+    top.try_get_matches_from_mut(&arguments).unwrap_or_else(|mut error| {
         let words: Vec<&str> = arguments.iter().skip(1).filter_map(|argument| argument.to_str()).collect();
-        guide(&mut error, &words, &C::command());
+        guide(&mut error, &words, &top);
         // clap would repeat the argument as it is, and a script may have taken it from another user's data.
         if error.use_stderr()
             && arguments.iter().any(|argument| argument.to_string_lossy().contains(escape::is_control))
         {
-            match output::write_stderr(&error.render().to_string()) {
-                Ok(()) | Err(_) => std::process::exit(error.exit_code()),
-            }
+            terminal::note_text(&error.render().to_string());
+            std::process::exit(error.exit_code());
         }
         error.exit()
     })
@@ -149,13 +148,16 @@ fn flag(word: &str, words: &[&str]) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
+
+    fn top() -> clap::Command {
+        crate::help::definition(&crate::commands())
+    }
 
     fn told(line: &str) -> String {
         let arguments = topic_first(line.split(' ').map(OsString::from).collect());
-        let mut error = crate::Cli::try_parse_from(&arguments).expect_err(line);
+        let mut error = top().try_get_matches_from(&arguments).expect_err(line);
         let words: Vec<&str> = line.split(' ').skip(1).collect();
-        guide(&mut error, &words, &crate::Cli::command());
+        guide(&mut error, &words, &top());
         error.to_string()
     }
 
@@ -192,7 +194,7 @@ mod tests {
     /// Every command that is proposed exists, and no word of others hides one of ours.
     #[test]
     fn what_is_proposed_exists() {
-        let top = crate::Cli::command();
+        let top = top();
         for (parent, words, ours) in COMMANDS {
             let of = if parent.is_empty() { Some(&top) } else { top.find_subcommand(parent) };
             let of = of.expect(parent);

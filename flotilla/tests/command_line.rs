@@ -63,6 +63,30 @@ fn help_teaches() {
     }
 }
 
+/// Every way to ask for help lists the commands in their groups, the services' too, and leaves the example service out.
+#[test]
+fn help_groups_the_commands() {
+    for flag in ["--help", "-h", "help"] {
+        let help = stdout(&flotilla(&[flag]));
+        for (heading, command) in [
+            ("Getting started", "dev"),
+            ("Cluster", "server"),
+            ("Keys", "kv"),
+            ("Services", "lock"),
+            ("Services", "web"),
+            ("Jobs", "mapreduce"),
+            ("Benchmarks", "bench"),
+        ] {
+            let group = help.split("\n\n").find(|group| group.starts_with(&format!("{heading}:\n")));
+            assert!(
+                group.is_some_and(|group| group.contains(&format!("\n  {command} "))),
+                "{command}: {help}"
+            );
+        }
+        assert!(!help.contains("sample"), "{help}");
+    }
+}
+
 /// Where every address refuses the connection, each command ends at once with 1 and says so in one line, with the
 /// addresses and the cause, however much time it was given.
 #[test]

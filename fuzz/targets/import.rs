@@ -16,9 +16,6 @@ mod hostile;
 mod lines;
 #[path = "../../flotilla/src/kv/import/options.rs"]
 mod options;
-#[expect(dead_code, reason = "what else commands print")]
-#[path = "../../flotilla/src/output.rs"]
-mod output;
 #[expect(dead_code, reason = "what the command says of them")]
 #[path = "../../flotilla/src/kv/import/records.rs"]
 mod records;
@@ -30,5 +27,7 @@ mod rows;
 mod table;
 #[path = "../../flotilla/src/kv/import/text.rs"]
 mod text;
+
+use service_cli::output;
 
 libfuzzer_sys::fuzz_target!(|file: &[u8]| hostile::read(file));

@@ -59,7 +59,7 @@ pub(crate) struct Copying<'a> {
     /// Its calls must not take long: other copies wait meanwhile.
     pub(crate) client: &'a Client,
     /// Those that were named on the command line.
-    pub(crate) nodes: Option<&'a str>,
+    pub(crate) nodes: &'a service_cli::Nodes,
     /// How many shards the cluster has.
     pub(crate) shards: u32,
     /// Where copies are kept meanwhile.

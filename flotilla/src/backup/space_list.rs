@@ -5,11 +5,11 @@
 
 use super::setback::Setback;
 use crate::admin::{self, AdminArgs, Asking};
-use crate::arguments::{NODES_DEFAULT, parse_nodes};
 use crate::kv::Failure;
 use client::Client;
 use kvserver::service::{SpaceJson, SpacesJson};
 use proto::{KnownSpaces, SpaceId};
+use service_cli::Nodes;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ const NODE_TIME: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// Where none is.
-pub(super) async fn latest(client: &Client, named: Option<&str>) -> Result<Vec<SpaceJson>, Setback> {
-    let mut nodes = parse_nodes(named.unwrap_or(NODES_DEFAULT)).map_err(Failure::from)?;
+pub(super) async fn latest(client: &Client, named: &Nodes) -> Result<Vec<SpaceJson>, Setback> {
+    let mut nodes = named.seeds()?;
     let others = client.cluster().await?.nodes.into_iter().map(|node| node.http);
     nodes.extend(others.filter(|node| !nodes.contains(node)).collect::<Vec<_>>());
     let mut why = String::new();
@@ -41,7 +41,7 @@ pub(super) async fn latest(client: &Client, named: Option<&str>) -> Result<Vec<S
 
 /// What the first of `nodes` tells that can be reached.
 async fn told_by(nodes: String) -> Result<Vec<SpaceJson>, Failure> {
-    let asking = AdminArgs::asking(Some(nodes), NODE_TIME);
+    let asking = AdminArgs::asking(nodes.into(), NODE_TIME);
     let latest = admin::wait(&asking, NODE_TIME, |_| None).await?.shard_map.epoch;
     let SpacesJson { epoch, spaces } = admin::fetch(&asking, Asking::get("/v1/spaces")).await?;
     match epoch >= latest {

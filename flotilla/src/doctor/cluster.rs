@@ -2,11 +2,11 @@
 
 use super::finding::Finding;
 use super::{balance, certificates};
-use crate::cause::Remedy;
 use crate::figures::Figures;
 use crate::status::{Report, Summary};
 use crate::terminal::human_bytes;
 use kvserver::service::{ClusterGroup, ClusterLimits, MapJson, NodeStatus};
+use service_cli::Remedy;
 use service_host::{CLOCK_SKEW_MS_MAX, ClockSkew};
 use std::collections::BTreeMap;
 use std::time::Duration;

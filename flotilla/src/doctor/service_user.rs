@@ -35,7 +35,7 @@ pub(super) async fn examine(config: &Config, unit: &Unit<'_>) -> Result<Vec<Find
     if config.tls.mode != tls::Mode::Off {
         files.extend([&config.tls.key, &config.tls.certificate, &config.tls.authority].map(PathBuf::as_path));
     }
-    let is_denied = files.iter().any(|file| !ownership::read_hint(file).is_empty())
+    let is_denied = files.iter().any(|file| !service_cli::credentials::read_hint(file).is_empty())
         || ownership::check(NodeId(config.node), &config.data).is_err();
     if is_denied && ![0, user.uid].contains(&rustix::process::geteuid().as_raw()) {
         return Err(Error::Usage(format!(

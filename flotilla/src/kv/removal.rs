@@ -7,10 +7,11 @@
 use super::progress::bar;
 use super::{Failure, bytes, key_parser, single};
 use crate::output::{OutputFormat, write_line, write_stderr};
-use crate::signals::{Signal, Signals};
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use client::{Client, Error, Expect, Operation, Outcome, Page, Range};
 use serde_json::json;
+use service_cli::Signal;
+use service_cli::signals::Signals;
 use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::pin::pin;

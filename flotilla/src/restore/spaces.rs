@@ -6,12 +6,14 @@
 
 use super::note::{self, Before, RestoreRun};
 use crate::admin::{self, AdminArgs, Asking};
-use crate::backup::{self, CALL_TIME};
+use crate::backup;
 use crate::kv::Failure;
 use crate::space::command_for;
 use client::Client;
 use kvserver::service::{ChangedJson, NewSpaceJson, SpaceChangeJson, SpaceJson};
 use serde_json::json;
+use service_cli::Nodes;
+use service_cli::nodes::REQUEST_TIMEOUT;
 
 /// See the [module](self).
 pub(super) struct Spaces {
@@ -28,7 +30,7 @@ pub(super) struct Spaces {
 impl Spaces {
     /// Those that are `there`, some of which another restore may have left open: `before` has their rules.
     pub(super) fn new(
-        nodes: Option<String>,
+        nodes: Nodes,
         client: Client,
         there: Vec<SpaceJson>,
         mut before: Before,
@@ -36,7 +38,7 @@ impl Spaces {
     ) -> Self {
         // Where one has rules, somebody has given it some since.
         before.spaces.retain(|space| named(&there, &space.name).is_some_and(is_open));
-        let admin = AdminArgs::asking(nodes, CALL_TIME);
+        let admin = AdminArgs::asking(nodes, REQUEST_TIMEOUT);
         Self { admin, client, there, before, run, settled: Vec::new() }
     }
 
@@ -88,7 +90,7 @@ impl Spaces {
     }
 
     async fn listed(&self) -> Result<Vec<SpaceJson>, Failure> {
-        backup::spaces(&self.client, self.admin.nodes.as_deref()).await
+        backup::spaces(&self.client, &self.admin.nodes).await
     }
 
     /// Leaves out of what is to be put back what is not this run's to change: spaces that are not as it has

@@ -9,8 +9,7 @@ use serde_json::Value;
 use service_host::{Failure, deepest};
 use std::time::Duration;
 
-pub(crate) const ABOUT: &str =
-    "Show the balancers' configuration, `set FILE` another, or go `back REVISION` to an earlier one";
+pub(crate) const ABOUT: &str = "Show and change the load balancer's configuration\n\n`set FILE` replaces it; `back REVISION` restores an earlier one.";
 
 const PATH: &str = "/v1/balancer";
 

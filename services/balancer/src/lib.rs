@@ -51,7 +51,12 @@ use service_host::{
 use service_http1::Wire;
 use std::sync::Arc;
 
-/// The service, which `flotilla/src/services.rs` lists.
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    Balance
+}
+
+/// The service.
 #[derive(Clone, Copy, Debug)]
 pub struct Balance;
 
@@ -83,7 +88,7 @@ impl Service for Balance {
     }
 
     fn command(&self) -> Option<service_host::Command> {
-        Some(service_host::Command::new(command::ABOUT, command::run))
+        Some(service_host::Command::new(command::ABOUT, command::run).printing_data(<[String]>::is_empty))
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -33,7 +33,12 @@ use service_host::{Host, Parts, Right, Routes, Service, Task};
 /// The most bytes in the list of all topics, patterns and groups that one node subscribes to.
 const INTEREST_BYTES_MAX: usize = 16 << 20;
 
-/// The service, which `flotilla/src/services.rs` lists.
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    Messages
+}
+
+/// The service.
 #[derive(Clone, Copy, Debug)]
 pub struct Messages;
 

@@ -24,7 +24,12 @@ use rooms::Rooms;
 use service_host::{Door, Host, Page, Parts, Right, Routes, Service, Settings, Task, with_state};
 use std::sync::Arc;
 
-/// The service, which `flotilla/src/services.rs` lists.
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    Chat
+}
+
+/// The service.
 #[derive(Clone, Copy, Debug)]
 pub struct Chat;
 

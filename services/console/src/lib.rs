@@ -52,12 +52,18 @@ mod writer;
 use crate::desk::Desk;
 use crate::writer::Line;
 use service_host::{Host, NodeState, Parts, PlaygroundNode, Service, Task};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// See the [crate's chapter](crate). Nodes of one process share one, as clones.
 #[derive(Clone, Debug, Default)]
 pub struct Console {
     line: Arc<Line>,
+}
+
+/// The console for the binary's catalog. The nodes of one process share it, so that they show the same.
+pub fn service() -> impl Service {
+    static CONSOLE: LazyLock<Console> = LazyLock::new(Console::default);
+    CONSOLE.clone()
 }
 
 impl Service for Console {

@@ -51,7 +51,12 @@ use state::State;
 /// How long a connection may be silent, in ms: longer than callers wait for news.
 const IDLE_MS_MAX: u64 = 900_000;
 
-/// The service, which `flotilla/src/services.rs` lists.
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    Consul
+}
+
+/// The service.
 #[derive(Clone, Copy, Debug)]
 pub struct Consul;
 

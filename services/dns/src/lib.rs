@@ -23,7 +23,12 @@ use zone::Zone;
 /// No question is longer, in bytes. The first bytes of an HTTP request would be a longer one.
 const QUESTION_BYTES_MAX: u16 = 4_096;
 
-/// The service, which `flotilla/src/services.rs` lists.
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    Dns
+}
+
+/// The service.
 #[derive(Clone, Copy, Debug)]
 pub struct Dns;
 

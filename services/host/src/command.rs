@@ -1,9 +1,16 @@
-//! A service's command of the binary: `flotilla <name> …`, which asks the cluster from outside as any program does.
+//! The simple form of a service's command: `flotilla <name> WORD…`, which takes words and returns text. It uses the cluster from
+//! outside, as any program does. A command with flags and subcommands of its own is a [`CliCommand`].
 
 use crate::error::Failure;
+use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
 use client::{Client, Error};
 use futures_util::future::BoxFuture;
+use service_cli::arguments::parse_time;
+use service_cli::terminal::{print_data, say};
+use service_cli::{CliCommand, Group, Nodes, block_on};
+use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 type Run = dyn Fn(Client, Vec<String>) -> BoxFuture<'static, Result<String, Failure>> + Send + Sync;
 
@@ -18,6 +25,23 @@ pub struct Command {
     options: Vec<CommandOption>,
     run: Box<Run>,
     alone: RunAlone,
+    prints_data: fn(&[String]) -> bool,
+    is_hidden: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Exit codes: 0 done, 1 the service or the cluster refused, with the reason, 2 wrong command line."
+)]
+struct WordArgs {
+    #[command(flatten)]
+    nodes: Nodes,
+    /// How long one request may take, retries included
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
+    timeout: Duration,
+    /// What to do; put -- before words that begin with a dash
+    #[arg(value_name = "WORD")]
+    words: Vec<String>,
 }
 
 /// An option of a command's own, which may be given several times.
@@ -32,15 +56,15 @@ pub struct CommandOption {
 }
 
 impl Command {
-    /// A command that `--help` describes by `about`. It is given a client of the cluster and the words of the command line
-    /// after the service's name; what it returns is printed.
+    /// A command whose help is `about`; `flotilla --help` lists it with the first line. `run` gets a client and the words after the
+    /// service's name, and returns the text to print.
     pub fn new<F, R>(about: &'static str, run: F) -> Self
     where
         F: Fn(Client, Vec<String>) -> R + Send + Sync + 'static,
         R: Future<Output = Result<String, Failure>> + Send + 'static,
     {
         let run: Box<Run> = Box::new(move |client, words| Box::pin(run(client, words)));
-        Self { about, options: Vec::new(), run, alone: |_, _| None }
+        Self { about, options: Vec::new(), run, alone: |_, _| None, prints_data: |_| false, is_hidden: false }
     }
 
     /// Takes `--name VALUE` as well: it is the word `--name=VALUE` before all others.
@@ -54,6 +78,18 @@ impl Command {
     #[must_use]
     pub fn alone(self, run: RunAlone) -> Self {
         Self { alone: run, ..self }
+    }
+
+    /// For the words that `is_data` accepts, the command prints a stored document, which a file or pipe receives exactly.
+    #[must_use]
+    pub fn printing_data(self, is_data: fn(&[String]) -> bool) -> Self {
+        Self { prints_data: is_data, ..self }
+    }
+
+    /// Leaves the command out of `flotilla --help`.
+    #[must_use]
+    pub fn hidden(self) -> Self {
+        Self { is_hidden: true, ..self }
     }
 
     /// What `--help` says of it.
@@ -82,6 +118,45 @@ impl Command {
     pub async fn run(&self, client: Client, words: Vec<String>) -> Result<String, Failure> {
         (self.run)(client, words).await
     }
+
+    /// The subcommand `flotilla <name>`, in the group of services.
+    pub fn into_cli(self, name: &'static str) -> CliCommand {
+        let options = self.options.iter().map(|CommandOption { name, value, about }| {
+            Arg::new(name).long(name).action(ArgAction::Append).value_name(value).help(about)
+        });
+        let definition = WordArgs::augment_args(clap::Command::new(name))
+            .about(self.about)
+            .args(options)
+            .hide(self.is_hidden);
+        let summary = self.about.lines().next().unwrap_or_default();
+        CliCommand::with_definition(definition, Group::Services, summary, move |matches, _| {
+            block_on(0, self.run_and_print(self.parse(&matches)))?.map(|()| ExitCode::SUCCESS)
+        })
+    }
+
+    /// The arguments, with this command's options as the first words.
+    fn parse(&self, matches: &ArgMatches) -> WordArgs {
+        let args = WordArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
+        let options = self.options.iter().flat_map(|option| {
+            let values = matches.get_many::<String>(option.name).unwrap_or_default();
+            values.map(|value| format!("--{}={value}", option.name))
+        });
+        WordArgs { words: options.chain(args.words).collect(), ..args }
+    }
+
+    async fn run_and_print(&self, args: WordArgs) -> Result<(), service_cli::Failure> {
+        let print_line = Arc::new(|line: &str| {
+            if let Err(error) = say(&format!("{line}\n")) {
+                tracing::debug!(%error, "a line of output is lost");
+            }
+        });
+        let print = if (self.prints_data)(&args.words) { print_data } else { say };
+        let text = match self.run_alone(&args.words, print_line) {
+            Some(text) => text.await,
+            None => self.run(args.nodes.connect_with_timeout(args.timeout).await?, args.words).await,
+        };
+        print(&text.map_err(|error| service_cli::Failure::Failed(error.to_string()))?)
+    }
 }
 
 /// Has a node create the space of a service's keys, as it does when its service is first asked: programs outside may not.
@@ -90,4 +165,19 @@ impl Command {
 /// Where no node runs the service, or none can be reached.
 pub async fn found_space(client: &Client, service: &str) -> Result<(), Error> {
     client.look_anywhere(&format!("/v1/{service}")).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Flags are accepted anywhere on the line and are never words; the command's own options come first.
+    #[test]
+    fn flags_are_no_words() {
+        let command = || Command::new("", async |_, _| Ok(String::new())).option("host", "NAME", "");
+        let line = ["sample", "a", "--nodes", "x:1", "notice", "--host", "h", "--", "-1"];
+        let args = command().parse(&command().into_cli("sample").definition.get_matches_from(line));
+        assert_eq!(args.nodes.given(), Some("x:1"));
+        assert_eq!(args.words, ["--host=h", "a", "notice", "-1"]);
+    }
 }

@@ -6,6 +6,8 @@ use crate::host::{Host, Page};
 use crate::routes::Routes;
 use crate::settings::Settings;
 use crate::task::Task;
+use service_cli::CliCommand;
+use std::any::Any;
 
 /// Something that rides on the cluster.
 pub trait Service: Send + Sync + 'static {
@@ -28,10 +30,23 @@ pub trait Service: Send + Sync + 'static {
         Settings::default()
     }
 
-    /// What `flotilla <name> …` does.
+    /// What `flotilla <name> …` does, if it takes only words.
     fn command(&self) -> Option<Command> {
         None
     }
+
+    /// All its subcommands of the binary; by default the one of [`command`](Self::command).
+    fn commands(&self) -> Vec<CliCommand> {
+        Vec::from_iter(self.command().map(|command| command.into_cli(self.name())))
+    }
+
+    /// What it adds to a service that it depends on. That service defines the type, and finds the value through [`link`](Self::link).
+    fn extension(&self) -> Option<Box<dyn Any>> {
+        None
+    }
+
+    /// Receives the list of all the binary's services, before any other call.
+    fn link(&mut self, _services: fn() -> Vec<Box<dyn Service>>) {}
 
     /// Whether those who use it reach keys of any space through it: then a token must be for all keys, too.
     fn reaches_all_keys(&self) -> bool {

@@ -22,14 +22,11 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-/// Where runs are lent from unless told otherwise: only this machine's workers reach it, who need not.
-pub const LOOPBACK: &str = "127.0.0.1:0";
-
 /// How often it is told how far an attempt is.
 const PACE: Duration = Duration::from_millis(500);
 
 /// The hands with which a worker does MapReduce tasks. Workers on other machines fetch at `listen` what it has mapped, as in
-/// `10.0.0.7:0`; where all are on one machine, [`LOOPBACK`] will do.
+/// `10.0.0.7:0`; where all are on one machine, [`LOOPBACK`](service_work::LOOPBACK) will do.
 pub fn hands(listen: &str) -> Vec<Arc<dyn Hand>> {
     let depot = Arc::new(Depot::new(listen.to_owned()));
     vec![

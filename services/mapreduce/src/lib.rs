@@ -36,6 +36,7 @@
 //! - Workers must see the input and the output under the same paths: there is no file system of the cluster's own.
 //! - Reducers begin once all is mapped.
 
+mod command;
 mod coordinator;
 mod course;
 mod depot;
@@ -53,12 +54,14 @@ mod service;
 mod skipped;
 mod store;
 
+pub use command::JobFiles;
 pub use extension::WordRules;
-pub use hands::{LOOPBACK, hands};
+pub use hands::hands;
 pub use job::{Job, Map, Reduce};
 pub use jobs::{Jobs, Seen, Share};
 pub use record::State;
-pub use service::MapReduce;
+pub use service::{MapReduce, service};
+pub use service_work::LOOPBACK;
 
 /// The space in which jobs are, which is also the service's name.
 pub const SPACE: &str = "mapreduce";

@@ -1,9 +1,17 @@
 //! The service on every node: routes, the console's page, and the coordinator on one node at a time.
 
-use crate::{SPACE, coordinator, page, routes};
+use crate::{SPACE, command, coordinator, hands, page, routes};
+use service_cli::{CliCommand, Group};
 use service_host::{Host, Page, Parts, Service, Task};
+use service_work::HandFactory;
+use std::any::Any;
 
-/// The service, which `flotilla/src/services.rs` lists.
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    MapReduce
+}
+
+/// The service.
 #[derive(Clone, Copy, Debug)]
 pub struct MapReduce;
 
@@ -22,6 +30,15 @@ impl Service for MapReduce {
 
     fn reaches_all_keys(&self) -> bool {
         true
+    }
+
+    fn commands(&self) -> Vec<CliCommand> {
+        let run = async |args| command::run(args).await.map_err(|failure| failure.or_exit_code(1));
+        vec![CliCommand::new("mapreduce", Group::Jobs, "Count, search and sort large text", run)]
+    }
+
+    fn extension(&self) -> Option<Box<dyn Any>> {
+        Some(Box::<HandFactory>::new(hands::hands))
     }
 
     fn parts(&self, _host: &Host) -> Parts {

@@ -32,7 +32,12 @@ use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::time::sleep;
 
-/// The service, which `flotilla/src/services.rs` lists.
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    Membership
+}
+
+/// The service.
 #[derive(Clone, Copy, Debug)]
 pub struct Membership;
 

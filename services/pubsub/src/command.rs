@@ -1,4 +1,6 @@
-//! `flotilla pubsub`. Changes go through the service's routes, so the command needs their permission.
+//! The service's commands, and `flotilla pubsub` itself. Its changes go through the service's routes, so it needs their permission.
+
+mod messages;
 
 use crate::overview::{Overview, TopicSummary};
 use crate::setting::{Setting, check};
@@ -6,13 +8,23 @@ use client::Client;
 use jiff::SignedDuration;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
+use service_cli::{CliCommand, Group};
 use service_host::{Command, Failure, deepest};
 use std::time::Duration;
 
-const ABOUT: &str = "Show the topics that are kept, or one `TOPIC`; `keep TOPIC` makes a topic persistent";
+const ABOUT: &str =
+    "List and configure persistent topics\n\n`TOPIC` shows one; `keep TOPIC` makes a topic persistent.";
 
 /// How long the command waits for the answer to a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(crate) fn all() -> Vec<CliCommand> {
+    vec![
+        CliCommand::new("pub", Group::Services, "Publish messages on a topic", messages::publish),
+        CliCommand::new("sub", Group::Services, "Print a topic's messages", messages::subscribe),
+        command().into_cli("pubsub"),
+    ]
+}
 
 pub(crate) fn command() -> Command {
     Command::new(ABOUT, run).option(

@@ -26,11 +26,17 @@ mod talk;
 mod topics;
 mod window;
 
+use service_cli::CliCommand;
 use service_host::{Command, Door, Host, Page, Parts, Right, Service, Settings, Task, with_state};
 use std::sync::Arc;
 use topics::Topics;
 
-/// The service, which `flotilla/src/services.rs` lists.
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    PubSub
+}
+
+/// The service.
 #[derive(Clone, Copy, Debug)]
 pub struct PubSub;
 
@@ -57,6 +63,10 @@ impl Service for PubSub {
 
     fn command(&self) -> Option<Command> {
         Some(command::command())
+    }
+
+    fn commands(&self) -> Vec<CliCommand> {
+        command::all()
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -10,9 +10,11 @@
 //! | [`now_ms`] | nothing: it is what this machine's clock says, for people |
 //!
 //! [`Lock`], [`RwLock`], [`Semaphore`], [`Election`], [`Barrier`] and [`Queue`] are re-exported from [`client::recipes`].
+//! [`commands`] brings locks and elections to the command line.
 
 mod anywhere;
 mod clock;
+mod command;
 mod counter;
 mod draw;
 mod duty;
@@ -26,6 +28,7 @@ pub use client::recipes::{
     whoami,
 };
 pub use clock::now_ms;
+pub use command::commands;
 pub use counter::Counter;
 pub use draw::draw;
 pub use duty::{Duty, OnDuty};

@@ -77,7 +77,12 @@ use service_host::{
 };
 use std::sync::Arc;
 
-/// The service, which `flotilla/src/services.rs` lists.
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    Redis
+}
+
+/// The service.
 #[derive(Clone, Copy, Debug)]
 pub struct Redis;
 

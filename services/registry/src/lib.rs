@@ -12,6 +12,7 @@ mod check_runner;
 mod check_state;
 mod checking;
 mod checks;
+mod command;
 mod instance;
 mod keys;
 mod machine;
@@ -36,14 +37,18 @@ pub use program::{Machine, Program, Snapshot};
 pub use registry::{Registry, is_owner_conflict};
 pub use service_recipes::MirrorCursor;
 
-use client::Client;
 use maud::html;
+use service_cli::CliCommand;
 use service_host::html::table;
 use service_host::{Command, Failure, Host, Markup, Page, PageRequest, Parts, Service, Task, with_state};
-use std::fmt::Write as _;
 use std::sync::Arc;
 
-/// The service, which `flotilla/src/services.rs` lists.
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    Discovery
+}
+
+/// The service.
 #[derive(Clone, Copy, Debug)]
 pub struct Discovery;
 
@@ -60,7 +65,11 @@ impl Service for Discovery {
     }
 
     fn command(&self) -> Option<Command> {
-        Some(Command::new("Show the programs that serve something, all or those of one service", tell))
+        Some(command::command())
+    }
+
+    fn commands(&self) -> Vec<CliCommand> {
+        command::all()
     }
 
     fn parts(&self, _host: &Host) -> Parts {
@@ -75,35 +84,6 @@ impl Service for Discovery {
             .task(Task::on_every_node("checks", move |host| checking::make_checks(host, catalogue.clone())))
             .page(Page::new("Registry", page))
     }
-}
-
-/// `flotilla registry`, and `flotilla registry web`.
-async fn tell(client: Client, words: Vec<String>) -> Result<String, Failure> {
-    let registry = Registry::new(client.space(SPACE));
-    let mut found = Vec::new();
-    match words.as_slice() {
-        [] => found = registry.snapshot().await?.programs,
-        services => {
-            for service in services {
-                found.extend(registry.programs(service).await?);
-            }
-        }
-    }
-    let mut text = String::new();
-    for Program { instance: Instance { service, instance, registration, .. }, health, .. } in found {
-        let mut words: Vec<&str> = registration.tags.iter().map(String::as_str).collect();
-        let health = health.to_string();
-        words.extend(Some(&*health).filter(|health| *health != "passing"));
-        let line = format!("{service}  {instance}  {}  {}", registration.endpoint(), words.join(","));
-        writeln!(text, "{}", escape_controls(line.trim_end())).expect("text can be written to a string");
-    }
-    Ok(text)
-}
-
-/// Names that come by Consul's API may hold control characters.
-fn escape_controls(text: &str) -> String {
-    let escape = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
-    text.chars().map(escape).collect()
 }
 
 /// `/registry` in the console.
@@ -131,15 +111,4 @@ async fn page(host: Host, _request: PageRequest) -> Result<Markup, Failure> {
             }))
         }
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A registration can neither start a line of its own nor send commands to a terminal.
-    #[test]
-    fn control_characters_are_escaped() {
-        assert_eq!(escape_controls("wéb\n\x1b[2J\u{9b}"), r"wéb\n\u{1b}[2J\u{9b}");
-    }
 }

@@ -20,7 +20,12 @@ const NOTICES_MAX: usize = 100;
 /// How often the board is looked at for news; ten times as seldom for notices that are too many.
 const PACE: Duration = Duration::from_millis(500);
 
-/// The service, which `flotilla/src/services.rs` lists.
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    Sample
+}
+
+/// The service.
 pub struct Sample;
 
 impl Service for Sample {
@@ -37,7 +42,8 @@ impl Service for Sample {
     }
 
     fn command(&self) -> Option<Command> {
-        Some(Command::new("Show the board for notices, or pin one to it", tell))
+        // Hidden only because this service is an example.
+        Some(Command::new("Show the notice board, or pin a notice", tell).hidden())
     }
 
     fn parts(&self, _host: &Host) -> Parts {

@@ -10,8 +10,6 @@ use crate::schedule::{Missed, Overlap, Program, Schedule, Target};
 use crate::times::{Times, When, zone_of};
 use std::collections::BTreeMap;
 
-pub use command::shell_quote;
-
 /// The most jobs in one crontab; Debian's cron has the same limit on lines.
 const JOBS_MAX: usize = 10_000;
 

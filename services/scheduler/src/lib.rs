@@ -23,6 +23,7 @@
 //!   again only where the schedule has `retries`.
 
 mod clock;
+mod command;
 mod crontab;
 mod definition;
 mod driver;
@@ -38,7 +39,7 @@ mod store;
 mod timeline;
 mod times;
 
-pub use crontab::{CronJob, Crontab, Diagnostic, Format, shell_quote};
+pub use crontab::{CronJob, Crontab, Diagnostic, Format};
 pub use definition::ApplyOutcome;
 pub use model::{Ended, Ending, Outcome, Run, State};
 pub use page::{next_time, outcome, what, when};
@@ -48,10 +49,16 @@ pub use status::{ActiveRun, RunPhase, RunStatus, Status};
 pub use store::{Known, SPACE, Schedules};
 pub use times::When;
 
+use service_cli::{CliCommand, Group};
 use service_host::{Host, Page, Parts, Service, Task};
 use std::sync::Arc;
 
-/// The service, which `flotilla/src/services.rs` lists.
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    Scheduling
+}
+
+/// The service.
 #[derive(Clone, Copy, Debug)]
 pub struct Scheduling;
 
@@ -70,6 +77,10 @@ impl Service for Scheduling {
 
     fn reaches_all_keys(&self) -> bool {
         true
+    }
+
+    fn commands(&self) -> Vec<CliCommand> {
+        vec![CliCommand::new("schedule", Group::Jobs, "Run jobs at set times, like cron", command::run)]
     }
 
     fn parts(&self, _host: &Host) -> Parts {

@@ -1,6 +1,5 @@
 //! Schedules in the console.
 
-use crate::crontab::shell_quote;
 use crate::model::{Ended, Outcome};
 use crate::preview::shown;
 use crate::schedule::{Program, Target};
@@ -8,6 +7,7 @@ use crate::status::{ActiveRun, RunPhase, Status};
 use crate::store::{Known, SPACE, Schedules, job};
 use crate::times::{Times, When};
 use maud::html;
+use service_cli::escape::shell_quote;
 use service_host::html::{table, url_encode};
 use service_host::{Failure, Host, Markup, PageRequest};
 use service_work::WORKDIR_VARIABLE;

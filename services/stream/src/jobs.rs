@@ -201,18 +201,13 @@ impl Jobs {
                 let is_program = Some(name) == own;
                 let is_plain = |part: &Component<'_>| matches!(part, Component::Normal(_));
                 let name: std::path::PathBuf = Path::new(name).components().filter(is_plain).collect();
-                let path = folder.join(&name);
-                let bytes =
-                    tokio::fs::read(&path).await.map_err(|error| format!("{}: {error}", path.display()))?;
-                let about = tokio::fs::metadata(&path).await?;
-                let is_executable =
-                    std::os::unix::fs::PermissionsExt::mode(&about.permissions()) & 0o111 != 0;
+                let (bytes, is_executable) = service_work::command::read_file(&folder.join(&name)).await?;
                 let is_executable = is_executable || bytes.starts_with(b"#!");
                 let name = name.to_string_lossy().into_owned();
                 if let Some(problem) = shebang_problem(&name, &bytes).filter(|_| is_program) {
                     return Err(problem.into());
                 }
-                all.insert(name.clone(), self.orders.send(&name, bytes.into(), is_executable).await?);
+                all.insert(name.clone(), self.orders.send(&name, bytes, is_executable).await?);
             }
         }
         Ok(all.into_values().collect())

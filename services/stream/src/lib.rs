@@ -41,6 +41,7 @@
 mod aggregate;
 mod amount;
 mod clock;
+mod command;
 mod counts;
 mod datum;
 mod description;
@@ -71,7 +72,11 @@ pub use hand::Streaming;
 pub use jobs::{Begun, Glance, Jobs, Pace, Part, Refusal, Shown};
 pub use routes::pace;
 
+use service_cli::{CliCommand, Group};
 use service_host::{Host, Page, Parts, Service, Task};
+use service_work::HandFactory;
+use std::any::Any;
+use std::sync::Arc;
 
 /// The space in which jobs are, which is also the service's name.
 pub const SPACE: &str = "stream";
@@ -79,7 +84,12 @@ pub const SPACE: &str = "stream";
 /// The kind of task that [`Streaming`] does.
 pub const KIND: &str = "stream";
 
-/// The service, which `flotilla/src/services.rs` lists.
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    Streams
+}
+
+/// The service.
 #[derive(Clone, Copy, Debug)]
 pub struct Streams;
 
@@ -98,6 +108,15 @@ impl Service for Streams {
 
     fn reaches_all_keys(&self) -> bool {
         true
+    }
+
+    fn commands(&self) -> Vec<CliCommand> {
+        let run = async |args| command::run(args).await.map_err(|failure| failure.or_exit_code(1));
+        vec![CliCommand::new("stream", Group::Jobs, "Process records in batches or as they arrive", run)]
+    }
+
+    fn extension(&self) -> Option<Box<dyn Any>> {
+        Some(Box::<HandFactory>::new(|_| vec![Arc::new(Streaming)]))
     }
 
     fn parts(&self, _host: &Host) -> Parts {

@@ -57,7 +57,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use tokio::io::AsyncReadExt;
 
-/// The service, which `flotilla/src/services.rs` lists.
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    Web
+}
+
+/// The service.
 #[derive(Clone, Copy, Debug)]
 pub struct Web;
 

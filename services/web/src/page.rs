@@ -20,8 +20,8 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-pub(crate) const ABOUT: &str = "Show the sites that are published; `publish FOLDER`, go `back HOST`, `remove HOST`, or `serve FOLDER` \
-                                from this machine";
+pub(crate) const ABOUT: &str = "Publish and list web sites\n\n`publish FOLDER`, `back HOST` and `remove HOST` change a site; \
+                                `serve FOLDER` serves it from this machine.";
 
 /// Where a folder is served unless told otherwise.
 const LISTEN: &str = "127.0.0.1:8000";

@@ -4,6 +4,14 @@ use crate::turn::Turn;
 use client::{Code, Error};
 use futures_util::future::BoxFuture;
 use serde_json::Value;
+use std::sync::Arc;
+
+/// Where a worker serves its files to other workers by default: only workers on the same machine reach it.
+pub const LOOPBACK: &str = "127.0.0.1:0";
+
+/// The [extension](service_host::Service::extension) by which a service adds kinds of tasks to every worker. It makes the hands
+/// of one worker, which other workers reach at the given address.
+pub type HandFactory = fn(&str) -> Vec<Arc<dyn Hand>>;
 
 /// Does tasks of one kind.
 pub trait Hand: Send + Sync + 'static {

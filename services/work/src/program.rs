@@ -8,9 +8,10 @@ use crate::workdir::{self, WORKDIR_VARIABLE};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either, join, select};
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
+use rustix::process::Signal;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use service_cli::program::{ProcessGroup, exit_code};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::os::unix::process::ExitStatusExt;
@@ -77,11 +78,11 @@ impl Hand for Program {
             let mut what: What = serde_json::from_value(turn.order().what.clone())
                 .map_err(|error| Trouble::Never(format!("this is no program to run: {error}")))?;
             let note = what.prefer_workdir(&turn).await.err();
-            let mut group = start(&what, &turn).await?;
-            let (out, err) = (group.child.stdout.take(), group.child.stderr.take());
+            let mut running = start(&what, &turn).await?;
+            let (out, err) = (running.child.stdout.take(), running.child.stderr.take());
             let copied =
                 join(listen(out, Stream::Stdout, &turn), listen(err, Stream::Stderr, &turn)).shared();
-            let status = match select(pin!(group.ended(&turn, copied.clone())), copied.clone()).await {
+            let status = match select(pin!(running.ended(&turn, copied.clone())), copied.clone()).await {
                 Either::Left((status, _)) => status?,
                 Either::Right((_, ended)) => ended.await?,
             };
@@ -101,7 +102,7 @@ impl Hand for Program {
 }
 
 fn outcome(status: ExitStatus, turn: &Turn) -> Result<Value, Trouble> {
-    let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(1);
+    let code = exit_code(status);
     if code == 0 {
         return Ok(json!({ "code": 0 }));
     }
@@ -113,12 +114,12 @@ fn outcome(status: ExitStatus, turn: &Turn) -> Result<Value, Trouble> {
 }
 
 /// A program and what it has started. Dropped, all of them are killed.
-struct Group {
+struct RunningProgram {
+    group: ProcessGroup,
     child: Child,
-    id: Option<Pid>,
 }
 
-async fn start(what: &What, turn: &Turn) -> Result<Group, Trouble> {
+async fn start(what: &What, turn: &Turn) -> Result<RunningProgram, Trouble> {
     let Some((program, arguments)) = what.command.split_first() else {
         return Err(Trouble::Never("the command is empty".to_owned()));
     };
@@ -129,10 +130,7 @@ async fn start(what: &What, turn: &Turn) -> Result<Group, Trouble> {
     let mut starts = 1;
     loop {
         match command.spawn() {
-            Ok(child) => {
-                let id = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-                return Ok(Group { child, id });
-            }
+            Ok(child) => return Ok(RunningProgram { group: ProcessGroup::of(&child), child }),
             Err(error) if error.kind() == ErrorKind::ExecutableFileBusy && starts < STARTS_MAX => {
                 starts += 1;
                 sleep(LOOK_PAUSE).await;
@@ -210,18 +208,7 @@ fn locate(program: &str, directory: &Path, turn: &Turn) -> PathBuf {
     }
 }
 
-impl Group {
-    /// Signals the program and what it has started. Who has just ended hears nothing.
-    fn tell(&self, signal: Signal) {
-        if let Some(Err(error)) = self.id.map(|id| kill_process_group(id, signal)) {
-            tracing::debug!(%error, "a program was not told to end");
-        }
-    }
-
-    fn is_there(&self) -> bool {
-        self.id.is_some_and(|id| test_kill_process_group(id).is_ok())
-    }
-
+impl RunningProgram {
     /// Waits until the program has ended and its output is `copied`, or ends it once the attempt is over; then ends what it has left
     /// behind.
     async fn ended(&mut self, turn: &Turn, copied: impl Future) -> std::io::Result<ExitStatus> {
@@ -229,7 +216,7 @@ impl Group {
         let status = tokio::select! {
             status = self.child.wait() => status?,
             () = turn.over() => {
-                self.tell(Signal::TERM);
+                self.group.signal(Signal::TERM);
                 until = Some(Instant::now() + END_TIME);
                 // It is killed below.
                 timeout(END_TIME, self.child.wait()).await.unwrap_or_else(|_| Ok(ExitStatus::from_raw(9)))?
@@ -237,29 +224,19 @@ impl Group {
         };
         if until.is_none() {
             await_output(turn, copied).await;
-            if self.is_there() {
-                self.tell(Signal::TERM);
-            }
+            self.group.signal(Signal::TERM);
         }
         let until = until.unwrap_or_else(|| Instant::now() + END_TIME);
-        while self.is_there() && Instant::now() < until {
+        while self.group.is_running() && Instant::now() < until {
             sleep(LOOK_PAUSE).await;
         }
-        if self.is_there() {
-            self.tell(Signal::KILL);
+        if self.group.is_running() {
+            self.group.signal(Signal::KILL);
             // Who comes next is to find nothing of it.
             drop(timeout(KILL_TIME, self.child.wait()).await);
         }
-        self.id = None;
+        self.group.release();
         Ok(status)
-    }
-}
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        if self.is_there() {
-            self.tell(Signal::KILL);
-        }
     }
 }
 

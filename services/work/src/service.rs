@@ -1,25 +1,39 @@
 //! The service on every node: routes, the console's page, a command, and in `flotilla dev` a worker.
 
 use crate::environment::Environment;
-use crate::hand::Hand;
+use crate::hand::{Hand, HandFactory, LOOPBACK};
+use crate::program::Program;
 use crate::worker::{Worker, WorkerConfig};
 use crate::{SPACE, command, page, routes};
-use service_host::{Command, Failure, Host, Page, Parts, Service, Task};
+use service_cli::CliCommand;
+use service_host::{Failure, Host, Page, Parts, Service, Task};
 use std::sync::Arc;
 
 /// How many tasks the worker of a node in `flotilla dev` does at a time.
 const SLOTS: usize = 2;
 
-/// The service, which `flotilla/src/services.rs` lists.
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    Work::new(|| vec![Arc::new(Program)])
+}
+
+/// The service.
 #[derive(Clone, Copy, Debug)]
 pub struct Work {
     hands: fn() -> Vec<Arc<dyn Hand>>,
+    services: fn() -> Vec<Box<dyn Service>>,
 }
 
 impl Work {
-    /// A node to play with does tasks with these hands.
+    /// Its workers have these hands, and those that linked services add through a [`HandFactory`].
     pub fn new(hands: fn() -> Vec<Arc<dyn Hand>>) -> Self {
-        Self { hands }
+        Self { hands, services: Vec::new }
+    }
+
+    fn hands(self, listen: &str) -> Vec<Arc<dyn Hand>> {
+        let extensions = (self.services)().into_iter().filter_map(|service| service.extension());
+        let factories = extensions.filter_map(|extension| extension.downcast::<HandFactory>().ok());
+        (self.hands)().into_iter().chain(factories.flat_map(|factory| factory(listen))).collect()
     }
 }
 
@@ -36,13 +50,13 @@ impl Service for Work {
         true
     }
 
-    fn command(&self) -> Option<Command> {
-        let command = Command::new(command::ABOUT, command::execute);
-        Some(command.option(
-            "send",
-            "FILE",
-            "A file that lies in the program's folder; may be given several times",
-        ))
+    fn commands(&self) -> Vec<CliCommand> {
+        let this = *self;
+        command::all(move |listen| this.hands(listen))
+    }
+
+    fn link(&mut self, services: fn() -> Vec<Box<dyn Service>>) {
+        self.services = services;
     }
 
     fn parts(&self, host: &Host) -> Parts {
@@ -51,9 +65,11 @@ impl Service for Work {
         if host.playground().is_none() {
             return parts;
         }
-        let hands = self.hands;
+        let this = *self;
         // A restart would kill the worker's programs. Its leases decide whether it keeps its tasks after a pause.
-        parts.task(Task::on_every_node("worker", move |host| work(host, hands())).surviving_pauses())
+        parts.task(
+            Task::on_every_node("worker", move |host| work(host, this.hands(LOOPBACK))).surviving_pauses(),
+        )
     }
 }
 

@@ -2,9 +2,9 @@
 
 use crate::kv::Failure;
 use crate::output::{OutputFormat, write_line};
-use crate::signals::Signal;
 use client::{Error, Written};
 use serde_json::json;
+use service_cli::Signal;
 use std::fmt::Write;
 
 /// After so many failures the rest is not tried.

@@ -1,7 +1,8 @@
 //! The end of an attempt from outside: work on threads asks for it now and then, and programs that it has started are ended.
 
 use super::error::Error;
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal};
+use service_cli::program::signal_group;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -60,8 +61,5 @@ impl Stop {
 
 /// What the program has started goes with it.
 fn kill(group: i32) {
-    let killed = Pid::from_raw(group).map(|group| kill_process_group(group, Signal::KILL));
-    if let Some(Err(error)) = killed {
-        tracing::debug!(%error, group, "a program had ended already");
-    }
+    Pid::from_raw(group).into_iter().for_each(|group| signal_group(group, Signal::KILL));
 }

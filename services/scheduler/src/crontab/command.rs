@@ -1,15 +1,8 @@
 //! The command of a crontab line: cron's `%` signs, and the arguments that run it in a shell.
 
-const DEFAULT_SHELL: &str = "/bin/sh";
+use service_cli::escape::shell_quote;
 
-/// `text` as one word of a shell's command line.
-pub fn shell_quote(text: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "_-./:,+@%=".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
-}
+const DEFAULT_SHELL: &str = "/bin/sh";
 
 /// The program and arguments that do what cron does with `text`.
 pub(super) fn arguments(shell: Option<&str>, text: &str) -> Result<Vec<String>, String> {

@@ -1,0 +1,165 @@
+//! Parsers for ids, times and sizes on the command line. They accept every form that a command prints.
+
+use std::time::Duration;
+
+/// The longest time that one question may be given.
+pub const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
+/// After how long without an answer it is said on stderr what is waited for.
+pub const NOTICE: Duration = Duration::from_secs(1);
+
+/// The longest time that something may be waited for.
+const WAIT_MAX: Duration = Duration::from_secs(24 * 3_600);
+
+/// A node's id, as `n1` or `1`.
+pub fn parse_node(text: &str) -> Result<u64, String> {
+    parse_id("node", text)
+}
+
+/// A group's id, as `g1` or `1`.
+pub fn parse_group(text: &str) -> Result<u64, String> {
+    parse_id("group", text)
+}
+
+/// A shard's id, as `s1` or `1`.
+pub fn parse_shard(text: &str) -> Result<u32, String> {
+    parse_id("shard", text)
+}
+
+/// The id of a `kind`, with or without its first letter.
+fn parse_id<T: std::str::FromStr>(kind: &str, text: &str) -> Result<T, String> {
+    let letter = &kind[..1];
+    let digits =
+        text.strip_prefix(letter).or_else(|| text.strip_prefix(&letter.to_uppercase())).unwrap_or(text);
+    // A sign is no part of a name.
+    let id = Some(digits).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
+    id.and_then(|digits| digits.parse().ok())
+        .ok_or_else(|| format!("expected a {kind}, as {letter}7 or 7: {text}"))
+}
+
+/// A time such as `500ms`, `10s` or `2m`, or several parts of it, as in `1m30s`; seconds where no unit is said.
+pub fn parse_time(text: &str) -> Result<Duration, String> {
+    let wrong = || format!("expected a number with ms, s or m, as in 10s or 1m30s: {text}");
+    if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return text.parse().map(Duration::from_secs).map_err(|_| wrong());
+    }
+    let (mut rest, mut time) = (text, Duration::ZERO);
+    while !rest.is_empty() {
+        let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len()));
+        let (unit, after) = after.split_at(after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len()));
+        let number: u64 = number.parse().map_err(|_| wrong())?;
+        let ms = match unit {
+            "ms" => 1,
+            "s" => 1_000,
+            "m" => 60_000,
+            "h" => 3_600_000,
+            "d" => 86_400_000,
+            _ => return Err(format!("expected ms, s, m, h or d after the number: {unit}")),
+        };
+        time = time.saturating_add(Duration::from_millis(number.saturating_mul(ms)));
+        rest = after;
+    }
+    if text.is_empty() { Err(wrong()) } else { Ok(time) }
+}
+
+/// `time` in milliseconds, as requests and records hold it.
+pub fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// A number of bytes, as `8388608`, `8MiB` or `8.0 MiB`.
+pub fn parse_bytes(text: &str) -> Result<u64, String> {
+    let wrong = || format!("expected a number of bytes, as 8388608 or 8MiB: {text}");
+    if let Ok(bytes) = text.parse() {
+        return Ok(bytes);
+    }
+    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    let (number, unit) = text.split_at(digits);
+    let unit = unit.trim().trim_end_matches("/s").to_lowercase();
+    let power =
+        ["b", "kib", "mib", "gib", "tib"].iter().position(|known| *known == unit).ok_or_else(wrong)?;
+    let number: f64 = number.parse().map_err(|_| wrong())?;
+    // What is beyond 64 bits is as much as they hold.
+    Ok((number * 1024_f64.powi(power as i32)).round() as u64)
+}
+
+/// A time that one question may take.
+pub fn parse_timeout(text: &str) -> Result<Duration, String> {
+    parse_within(text, TIMEOUT_MAX, "1m")
+}
+
+/// A time that something may be waited for.
+pub fn parse_wait(text: &str) -> Result<Duration, String> {
+    parse_within(text, WAIT_MAX, "1440m")
+}
+
+fn parse_within(text: &str, max: Duration, written: &str) -> Result<Duration, String> {
+    let time = parse_time(text)?;
+    let fits = !time.is_zero() && time <= max;
+    if fits { Ok(time) } else { Err(format!("must be above 0 and at most {written}: {text}")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A time without a unit means seconds, so that milliseconds of old are refused rather than awaited; and no time is so
+    /// long that the clock could not tell its end.
+    #[test]
+    fn times_are_bounded() {
+        assert_eq!(parse_timeout("500ms"), Ok(Duration::from_millis(500)));
+        assert_eq!(parse_timeout("1m"), Ok(TIMEOUT_MAX));
+        for bad in ["0", "0ms", "61s", "2000"] {
+            parse_timeout(bad).expect_err(bad);
+        }
+        assert_eq!(parse_wait("1440m"), Ok(WAIT_MAX));
+        for bad in ["0", "1441m", "18446744073709551615m"] {
+            let why = parse_wait(bad).expect_err(bad);
+            assert!(why.contains("at most 1440m"), "{why}");
+        }
+    }
+
+    /// Every unit means what it says, and what is no time is refused.
+    #[test]
+    fn times_parse() {
+        for (text, ms) in [
+            ("500ms", 500),
+            ("10s", 10_000),
+            ("2m", 120_000),
+            ("3", 3_000),
+            ("1m30s", 90_000),
+            ("2h0m", 7_200_000),
+        ] {
+            assert_eq!(parse_time(text), Ok(Duration::from_millis(ms)));
+        }
+        for bad in ["", "ms", "fast", "1w", "1.5s", "-1s", "+1", "1m30"] {
+            parse_time(bad).expect_err(bad);
+        }
+    }
+
+    /// Ids are taken as they are shown and as plain numbers; another kind's name is refused.
+    #[test]
+    fn ids_parse() {
+        assert_eq!((parse_node("n12"), parse_node("12"), parse_node("N12")), (Ok(12), Ok(12), Ok(12)));
+        assert_eq!((parse_group("g2"), parse_shard("s7")), (Ok(2), Ok(7)));
+        for bad in ["", "g", "n2", "-2", "+2", "g-2", "gg2", "two", "99999999999999999999"] {
+            assert_eq!(parse_group(bad), Err(format!("expected a group, as g7 or 7: {bad}")));
+        }
+    }
+
+    /// Sizes and times are taken as they are shown.
+    #[test]
+    fn what_is_printed_is_taken() {
+        use crate::terminal::{human_bytes, human_time};
+        for bytes in [0, 1_023, 8 << 20, 3 << 39] {
+            assert_eq!(parse_bytes(&human_bytes(bytes)), Ok(bytes));
+        }
+        assert_eq!((parse_bytes("8388608"), parse_bytes("8MiB")), (Ok(8 << 20), Ok(8 << 20)));
+        for bad in ["", "-1", "MiB", "8 MB", "1.2.3 MiB"] {
+            parse_bytes(bad).expect_err(bad);
+        }
+        for ms in [1_000, 90_000, 7_260_000, 90_000_000] {
+            assert_eq!(parse_time(&human_time(ms)), Ok(Duration::from_millis(ms)));
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! A subcommand of the binary: its arguments, its place in `flotilla --help`, and the function that runs it.
+
+use crate::failure::Failure;
+use crate::invocation::Invocation;
+use clap::{ArgMatches, Args, Command};
+use std::process::{ExitCode, Termination};
+use std::time::Duration;
+
+/// How long tasks that outlive their command may take to stop; data is safe on disk by then.
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A heading of `flotilla --help`. The help lists them in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Group {
+    /// Commands for a first try.
+    GettingStarted,
+    /// Commands that run, inspect and change a cluster.
+    Cluster,
+    /// Commands that read, write and copy keys.
+    Keys,
+    /// Commands of services that applications use.
+    Services,
+    /// Commands that run programs on workers.
+    Jobs,
+    /// Commands that measure.
+    Benchmarks,
+}
+
+impl Group {
+    /// The group's name in the help.
+    pub fn heading(self) -> &'static str {
+        match self {
+            Self::GettingStarted => "Getting started",
+            Self::Cluster => "Cluster",
+            Self::Keys => "Keys",
+            Self::Services => "Services",
+            Self::Jobs => "Jobs",
+            Self::Benchmarks => "Benchmarks",
+        }
+    }
+}
+
+type Run = Box<dyn FnOnce(ArgMatches, Invocation) -> Result<ExitCode, Failure>>;
+
+/// See the module. Its function returns `()` for success, or an [`ExitCode`].
+pub struct CliCommand {
+    /// The name, arguments and help.
+    pub definition: Command,
+    /// Where `flotilla --help` lists the command.
+    pub group: Group,
+    /// A few words for that list.
+    pub summary: &'static str,
+    /// Whether `main` starts the log and loads the credentials before the command runs.
+    pub is_client: bool,
+    run: Run,
+}
+
+impl CliCommand {
+    /// A command that uses a running cluster. The doc comment of `A` is its help; without one, `summary` is.
+    pub fn new<A: Args, T: Termination>(
+        name: &'static str,
+        group: Group,
+        summary: &'static str,
+        run: impl AsyncFnOnce(A) -> Result<T, Failure> + 'static,
+    ) -> Self {
+        let command = Self::standalone(name, group, summary, move |args, _| block_on(0, run(args))?);
+        Self { is_client: true, ..command }
+    }
+
+    /// A command that sets up its own log, credentials and runtime, as far as it needs them.
+    pub fn standalone<A: Args, T: Termination>(
+        name: &'static str,
+        group: Group,
+        summary: &'static str,
+        run: impl FnOnce(A, Invocation) -> Result<T, Failure> + 'static,
+    ) -> Self {
+        let definition = A::augment_args(Command::new(name));
+        let definition =
+            if definition.get_about().is_some() { definition } else { definition.about(summary) };
+        let run = move |mut matches: ArgMatches, invocation| {
+            let args = A::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| error.exit());
+            run(args, invocation).map(T::report)
+        };
+        Self { is_client: false, ..Self::with_definition(definition, group, summary, run) }
+    }
+
+    /// A command that uses a running cluster, and whose arguments are not known at compile time. `run` calls [`block_on`] itself.
+    pub fn with_definition(
+        definition: Command,
+        group: Group,
+        summary: &'static str,
+        run: impl FnOnce(ArgMatches, Invocation) -> Result<ExitCode, Failure> + 'static,
+    ) -> Self {
+        Self { definition, group, summary, is_client: true, run: Box::new(run) }
+    }
+
+    /// Runs the command with what clap has matched against its definition.
+    pub fn run(self, matches: ArgMatches, invocation: Invocation) -> Result<ExitCode, Failure> {
+        (self.run)(matches, invocation)
+    }
+}
+
+/// Runs `future` on a new runtime with so many threads; 0 means one for each processor.
+pub fn block_on<T>(threads: usize, future: impl Future<Output = T>) -> Result<T, Failure> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    if threads > 0 {
+        builder.worker_threads(threads);
+    }
+    let runtime = builder.enable_all().build();
+    let runtime = runtime.map_err(|error| Failure::Failed(format!("cannot start the runtime: {error}")))?;
+    let result = runtime.block_on(future);
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
+    Ok(result)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The runtime has as many threads as the caller asks for.
+    #[test]
+    fn threads_are_as_many_as_said() {
+        let count = async || tokio::runtime::Handle::current().metrics().num_workers();
+        for threads in [1, 3] {
+            assert_eq!(block_on(threads, count()).expect("a runtime"), threads);
+        }
+    }
+}

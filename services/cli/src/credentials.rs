@@ -1,0 +1,160 @@
+//! The token and the certificate authority with which this process connects to nodes. `main` loads them once.
+//!
+//! A token never stands on a command line, where every user of the machine can read it: it comes from a file or the
+//! environment.
+
+use crate::failure::Failure;
+use crate::invocation::Invocation;
+use client::Credentials;
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+/// What is said of a file without a token: a shell empties it before the command runs whose output goes there.
+const EMPTY: &str = "the file is empty, as `> FILE` leaves it before a command runs; --to FILE has commands write tokens themselves";
+
+/// What some editors begin a text with.
+const BYTE_ORDER_MARK: char = '\u{feff}';
+
+const QUOTES: [char; 5] = ['"', '\'', '`', '“', '”'];
+
+/// A file with more is not one of a token.
+const FILE_BYTES_MAX: u64 = 4 << 10;
+
+static LOADED: OnceLock<Loaded> = OnceLock::new();
+
+/// How this process reaches the cluster.
+struct Loaded {
+    credentials: Credentials,
+    ca_file: Option<PathBuf>,
+    is_token_in_environment: bool,
+    /// The value of `FLOTILLA_NODES`.
+    nodes: Option<String>,
+}
+
+/// The credentials of this process.
+pub fn own() -> Credentials {
+    LOADED.get().map(|loaded| loaded.credentials.clone()).unwrap_or_default()
+}
+
+/// The file that `--ca-file` or `FLOTILLA_CA_FILE` names.
+pub fn ca_file() -> Option<&'static Path> {
+    LOADED.get()?.ca_file.as_deref()
+}
+
+/// Whether programs that this process starts find a token in `FLOTILLA_TOKEN`.
+pub fn are_inherited() -> bool {
+    LOADED.get().is_some_and(|loaded| loaded.is_token_in_environment)
+}
+
+pub(crate) fn environment_nodes() -> Option<&'static str> {
+    LOADED.get()?.nodes.as_deref()
+}
+
+/// Loads the credentials for the rest of this process. A flag overrides its variable, and a token's file overrides the token.
+pub fn load(invocation: &Invocation) -> Result<(), Failure> {
+    let file = |flag: &Option<PathBuf>, name| flag.clone().or(invocation.variable(name).map(PathBuf::from));
+    let inherited = invocation.variable("FLOTILLA_TOKEN").filter(|token| !is_number(token));
+    let wrong = |error: client::Error| Failure::Usage(error.to_string());
+    let mut credentials = Credentials::default();
+    if let Some(file) = file(&invocation.token_file, "FLOTILLA_TOKEN_FILE") {
+        let refused = |error: client::Error| Failure::Usage(format!("{}: {error}", file.display()));
+        credentials = credentials.with_token(&read_token(&file)?).map_err(refused)?;
+    } else if let Some(token) = inherited {
+        let token = bare(token).map_err(|why| Failure::Usage(format!("FLOTILLA_TOKEN: {why}")))?;
+        credentials = credentials.with_token(token).map_err(wrong)?;
+    }
+    let ca_file = file(&invocation.ca_file, "FLOTILLA_CA_FILE");
+    if let Some(file) = &ca_file {
+        credentials = credentials.with_authority(file).map_err(wrong)?;
+    }
+    let nodes = invocation.variable("FLOTILLA_NODES").map(str::to_owned);
+    let loaded = Loaded { credentials, ca_file, is_token_in_environment: inherited.is_some(), nodes };
+    assert!(LOADED.set(loaded).is_ok(), "credentials are loaded once");
+    Ok(())
+}
+
+/// Whether this is what `flotilla lock` tells its program in the same variable, and no token.
+fn is_number(text: &str) -> bool {
+    text.trim().bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// The token that stands in a file.
+pub fn read_token(file: &Path) -> Result<String, Failure> {
+    let refuse = |why: String| Failure::Usage(format!("cannot read the token in {}: {why}", file.display()));
+    let mut text = String::new();
+    let opened = File::open(file).map_err(|error| refuse(format!("{error}{}", read_hint(file))))?;
+    let read = opened.take(FILE_BYTES_MAX).read_to_string(&mut text);
+    read.map_err(|error| refuse(error.to_string()))?;
+    match bare(&text) {
+        Ok("") => Err(refuse(EMPTY.to_owned())),
+        Ok(token) => Ok(token.to_owned()),
+        Err(why) => Err(refuse(why.to_owned())),
+    }
+}
+
+/// Says who must own `file` if this process may not read it; empty otherwise. The text continues an error message.
+pub fn read_hint(file: &Path) -> String {
+    if access(file, Access::READ_OK) != Err(Errno::ACCESS) {
+        return String::new();
+    }
+    let own = rustix::process::geteuid().as_raw();
+    match file.metadata() {
+        Ok(metadata) => format!(
+            "; user {} owns the file and this process runs as user {own}: chown {own} {}",
+            metadata.uid(),
+            file.display()
+        ),
+        Err(_) => format!("; this process runs as user {own}, who may not enter the file's directory"),
+    }
+}
+
+/// A token without what editors put around it: white space, and a byte order mark. Quotes are refused, for only a shell takes them
+/// away.
+fn bare(text: &str) -> Result<&str, &'static str> {
+    let token = text.trim_start_matches(BYTE_ORDER_MARK).trim();
+    match token.starts_with(QUOTES) || token.ends_with(QUOTES) {
+        true => Err("the token stands in quotes: leave them out"),
+        false => Ok(token),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A file that was emptied is told as what it is.
+    #[test]
+    fn an_emptied_file_is_told() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let error = read_token(file.path()).expect_err("it is empty").to_string();
+        assert!(error.contains("the file is empty") && error.contains("--to FILE"), "{error}");
+    }
+
+    /// A token is found behind a byte order mark; one in quotes is told as that, with its file.
+    #[test]
+    fn tokens_are_bare() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let read = |text: &str| {
+            std::fs::write(file.path(), text).expect("written");
+            read_token(file.path()).map_err(|error| error.to_string())
+        };
+        assert_eq!(read("\u{feff}fl_a_01\r\n"), Ok("fl_a_01".to_owned()));
+        for quoted in ["\"fl_a_01\"\n", "'fl_a_01'", "\u{feff}“fl_a_01”"] {
+            let why = read(quoted).expect_err(quoted);
+            let file = file.path().display().to_string();
+            assert!(why.contains("quotes") && why.contains(&file) && !why.contains("fl_a"), "{why}");
+        }
+    }
+
+    /// A command that runs under a lock does not show nodes the lock's number.
+    #[test]
+    fn numbers_are_no_tokens() {
+        assert!(is_number("7") && is_number("120\n"));
+        assert!(!is_number("fl_7_0123") && !is_number("7a"));
+    }
+}

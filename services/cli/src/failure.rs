@@ -1,0 +1,150 @@
+//! How a command ends when it does not succeed: the message and the exit code. `main` prints it; nothing here prints or exits.
+
+use crate::escape;
+use crate::output::is_closed_pipe;
+use crate::remedy::Remedy;
+use client::Code;
+use std::process::ExitCode;
+use std::{fmt, io};
+
+/// Why a command did not do its work.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Failure {
+    /// The command line, the environment or the configuration file is wrong; nothing was started.
+    #[error("{0}")]
+    Usage(String),
+    /// Without effect, or incomplete; the message says what to do.
+    #[error("{0}")]
+    Failed(String),
+    /// The key does not exist.
+    #[error("key does not exist")]
+    NotFound,
+    /// The key is at another version, 0 for absent.
+    #[error("key is at another version: {0}")]
+    VersionMismatch(client::Version),
+    /// The conditions of a transaction did not hold.
+    #[error("the conditions did not hold: nothing was done")]
+    NotHeld,
+    /// A write may have happened.
+    #[error("{0}")]
+    Unknown(String),
+    /// This signal ended it; the message says what is left behind.
+    #[error("{1}")]
+    Interrupted(Signal, String),
+    /// The reader of the output has closed the pipe.
+    #[error("output was closed")]
+    ClosedPipe,
+    /// A failure with an exit code of the command's own.
+    #[error("{1}")]
+    Exit(u8, String),
+    /// A node cannot run until an operator acts, so a supervisor must not restart it.
+    #[error("{0}")]
+    Permanent(String),
+    /// A node's disk was full. What was acknowledged is there, and the process may restart.
+    #[error("{0}")]
+    Full(String),
+    /// A node's data directory was put back from an older copy. The next process that starts there empties it.
+    #[error("{0}")]
+    Outdated(String),
+}
+
+impl Failure {
+    /// [`Failed`](Self::Failed) with the message of any error, on one line.
+    pub fn failed(error: impl fmt::Display) -> Self {
+        Self::Failed(escape::line(error.to_string()))
+    }
+
+    /// Exits with `code`, unless the command line, a signal, a closed pipe or the command itself has decided the code already.
+    #[must_use]
+    pub fn or_exit_code(self, code: u8) -> Self {
+        match self {
+            Self::Usage(_) | Self::Interrupted(..) | Self::ClosedPipe | Self::Exit(..) => self,
+            other => Self::Exit(code, other.to_string()),
+        }
+    }
+
+    /// The codes that `--help` lists.
+    pub fn exit_code(&self) -> ExitCode {
+        ExitCode::from(match self {
+            Self::ClosedPipe => 0,
+            Self::Failed(_) | Self::Full(_) | Self::Outdated(_) => 1,
+            Self::Usage(_) => 2,
+            Self::NotFound | Self::Permanent(_) => 3,
+            Self::VersionMismatch(_) | Self::NotHeld => 4,
+            Self::Unknown(_) => 5,
+            Self::Interrupted(signal, _) => return signal.exit_code(),
+            Self::Exit(code, _) => *code,
+        })
+    }
+}
+
+impl From<client::Error> for Failure {
+    fn from(error: client::Error) -> Self {
+        match (Remedy::of(&error), error) {
+            (_, client::Error::NotFound) => Self::NotFound,
+            (_, client::Error::VersionMismatch { current }) => Self::VersionMismatch(current),
+            (_, error @ client::Error::Indeterminate { .. }) => {
+                Self::Unknown(escape::line(error.to_string()))
+            }
+            (_, client::Error::Config { field: "seeds", reason }) => {
+                Self::Usage(format!("--nodes is wrong: {reason}"))
+            }
+            (_, client::Error::Config { field: "deadline", reason }) => {
+                Self::Usage(format!("--timeout is wrong: {reason}"))
+            }
+            (Some(remedy), client::Error::Config { reason, .. }) => {
+                Self::Failed(format!("{reason}; {}", remedy.advice()))
+            }
+            (Some(remedy), error) => Self::failed(format!("{error}; {}", remedy.advice())),
+            // The message says what is wrong, and mostly that is not what was typed.
+            (_, client::Error::Rejected { code: Code::BadRequest | Code::NotFound, message }) => {
+                Self::failed(message)
+            }
+            (_, error) => Self::failed(error),
+        }
+    }
+}
+
+/// Of writing to stdout; files name themselves in a message of their own.
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        if is_closed_pipe(&error) {
+            Self::ClosedPipe
+        } else {
+            Self::Failed(format!("output failed: {error}"))
+        }
+    }
+}
+
+/// A signal that asks a process to end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Signal {
+    /// SIGHUP.
+    Hangup,
+    /// SIGINT.
+    Interrupt,
+    /// SIGTERM.
+    Terminate,
+}
+
+impl Signal {
+    /// The code that shells give to what this signal ended.
+    pub fn exit_code(self) -> ExitCode {
+        ExitCode::from(match self {
+            Self::Hangup => 129,
+            Self::Interrupt => 130,
+            Self::Terminate => 143,
+        })
+    }
+}
+
+impl fmt::Display for Signal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Hangup => "SIGHUP",
+            Self::Interrupt => "SIGINT",
+            Self::Terminate => "SIGTERM",
+        })
+    }
+}

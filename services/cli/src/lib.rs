@@ -1,0 +1,44 @@
+//! What the commands of the `flotilla` binary and of its services share.
+//!
+//! A command is a clap struct and an async function, joined in a [`CliCommand`]. The binary parses the command line, loads the
+//! [`credentials`], runs the function, and turns its [`Failure`] into a message and an exit code. The function connects through
+//! [`Nodes`] and prints through [`terminal`] or [`output`], which escape other users' control characters.
+//!
+//! ```
+//! use service_cli::{CliCommand, Failure, Group, Nodes, terminal};
+//!
+//! /// Print the number of nodes.
+//! #[derive(clap::Args)]
+//! struct CountArgs {
+//!     #[command(flatten)]
+//!     nodes: Nodes,
+//! }
+//!
+//! async fn count(args: CountArgs) -> Result<(), Failure> {
+//!     let cluster = args.nodes.connect().await?.cluster().await?;
+//!     terminal::say(&format!("{}\n", cluster.nodes.len()))
+//! }
+//!
+//! let command = CliCommand::new("count", Group::Cluster, "Count the nodes", count);
+//! ```
+
+pub mod arguments;
+pub mod cause;
+mod command;
+pub mod credentials;
+pub mod escape;
+mod failure;
+mod invocation;
+pub mod nodes;
+pub mod output;
+pub mod program;
+pub mod readyz;
+mod remedy;
+pub mod signals;
+pub mod terminal;
+
+pub use command::{CliCommand, Group, block_on};
+pub use failure::{Failure, Signal};
+pub use invocation::Invocation;
+pub use nodes::Nodes;
+pub use remedy::Remedy;

@@ -1,0 +1,204 @@
+//! How commands write their results: text for people and pipes, or one JSON object a line for programs.
+//!
+//! Everything goes through one locked stdout. A pipe that its reader closed is no error worth a word: callers
+//! end quietly (see [`is_closed_pipe`]).
+//!
+//! No other module writes to stdout or stderr, except the log. That keeps other users' control characters from a terminal:
+//! text for people is always [escaped](crate::escape), and data is escaped on a terminal and exact everywhere else.
+
+use crate::escape;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+use std::io::{self, IsTerminal, Write};
+use std::sync::LazyLock;
+
+static STDOUT_IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+
+/// What results look like.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum OutputFormat {
+    /// Values as they are, byte for byte.
+    #[default]
+    Text,
+    /// One object a line; bytes that are not UTF-8 in base64, marked "b64".
+    Json,
+}
+
+/// A key and a value in JSON: as text where both are UTF-8, otherwise both in base64.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JsonPair {
+    /// The key.
+    pub key: String,
+    /// The value.
+    pub value: String,
+    /// Whether both are in base64.
+    #[serde(default)]
+    pub b64: bool,
+}
+
+impl JsonPair {
+    /// The pair in the form that fits its bytes.
+    pub fn new(key: &[u8], value: &[u8]) -> Self {
+        match (std::str::from_utf8(key), std::str::from_utf8(value)) {
+            (Ok(key), Ok(value)) => Self { key: key.to_owned(), value: value.to_owned(), b64: false },
+            _ => Self { key: STANDARD.encode(key), value: STANDARD.encode(value), b64: true },
+        }
+    }
+
+    /// The bytes again, or what is wrong with the base64.
+    pub fn bytes(self) -> Result<(Vec<u8>, Vec<u8>), String> {
+        let decode = |text: String| match self.b64 {
+            true => STANDARD.decode(&text).map_err(|error| format!("base64 is malformed: {error}")),
+            false => Ok(text.into_bytes()),
+        };
+        Ok((decode(self.key)?, decode(self.value)?))
+    }
+}
+
+/// Writes text for people to stdout. Its line feeds and tabs count as layout: pass fields through [`escape::line`] first.
+pub fn write_text(text: &str) -> io::Result<()> {
+    write_stdout(escape::lines(text).as_bytes())
+}
+
+/// Writes data to stdout: escaped on a terminal, otherwise exact.
+pub fn write_bytes(bytes: &[u8]) -> io::Result<()> {
+    if *STDOUT_IS_TERMINAL { write_stdout(escape::lines(bytes).as_bytes()) } else { write_stdout(bytes) }
+}
+
+/// Writes one line of data to stdout, as [`write_bytes`] does.
+pub fn write_line(line: &str) -> io::Result<()> {
+    write_bytes(format!("{line}\n").as_bytes())
+}
+
+/// Writes data; on a terminal also the line break that it lacks, so that the prompt stays in its place.
+pub fn write_value(bytes: &[u8]) -> io::Result<()> {
+    write_bytes(bytes)?;
+    let wants_break = !bytes.ends_with(b"\n") && *STDOUT_IS_TERMINAL;
+    if wants_break { write_bytes(b"\n") } else { Ok(()) }
+}
+
+/// A key, value or message as part of a line of data. On a terminal its line feeds and tabs are escaped too, so that it cannot
+/// pose as another record.
+pub fn field(bytes: &[u8]) -> Cow<'_, [u8]> {
+    if *STDOUT_IS_TERMINAL { Cow::Owned(escape::line(bytes).into_bytes()) } else { Cow::Borrowed(bytes) }
+}
+
+/// Writes one of the program's own control sequences to stdout, followed by `text` as [`write_text`] writes it.
+pub fn write_screen(control: &'static str, text: &str) -> io::Result<()> {
+    write_stdout(format!("{control}{}", escape::lines(text)).as_bytes())
+}
+
+/// Writes text for people to stderr, as [`write_text`] does to stdout.
+pub fn write_stderr(text: &str) -> io::Result<()> {
+    io::stderr().write_all(escape::lines(text).as_bytes())
+}
+
+/// Writes another program's stderr to ours: escaped on a terminal, otherwise exact.
+pub fn write_stderr_bytes(bytes: &[u8]) -> io::Result<()> {
+    if io::stderr().is_terminal() {
+        write_stderr(&escape::lines(bytes))
+    } else {
+        io::stderr().write_all(bytes)
+    }
+}
+
+/// Replaces the current line of the terminal at stderr.
+pub fn write_status_line(line: &str) -> io::Result<()> {
+    io::stderr().write_all(format!("\r\x1b[K{}", escape::line(line)).as_bytes())
+}
+
+/// Stdout for a stream of data, which it writes as [`write_bytes`] does. Flush it at the end.
+#[derive(Debug, Default)]
+pub struct DataWriter {
+    /// The start of a character whose rest has not been written yet; at most three bytes.
+    incomplete: Vec<u8>,
+}
+
+impl Write for DataWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if *STDOUT_IS_TERMINAL {
+            let mut complete = [&self.incomplete, bytes].concat();
+            self.incomplete = complete.split_off(complete_length(&complete));
+            write_bytes(&complete)?;
+        } else {
+            write_bytes(bytes)?;
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        write_bytes(&std::mem::take(&mut self.incomplete))
+    }
+}
+
+/// The length of `bytes` without an unfinished UTF-8 character at their end.
+fn complete_length(bytes: &[u8]) -> usize {
+    let tail = bytes.utf8_chunks().last().map_or(&[][..], |chunk| chunk.invalid());
+    let is_unfinished = str::from_utf8(tail).is_err_and(|error| error.error_len().is_none());
+    bytes.len() - if is_unfinished { tail.len() } else { 0 }
+}
+
+fn write_stdout(bytes: &[u8]) -> io::Result<()> {
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(bytes)?;
+    stdout.flush()
+}
+
+/// Whether the reader of our output has gone away.
+pub fn is_closed_pipe(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::BrokenPipe
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A character that arrives in two writes is not mistaken for bytes that are not UTF-8.
+    #[test]
+    fn a_split_character_waits_for_its_rest() {
+        let text = "a€".as_bytes();
+        assert_eq!([0, 1, 2, 3, 4].map(|end| complete_length(&text[..end])), [0, 1, 1, 1, 4]);
+        assert_eq!(complete_length(b"a\xff"), 2);
+    }
+
+    /// No command writes to stdout or stderr past this module.
+    #[test]
+    fn all_output_passes_here() {
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let services = std::fs::read_dir(root.join("services")).unwrap().map(|entry| entry.unwrap().path());
+        let crates = services.filter(|path| path.is_dir()).chain([root.join("flotilla")]);
+        let mut paths: Vec<_> = crates.map(|folder| folder.join("src")).collect();
+        while let Some(path) = paths.pop() {
+            if path.is_dir() {
+                paths.extend(std::fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+            } else if !path.ends_with("cli/src/output.rs") {
+                let harmless = [
+                    "().is_terminal()",
+                    "Target::stdout()",
+                    "fn stdout()",
+                    "ProgressDrawTarget::stderr()",
+                    "use_stderr()",
+                ];
+                let source = std::fs::read_to_string(&path).unwrap();
+                let source = harmless.iter().fold(source, |source, harmless| source.replace(harmless, ""));
+                assert!(!source.contains("stdout()") && !source.contains("stderr()"), "{}", path.display());
+            }
+        }
+    }
+
+    /// Any bytes come back from JSON as they went in, readable where that is possible.
+    #[test]
+    fn json_keeps_any_bytes() {
+        for (key, value, b64) in
+            [(&b"k"[..], &b"v\n\"\xc3\xa4"[..], false), (b"k", b"\xff\0", true), (b"", b"", false)]
+        {
+            let pair = JsonPair::new(key, value);
+            assert_eq!(pair.b64, b64);
+            let text = serde_json::to_string(&pair).unwrap();
+            let again: JsonPair = serde_json::from_str(&text).unwrap();
+            assert_eq!(again.bytes().unwrap(), (key.to_vec(), value.to_vec()));
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! The child process of `flotilla lock`, `elect` and `run`: how it is started, signalled and ended. Nothing that it has started
+//! outlives the command, however either of them ends.
+
+mod descendants;
+mod group;
+mod signals;
+mod watchdog;
+
+pub use descendants::AwaitedChild;
+pub use group::{ProcessGroup, signal_group};
+pub use signals::{ForwardedSignals, is_shutdown_request};
+
+use crate::failure::Failure;
+use descendants::{Descendants, Process, pid_of};
+use group::log_unsent;
+use rustix::process::{Pid, Signal, kill_process, test_kill_process_group};
+use std::ffi::OsString;
+use std::io::ErrorKind;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::time::Duration;
+use tokio::process::{Child, Command};
+use tokio::time::{Instant, sleep, sleep_until};
+use watchdog::Watchdog;
+
+/// How long a program has at least to end by itself: what it held may be gone at once, and what it writes has no effect then
+/// where it demands the lease.
+pub const END_TIME_MIN: Duration = Duration::from_secs(1);
+
+/// How long killed processes may take to disappear.
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause between looks at what the program has left behind.
+const LOOK_PAUSE: Duration = Duration::from_millis(20);
+
+/// How often adopted processes that have exited are reaped while the program runs.
+const REAP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How many of the processes that a program left behind a warning names.
+const NAMED_PROCESSES_MAX: usize = 5;
+
+/// What the help of each command says about its child.
+pub const SIGNALS_HELP: &str =
+    "SIGTERM, SIGINT and SIGHUP are forwarded to the program's process group, other signals to the program alone. At a
+terminal the program gets Ctrl-C and Ctrl-Z by itself. If this command is killed, a watchdog ends the program.
+The program must run in the foreground: once it exits, what it has started is ended with a warning, daemons too.";
+
+/// The exit code if the command has lost its lock or its program.
+pub const EXIT_LOST: u8 = 124;
+
+/// The exit code if the cluster cannot be reached or refuses. Lower codes are left to the program.
+pub const EXIT_CLUSTER: u8 = 125;
+
+/// What happens to processes that leave the program's process group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DaemonPolicy {
+    /// They end with the program.
+    Terminate,
+    /// They go on.
+    Keep,
+}
+
+/// A program that runs for this one.
+pub struct Program {
+    child: Child,
+    _awaited: AwaitedChild,
+    /// What it starts belongs to its own group, and ends with it. At a terminal there is none: it is in the group that the
+    /// terminal knows, so that it can read there.
+    group: Option<Pid>,
+    /// `None` where daemons are kept.
+    descendants: Option<Descendants>,
+    _watchdog: Option<Watchdog>,
+    next_reap: Instant,
+    /// Its processes may have been asked to exit, so those that outlast it are no sign of a daemon.
+    was_interrupted: bool,
+}
+
+impl Program {
+    /// Starts it with variables of its environment.
+    pub fn start(
+        command: &[OsString],
+        variables: &[(&str, String)],
+        daemons: DaemonPolicy,
+    ) -> Result<Self, Failure> {
+        let (program, arguments) = command.split_first().expect("the command line has one");
+        let has_group = !signals::is_at_terminal();
+        let mut command = Command::new(program);
+        command.args(arguments).kill_on_drop(true).envs(variables.iter().map(|(name, value)| (name, value)));
+        if has_group {
+            command.process_group(0);
+        }
+        let mut descendants = (daemons == DaemonPolicy::Terminate).then(|| Descendants::track(has_group));
+        let child = command.spawn().map_err(|error| {
+            let code = if error.kind() == ErrorKind::NotFound { 127 } else { 126 };
+            Failure::Exit(code, format!("cannot start {}: {error}", program.to_string_lossy()))
+        })?;
+        let pid = pid_of(&child).expect("a child has its id until it is waited for");
+        let watchdog = Watchdog::start(pid, has_group).inspect_err(|error| {
+            tracing::warn!(%error, "cannot start /bin/sh as a watchdog: the program will run on if this command is killed");
+        });
+        let watchdog = watchdog.ok();
+        if let (Some(descendants), Some(pid)) = (&mut descendants, watchdog.as_ref().and_then(Watchdog::pid))
+        {
+            descendants.exclude(pid);
+        }
+        Ok(Self {
+            _awaited: AwaitedChild::new(&child),
+            child,
+            group: has_group.then_some(pid),
+            descendants,
+            _watchdog: watchdog,
+            next_reap: Instant::now() + REAP_INTERVAL,
+            was_interrupted: false,
+        })
+    }
+
+    /// Waits until it has ended; what it has started may go on.
+    pub async fn ended(&mut self) -> Result<ExitStatus, Failure> {
+        loop {
+            tokio::select! {
+                waited = self.child.wait() => {
+                    return waited.map_err(|error| Failure::Exit(EXIT_LOST, format!("cannot wait for the program: {error}")));
+                }
+                () = sleep_until(self.next_reap) => {
+                    self.reap();
+                    self.next_reap = Instant::now() + REAP_INTERVAL;
+                }
+            }
+        }
+    }
+
+    /// Forwards a signal that this process has received.
+    pub fn forward(&mut self, signal: Signal) {
+        self.was_interrupted |= is_shutdown_request(signal);
+        match signal {
+            // The terminal has sent it to the program as well, and many take a second one as an order to exit at once.
+            Signal::INT if self.group.is_none() => {}
+            Signal::INT | Signal::TERM | Signal::HUP => {
+                self.signal_group(signal);
+                // A process that job control has stopped would never handle it.
+                self.signal_group(Signal::CONT);
+            }
+            // A server's workers take these from their master, often with another meaning.
+            _ => pid_of(&self.child).into_iter().for_each(|pid| log_unsent(kill_process(pid, signal))),
+        }
+    }
+
+    /// Ends the program and all that it has started: by SIGTERM now, and by SIGKILL at `deadline`.
+    pub async fn terminate(mut self, deadline: Instant) {
+        let left = self.reap();
+        if pid_of(&self.child).is_none() && !self.was_interrupted && !left.is_empty() {
+            tracing::warn!(
+                processes = names(&left),
+                "the program has exited and left processes running, which are ended now; if it daemonizes, run it in the foreground"
+            );
+        }
+        self.signal_all(Signal::TERM);
+        self.signal_all(Signal::CONT);
+        while self.is_anything_running() {
+            if Instant::now() >= deadline + KILL_TIMEOUT {
+                return tracing::warn!(
+                    processes = names(&self.reap()),
+                    "cannot kill the program's processes"
+                );
+            }
+            if Instant::now() >= deadline {
+                // In each round: one of them may have forked since the last.
+                self.signal_all(Signal::KILL);
+            }
+            sleep(LOOK_PAUSE).await;
+        }
+    }
+
+    fn is_anything_running(&mut self) -> bool {
+        matches!(self.child.try_wait(), Ok(None))
+            || !self.reap().is_empty()
+            || self.group.is_some_and(|group| test_kill_process_group(group).is_ok())
+    }
+
+    /// The descendants that remain once those that have exited are reaped.
+    fn reap(&self) -> Vec<Process> {
+        self.descendants.as_ref().map(Descendants::reap).unwrap_or_default()
+    }
+
+    /// Signals the program's process group, or at a terminal the program.
+    fn signal_group(&self, signal: Signal) {
+        match (self.group, pid_of(&self.child)) {
+            (Some(group), _) => signal_group(group, signal),
+            (None, Some(pid)) => log_unsent(kill_process(pid, signal)),
+            (None, None) => {}
+        }
+    }
+
+    /// Signals each of the program's processes once.
+    fn signal_all(&self, signal: Signal) {
+        self.signal_group(signal);
+        for process in self.reap() {
+            let is_in_group = self.group.is_some() && process.group == self.group;
+            if !is_in_group && Some(process.pid) != pid_of(&self.child) {
+                log_unsent(kill_process(process.pid, signal));
+            }
+        }
+    }
+}
+
+fn names(processes: &[Process]) -> String {
+    let named = processes.iter().take(NAMED_PROCESSES_MAX);
+    let names: Vec<_> =
+        named.map(|process| format!("{} ({})", process.name, process.pid.as_raw_pid())).collect();
+    names.join(", ")
+}
+
+/// The exit code that shells give for `status`.
+pub fn exit_code(status: ExitStatus) -> u8 {
+    let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
+    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
+}
+
+/// Whether a shell on this machine finds a program of that name.
+pub fn is_on_path(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|folder| folder.join(program).is_file())
+}

@@ -1,0 +1,152 @@
+//! The processes that a child has started, also those that daemonized.
+//!
+//! On Linux this process becomes a subreaper: a process whose parent exits becomes its child instead of init's, so neither `setsid`
+//! nor a double fork takes it out of the tree in `/proc`. On other systems the tree is empty, and only the process group is known.
+
+use rustix::process::{Pid, WaitOptions, getpgrp, getpid, waitpid};
+use std::collections::{HashMap, HashSet};
+use std::fs;
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use tokio::process::Child;
+
+/// The children whose exit status tokio waits for. Like the list of children itself, it is the whole process's.
+static AWAITED: LazyLock<Mutex<HashSet<Pid>>> = LazyLock::new(Mutex::default);
+
+fn awaited() -> MutexGuard<'static, HashSet<Pid>> {
+    AWAITED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Keeps a [`Program`](super::Program)'s reaper from taking a child's exit status, until dropped. Create it before the next `await` after the spawn.
+pub struct AwaitedChild(Option<Pid>);
+
+impl AwaitedChild {
+    /// Marks `child` as awaited.
+    pub fn new(child: &Child) -> Self {
+        let pid = pid_of(child);
+        awaited().extend(pid);
+        Self(pid)
+    }
+}
+
+impl Drop for AwaitedChild {
+    fn drop(&mut self) {
+        awaited().retain(|pid| Some(*pid) != self.0);
+    }
+}
+
+/// The child's process id, until its exit status has been taken.
+pub(super) fn pid_of(child: &Child) -> Option<Pid> {
+    child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw)
+}
+
+/// A process as `/proc/PID/stat` describes it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Process {
+    pub(super) pid: Pid,
+    pub(super) name: String,
+    parent: Pid,
+    pub(super) group: Option<Pid>,
+}
+
+/// See the module.
+pub(super) struct Descendants {
+    /// Processes that are not the program's: a shell that ends in `exec flotilla` passes on its own children.
+    unrelated: HashSet<Pid>,
+    /// This process's group, if the program has another. What the unrelated ones start later is in it.
+    unrelated_group: Option<Pid>,
+}
+
+impl Descendants {
+    /// Tracks the processes of a program that is about to start, in a process group of its own or not.
+    pub(super) fn track(has_own_group: bool) -> Self {
+        #[cfg(target_os = "linux")]
+        if let Err(error) = rustix::process::set_child_subreaper(Some(getpid())) {
+            tracing::warn!(%error, "cannot become a subreaper: a program that daemonizes will not be noticed");
+        }
+        let unrelated = tree(|_| true).iter().map(|process| process.pid).collect();
+        Self { unrelated, unrelated_group: has_own_group.then(getpgrp) }
+    }
+
+    /// Leaves `child`, and what it starts, out of the tree.
+    pub(super) fn exclude(&mut self, child: Pid) {
+        self.unrelated.insert(child);
+    }
+
+    /// Reaps the adopted children that have exited, and returns the program's remaining processes.
+    pub(super) fn reap(&self) -> Vec<Process> {
+        loop {
+            let mut has_reaped = false;
+            let remaining = tree(|child| {
+                let is_reaped = try_reap(child.pid);
+                has_reaped |= is_reaped;
+                !is_reaped && self.is_related(child)
+            });
+            // One that was reaped may have left children, which the next round finds adopted.
+            if !has_reaped || !remaining.is_empty() {
+                return remaining;
+            }
+        }
+    }
+
+    fn is_related(&self, child: &Process) -> bool {
+        !self.unrelated.contains(&child.pid)
+            && self.unrelated_group.is_none_or(|group| child.group != Some(group))
+    }
+}
+
+/// This process's children that `is_wanted` accepts, and all their descendants.
+fn tree(is_wanted: impl FnMut(&Process) -> bool) -> Vec<Process> {
+    let mut by_parent: HashMap<Pid, Vec<Process>> = HashMap::new();
+    for process in processes() {
+        by_parent.entry(process.parent).or_default().push(process);
+    }
+    let mut pending = by_parent.remove(&getpid()).unwrap_or_default();
+    pending.retain(is_wanted);
+    let mut listed = Vec::new();
+    while let Some(process) = pending.pop() {
+        pending.extend(by_parent.remove(&process.pid).unwrap_or_default());
+        listed.push(process);
+    }
+    listed
+}
+
+/// Whether `child` has exited and is gone now.
+fn try_reap(child: Pid) -> bool {
+    !awaited().contains(&child) && !matches!(waitpid(Some(child), WaitOptions::NOHANG), Ok(None))
+}
+
+/// All processes that can be read. One that exits meanwhile is left out.
+fn processes() -> impl Iterator<Item = Process> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let numbered =
+        entries.filter(|entry| entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit));
+    numbered
+        .filter_map(|entry| parse_stat(&String::from_utf8_lossy(&fs::read(entry.path().join("stat")).ok()?)))
+}
+
+/// Reads `pid (name) state parent group …`, see proc_pid_stat(5). The name may contain anything.
+fn parse_stat(stat: &str) -> Option<Process> {
+    let to_pid = |text: &str| Pid::from_raw(text.parse::<i32>().ok().filter(|pid| *pid > 0)?);
+    let (pid, rest) = stat.split_once(" (")?;
+    let (name, rest) = rest.rsplit_once(") ")?;
+    let mut fields = rest.split(' ').skip(1);
+    let (parent, group) = (to_pid(fields.next()?)?, to_pid(fields.next()?));
+    Some(Process { pid: to_pid(pid)?, name: name.to_owned(), parent, group })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A process cannot pass for another's child by its name.
+    #[test]
+    fn names_do_not_shift_fields() {
+        let pid = |raw| Pid::from_raw(raw).unwrap();
+        let expected =
+            Process { pid: pid(42), name: "a) S 1 1 (".into(), parent: pid(7), group: Some(pid(9)) };
+        assert_eq!(parse_stat("42 (a) S 1 1 () S 7 9 9 0 -1"), Some(expected));
+        for malformed in ["", "42", "42 (a)", "42 (a) S", "1 (init) S 0 1", "42 (a) X -1 -1"] {
+            assert_eq!(parse_stat(malformed), None, "{malformed}");
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! When the operator wants the process to end: Ctrl-C (SIGINT), SIGTERM, and the terminal that went away (SIGHUP). The
+//! first is a request to finish, the second an order to stop at once. A server takes SIGHUP as the order to
+//! reload its settings. Owns the handlers; ends nothing itself.
+
+use crate::failure::{Failure, Signal};
+use tokio::signal::unix::{self, SignalKind};
+
+/// The signals, caught from its creation on: one that arrives before [`recv`](Self::recv) is not lost.
+pub struct Signals {
+    interrupt: unix::Signal,
+    terminate: unix::Signal,
+    /// `None` where it does not ask for an end.
+    hangup: Option<unix::Signal>,
+}
+
+impl Signals {
+    /// Catches all three from now on; SIGHUP only where it would end the process: a user who started it with
+    /// `nohup` wants it to go on.
+    pub fn catch() -> Result<Self, Failure> {
+        let hangup = match is_ignored(SignalKind::hangup()) {
+            true => None,
+            false => Some(catch(SignalKind::hangup())?),
+        };
+        Ok(Self { hangup, ..Self::catch_but_hangup()? })
+    }
+
+    /// Catches SIGINT and SIGTERM from now on.
+    pub fn catch_but_hangup() -> Result<Self, Failure> {
+        let (interrupt, terminate) = (catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?);
+        Ok(Self { interrupt, terminate, hangup: None })
+    }
+
+    /// Waits for the next signal.
+    pub async fn recv(&mut self) -> Signal {
+        let hangup = async {
+            match &mut self.hangup {
+                Some(hangup) => hangup.recv().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            _ = self.interrupt.recv() => Signal::Interrupt,
+            _ = self.terminate.recv() => Signal::Terminate,
+            _ = hangup => Signal::Hangup,
+        }
+    }
+
+    /// Waits for an order to stop at once, after a first signal. SIGHUP is none: a terminal that closes sends it, and the
+    /// shell in it once more.
+    pub async fn recv_order(&mut self) -> Signal {
+        loop {
+            match self.recv().await {
+                Signal::Hangup => {}
+                order => return order,
+            }
+        }
+    }
+}
+
+/// Catches one kind of signal from now on.
+pub fn catch(kind: SignalKind) -> Result<unix::Signal, Failure> {
+    unix::signal(kind).map_err(|error| Failure::Failed(format!("cannot catch signals: {error}")))
+}
+
+/// Whether this process ignores a signal, as under `nohup`. Linux tells; other systems do not.
+pub fn is_ignored(kind: SignalKind) -> bool {
+    std::fs::read_to_string("/proc/self/status").is_ok_and(|status| ignores(&status, kind))
+}
+
+/// Reads the mask of ignored signals, whose lowest bit is that of signal 1.
+fn ignores(status: &str, kind: SignalKind) -> bool {
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());
+    mask.is_some_and(|mask| (mask >> (kind.as_raw_value() - 1)) & 1 == 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What `nohup` does is read off the mask of ignored signals.
+    #[test]
+    fn nohup_is_noticed() {
+        let ignores_hangup = |status| ignores(status, SignalKind::hangup());
+        assert!(ignores_hangup("Name:\tflotilla\nSigIgn:\t0000000000001001\nSigCgt:\t0000000000000000\n"));
+        for other in ["SigIgn:\t0000000000001000\n", "SigCgt:\t0000000000000001\n", "SigIgn:\t?\n", ""] {
+            assert!(!ignores_hangup(other), "{other}");
+        }
+    }
+}

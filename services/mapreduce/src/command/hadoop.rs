@@ -1,0 +1,116 @@
+//! `flotilla mapreduce hadoop …`: the part of Hadoop's command that programs call which bring streaming jobs, such as mrjob's. There is no
+//! HDFS: `hdfs://` paths are folders below one of the user's own.
+
+mod files;
+mod settings;
+mod streaming;
+
+use super::progress::{delay, percent};
+use super::wait::{check_workers, outcome, report_skipped, wait};
+use crate::jobs::{Jobs, Seen};
+use crate::record::State;
+use clap::Args;
+use files::Root;
+use service_cli::output::{write_stderr, write_text};
+use service_cli::signals::Signals;
+use service_cli::terminal::{note, note_text};
+use service_cli::{Failure, Nodes};
+use service_work::command::DelayNotice;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use streaming::Streaming;
+
+/// Callers choose names and options by this version.
+const VERSION: &str = "Hadoop 3.3.6\nflotilla answers in its place\n";
+
+/// The folder for `hdfs://` paths, in the user's home.
+const ROOT: &str = ".flotilla/hdfs";
+
+#[derive(Debug, Args)]
+pub(super) struct HadoopArgs {
+    /// The folder that stands for hdfs:/// [default: ~/.flotilla/hdfs]
+    #[arg(long, value_name = "FOLDER")]
+    root: Option<PathBuf>,
+    /// Exit with 1 if a job skipped files or lines
+    #[arg(long)]
+    strict: bool,
+    /// Hadoop's arguments: version, fs …, jar …
+    #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGS")]
+    words: Vec<String>,
+}
+
+pub(super) async fn run(args: HadoopArgs, nodes: &Nodes) -> Result<(), Failure> {
+    let root = args.root.or_else(|| Some(std::env::home_dir()?.join(ROOT)));
+    let root =
+        Root(root.ok_or_else(|| Failure::Usage("there is no home: --root must name a folder".to_owned()))?);
+    let words: Vec<&str> = args.words.iter().map(String::as_str).collect();
+    match *words {
+        ["version"] => Ok(write_text(VERSION)?),
+        ["fs" | "dfs", ref words @ ..] => files::execute(&root, words),
+        ["jar", _, ref words @ ..] => {
+            let streaming = Streaming::parse(words).map_err(Failure::Usage)?;
+            streaming.settings.notes.iter().for_each(|line| note(&format!("note: {line}")));
+            let client = nodes.connect().await?;
+            check_workers(&client).await?;
+            let job = streaming.job(&root, &client).await?;
+            let jobs = Jobs::new(&client);
+            let signals = Signals::catch()?;
+            let id = jobs.hand_in(None, &job).await?;
+            log(&format!("Running job: job_0_{id:0>4}"));
+            let (mut last, mut notice) = (String::new(), DelayNotice::default());
+            let ended = wait(&jobs, &id, signals, |seen| {
+                notice.update(&format!("job {id}"), delay(seen));
+                let now = format!(" map {}% reduce {}%", percent(seen.maps), percent(seen.reduces));
+                if now != last {
+                    log(&now);
+                    last = now;
+                }
+            });
+            let ended = ended.await?;
+            log(&counters(&ended.counters));
+            if ended.state == State::Done {
+                log(&format!("Output directory: {}", streaming.output));
+                return report_skipped(&jobs, &ended, args.strict).await;
+            }
+            if let Err(failure) = explain(&jobs, &ended).await {
+                note(&format!("cannot show the log of the failed task: {failure}"));
+            }
+            outcome(&ended)
+        }
+        _ => Err(Failure::Usage(format!(
+            "of Hadoop's commands there are version, fs and jar, not: {}",
+            words.join(" ")
+        ))),
+    }
+}
+
+/// A line as Hadoop's log has it, but for the time, which callers do not read.
+fn log(message: &str) {
+    note_text(&format!("- INFO mapreduce.Job: {message}\n"));
+}
+
+/// Counters by their groups, as callers read them again.
+fn counters(all: &BTreeMap<String, u64>) -> String {
+    let mut groups: BTreeMap<&str, Vec<(&str, u64)>> = BTreeMap::new();
+    for (name, amount) in all {
+        let (group, name) = name.split_once(',').unwrap_or(("flotilla", name));
+        groups.entry(group).or_default().push((name, *amount));
+    }
+    let mut text = format!("Counters: {}", all.len());
+    for (group, counters) in groups {
+        text.push_str(&format!("\n\t{group}"));
+        counters.iter().for_each(|(name, amount)| text.push_str(&format!("\n\t\t{name}={amount}")));
+    }
+    text
+}
+
+/// Prints what the task has said last that made the job fail: callers show it to their users.
+async fn explain(jobs: &Jobs, ended: &Seen) -> Result<(), Failure> {
+    let tasks = jobs.tasks(&ended.id).await?;
+    let failed = tasks.iter().find(|task| matches!(task.state, service_work::State::Failed { .. }));
+    let Some(task) = failed else { return Ok(()) };
+    let output = jobs.output(task, task.attempt).await?;
+    write_stderr(&String::from_utf8_lossy(&output.bytes(None)))?;
+    output.notices().iter().for_each(|notice| note(notice));
+    Ok(())
+}

@@ -1,0 +1,209 @@
+//! `hadoop jar STREAMING …`: the options of Hadoop's streaming, as a job.
+
+use super::files::Root;
+use super::settings::{INPUT_FORMAT, JOB_NAME, OUTPUT_FORMAT, PARTITIONER, REDUCES, Settings, class_name};
+use crate::command::job_files::{JobFiles, current_folder};
+use crate::job::{Job, Map, Reduce};
+use client::Client;
+use service_cli::Failure;
+use service_work::Orders;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// Options that stand for a setting. They override `-D`, wherever that is.
+const SETTING_OPTIONS: [(&str, &str); 5] = [
+    ("-numReduceTasks", REDUCES),
+    ("-partitioner", PARTITIONER),
+    ("-inputformat", INPUT_FORMAT),
+    ("-outputformat", OUTPUT_FORMAT),
+    ("-io", "stream.map.input"),
+];
+
+const SUPPORTED: &str = "-input -output -mapper -combiner -reducer -file -files -cacheFile -D -jobconf -cmdenv -numReduceTasks \
+    -partitioner -inputformat -outputformat -io -verbose";
+
+/// See the module.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Streaming {
+    mapper: Option<String>,
+    combiner: Option<String>,
+    reducer: Option<String>,
+    input: Vec<String>,
+    pub(super) output: String,
+    /// Paths, each with the name that the file has beside the programs.
+    files: Vec<String>,
+    pub(super) settings: Settings,
+    variables: BTreeMap<String, String>,
+}
+
+fn pair<'a>(option: &str, text: &'a str) -> Result<(&'a str, &'a str), String> {
+    text.split_once('=').ok_or_else(|| format!("{option} takes NAME=VALUE: {text}"))
+}
+
+/// The command of `-mapper`, `-combiner` or `-reducer`; `None` for Hadoop's identity classes.
+fn command(option: &str, value: &str) -> Result<Option<String>, String> {
+    if matches!(class_name(value), "IdentityMapper" | "IdentityReducer") {
+        return Ok(None);
+    }
+    if value.starts_with("org.apache.") || value.eq_ignore_ascii_case("aggregate") {
+        return Err(format!("Java classes are not supported, only commands: {option} {value}"));
+    }
+    Ok(Some(value.to_owned()))
+}
+
+/// Splits a list of input paths at its commas, unless it names a file or is a pattern with alternatives.
+fn paths(list: &str) -> Vec<String> {
+    if list.contains('{') || Path::new(list).exists() {
+        return vec![list.to_owned()];
+    }
+    list.split(',').filter(|path| !path.is_empty()).map(str::to_owned).collect()
+}
+
+impl Streaming {
+    pub(super) fn parse(words: &[&str]) -> Result<Self, String> {
+        let (mut job, mut overrides) = (Self::default(), Vec::new());
+        let mut words = words.iter().copied().peekable();
+        while let Some(word) = words.next() {
+            let (option, joined) = match word.strip_prefix("-D").filter(|setting| !setting.is_empty()) {
+                Some(setting) => ("-D", Some(setting)),
+                None => (word.strip_prefix('-').filter(|rest| rest.starts_with('-')).unwrap_or(word), None),
+            };
+            if !SUPPORTED.split(' ').any(|supported| supported == option) {
+                return Err(format!("this Hadoop option is not supported: {word}; supported: {SUPPORTED}"));
+            }
+            if option == "-verbose" {
+                continue;
+            }
+            let value = joined.or_else(|| words.next()).ok_or_else(|| format!("{option} lacks its value"))?;
+            match SETTING_OPTIONS.iter().find(|(name, _)| *name == option) {
+                Some((_, setting)) => overrides.push((option, *setting, value)),
+                None => job.apply(option, value)?,
+            }
+            if matches!(option, "-input" | "-file" | "-cacheFile") {
+                while let Some(value) = words.next_if(|word| !word.starts_with('-')) {
+                    job.apply(option, value)?;
+                }
+            }
+        }
+        for (option, setting, value) in overrides {
+            job.settings.set(setting, value).map_err(|why| format!("{option}: {why}"))?;
+        }
+        job.settings.finish()?;
+        if job.input.is_empty() || job.output.is_empty() {
+            return Err("-input and -output must be there".to_owned());
+        }
+        Ok(job)
+    }
+
+    fn apply(&mut self, option: &str, value: &str) -> Result<(), String> {
+        let was_set = match option {
+            "-mapper" => std::mem::replace(&mut self.mapper, command(option, value)?).is_some(),
+            "-combiner" => std::mem::replace(&mut self.combiner, command(option, value)?).is_some(),
+            "-reducer" => std::mem::replace(&mut self.reducer, command(option, value)?).is_some(),
+            "-output" => !std::mem::replace(&mut self.output, value.to_owned()).is_empty(),
+            _ => return self.append(option, value),
+        };
+        if was_set { Err(format!("{option} is given twice")) } else { Ok(()) }
+    }
+
+    /// Takes an option that may be given several times.
+    fn append(&mut self, option: &str, value: &str) -> Result<(), String> {
+        match option {
+            "-input" => self.input.extend(paths(value)),
+            "-files" => self.files.extend(value.split(',').map(str::to_owned)),
+            "-file" | "-cacheFile" => self.files.push(value.to_owned()),
+            "-cmdenv" => {
+                let (name, value) = pair(option, value)?;
+                self.variables.insert(name.to_owned(), value.to_owned());
+            }
+            _ => {
+                let (name, value) = pair(option, value)?;
+                self.settings.set(name, value)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The job, with its files sent to the cluster.
+    pub(super) async fn job(&self, root: &Root, client: &Client) -> Result<Job, Failure> {
+        let folder = current_folder()?;
+        let text = |name: &str| Ok::<_, Failure>(root.path(name)?.to_string_lossy().into_owned());
+        let mut files = JobFiles::scripts_only(&folder);
+        for file in &self.files {
+            let default_name = file.trim_end_matches('/').rsplit('/').next().unwrap_or(file);
+            let (path, name) = file.rsplit_once('#').unwrap_or((file, default_name));
+            files.file(&format!("{}#{name}", text(path)?))?;
+        }
+        let mut resolve =
+            |command: &Option<String>| command.as_deref().map(|it| files.command(it)).transpose();
+        let reducers = self.settings.number(REDUCES).map(|count| u32::try_from(count).unwrap_or(u32::MAX));
+        let (reduce, combine) = if reducers == Some(0) || self.reducer.as_deref() == Some("NONE") {
+            (None, None)
+        } else {
+            (Some(resolve(&self.reducer)?.map_or(Reduce::Lines, Reduce::Program)), resolve(&self.combiner)?)
+        };
+        let map = resolve(&self.mapper)?.map_or(Map::Lines, Map::Program);
+        let mut variables = self.settings.variables();
+        variables.extend(self.variables.clone());
+        let input = self.input.iter().map(|name| text(name)).collect::<Result<_, _>>()?;
+        let job = Job::new(map, reduce, input, root.path(&self.output)?);
+        let job = Job {
+            name: self.settings.get(JOB_NAME).unwrap_or_default().to_owned(),
+            combine,
+            // Hadoop's default is one reducer, which a job that sorts relies on.
+            reducers: reducers.or(self.settings.has_comparator().then_some(1)).filter(|count| *count > 0),
+            split_bytes: self.settings.split_bytes(job.split_bytes),
+            files: files.send(&Orders::new(client)).await?,
+            variables,
+            folder,
+            ..job
+        };
+        Ok(if self.settings.has_key_fields() { job.with_key_fields() } else { job })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What mrjob says is understood, and what would change the result and is not known is refused by its name.
+    #[test]
+    fn options_are_understood() {
+        let words = "-files hdfs:///f/a.py#a.py,hdfs:///f/b#b -D mapreduce.job.reduces=0 -input hdfs:///in -output hdfs:///out -mapper";
+        let mut words: Vec<&str> = words.split(' ').collect();
+        words.push("/bin/sh -ex setup.sh python3 a.py");
+        let job = Streaming::parse(&words).unwrap();
+        assert_eq!(
+            (job.settings.number(REDUCES), job.files.len(), &*job.output),
+            (Some(0), 2, "hdfs:///out")
+        );
+        assert_eq!(job.mapper.as_deref(), Some("/bin/sh -ex setup.sh python3 a.py"));
+        for bad in [
+            "-inputformat X",
+            "-outputformat org.apache.hadoop.mapred.SequenceFileOutputFormat",
+            "-partitioner X",
+            "-io typedbytes",
+            "-archives a.zip",
+            "-lazyOutput",
+            "-reducer aggregate",
+            "-mapper cat",
+            "-D x",
+            "-mapper",
+            "-D mapreduce.partition.keypartitioner.options=-k2,2",
+        ] {
+            let words: Vec<&str> = words.iter().copied().chain(bad.split(' ')).collect();
+            let why = Streaming::parse(&words).expect_err(bad);
+            assert!(bad.split([' ', '=']).any(|word| why.contains(word)), "{why}");
+        }
+    }
+
+    /// Joined `-D`, lists of inputs and files, and `-numReduceTasks` before `-D` are read as Hadoop reads them.
+    #[test]
+    fn spellings_of_tutorials_work() {
+        let words = "-numReduceTasks 2 -Dmapred.reduce.tasks=5 -input a,b c -file m.py r.py -output o \
+            -reducer org.apache.hadoop.mapred.lib.IdentityReducer";
+        let job = Streaming::parse(&words.split(' ').collect::<Vec<_>>()).unwrap();
+        assert_eq!((job.settings.number(REDUCES), job.reducer), (Some(2), None));
+        assert_eq!((job.input.join(" "), job.files.join(" ")), ("a b c".to_owned(), "m.py r.py".to_owned()));
+    }
+}

@@ -1,0 +1,70 @@
+//! How far a job is, on one line of the terminal that is written anew.
+
+use crate::jobs::{Seen, Share};
+use crate::record::State;
+use service_cli::output::write_status_line;
+use service_cli::terminal::human_time;
+use service_work::command::DelayNotice;
+use std::io::{IsTerminal, stderr};
+
+/// See the module. Where the errors go to a file, only delays are shown.
+pub(super) struct Progress {
+    id: String,
+    is_shown: bool,
+    last: String,
+    notice: DelayNotice,
+}
+
+impl Progress {
+    pub(super) fn new(id: &str) -> Self {
+        Self {
+            id: id.to_owned(),
+            is_shown: stderr().is_terminal(),
+            last: String::new(),
+            notice: DelayNotice::default(),
+        }
+    }
+
+    pub(super) fn show(&mut self, seen: &Seen) {
+        if !self.is_shown {
+            self.notice.update(&format!("job {}", self.id), delay(seen));
+        }
+        let line = line(&self.id, seen);
+        if self.is_shown && line != self.last {
+            // What cannot be shown is not waited for.
+            self.is_shown = write_status_line(&line).is_ok();
+            self.last = line;
+        }
+    }
+
+    /// Leaves the line to others.
+    pub(super) fn end(&mut self) {
+        if self.is_shown && !std::mem::take(&mut self.last).is_empty() {
+            self.is_shown = write_status_line("").is_ok();
+        }
+    }
+}
+
+/// Why a running job makes no progress.
+pub(super) fn delay(seen: &Seen) -> Option<&str> {
+    seen.why.as_deref().filter(|_| seen.state == State::Running)
+}
+
+/// How far a phase is, in whole percent.
+pub(super) fn percent(share: Option<Share>) -> f64 {
+    share.map_or(0.0, |share| (100.0 * share.part).floor())
+}
+
+fn line(id: &str, seen: &Seen) -> String {
+    let mut line = match (seen.maps, seen.reduces) {
+        (None, _) => format!("job {id}: looking for its input"),
+        (maps, None) => format!("job {id}: {}% mapped", percent(maps)),
+        (maps, reduces) => format!("job {id}: {}% mapped, {}% reduced", percent(maps), percent(reduces)),
+    };
+    if delay(seen).is_some() {
+        line.push_str(&format!(", {}", seen.status()));
+    } else if let Some(left_ms) = seen.left_ms {
+        line.push_str(&format!(", about {} left", human_time(left_ms.max(1_000))));
+    }
+    line
+}

@@ -1,0 +1,102 @@
+//! Finds jobs by name, and prints their list, state and logs.
+
+use crate::jobs::{Jobs, Seen};
+use client::{Client, Code, Error};
+use service_cli::Failure;
+use service_cli::escape;
+use service_cli::output::write_bytes;
+use service_cli::terminal::{columns, human_time, note, say, text_lines};
+use service_work::{Orders, State as Task};
+
+/// The job with this id, or with the name that `mapreduce list`, `work`, `hadoop jar` or a program's environment gives it.
+pub(super) async fn find(jobs: &Jobs, name: &str) -> Result<Seen, Failure> {
+    let prefixed = ["job_0_", "job_", "mapreduce "].iter().filter_map(|prefix| name.strip_prefix(prefix));
+    for id in [name].into_iter().chain(prefixed.map(|id| id.trim_start_matches('0'))) {
+        match jobs.look(id).await {
+            Ok(Some(seen)) => return Ok(seen),
+            // The name may be no valid id.
+            Ok(None) | Err(Error::Rejected { code: Code::BadRequest, .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let is_named = |seen: &Seen| seen.job.title() == name || escape::line(seen.job.title()) == name;
+    let ids: Vec<String> = jobs.list().await?.into_iter().filter(is_named).map(|seen| seen.id).collect();
+    let found = match ids.as_slice() {
+        [] => None,
+        [id] => jobs.look(id).await?,
+        ids => {
+            return Err(Failure::Failed(format!(
+                "several jobs are named {name}; give one of their ids: {}",
+                ids.join(" ")
+            )));
+        }
+    };
+    found.ok_or_else(|| Failure::Failed(format!("there is no job {name}")))
+}
+
+pub(super) async fn list(jobs: &Jobs) -> Result<(), Failure> {
+    let mut rows = vec![["JOB", "STATE", "WHAT", "OUTPUT", "REASON"].map(str::to_owned).to_vec()];
+    rows.extend(jobs.list().await?.into_iter().map(|seen| {
+        let (status, output) = (seen.status().to_owned(), seen.job.output.display().to_string());
+        vec![seen.id, status, seen.job.title(), output, seen.why.unwrap_or_default()]
+    }));
+    // The last column is shown only if a job has a reason.
+    if rows[1..].iter().all(|row| row.last().is_some_and(String::is_empty)) {
+        rows.iter_mut().for_each(|row| drop(row.pop()));
+    }
+    say(&columns(&rows))
+}
+
+pub(super) async fn show(client: &Client, seen: &Seen) -> Result<(), Failure> {
+    let (jobs, id) = (Jobs::new(client), &seen.id);
+    let mut lines = vec![format!("job {id}: {}, {}", seen.job.title(), seen.status())];
+    lines.extend(seen.why.clone());
+    lines.extend(jobs.skipped(seen).await?);
+    for (what, share) in [("mapped", seen.maps), ("reduced", seen.reduces)] {
+        if let Some(share) = share {
+            lines.push(format!("{what}: {} of {} tasks, {:.0}%", share.done, share.all, 100.0 * share.part));
+        }
+    }
+    lines.extend(seen.left_ms.map(|left_ms| format!("time left: about {}", human_time(left_ms))));
+    lines.extend(seen.counters.iter().map(|(name, amount)| format!("{amount:>16}  {name}")));
+    let (mut rows, roster) = (Vec::new(), Orders::new(client).roster().await?);
+    for task in jobs.tasks(id).await? {
+        let about = match &task.state {
+            Task::Running { worker, .. } => worker.clone(),
+            Task::Failed { why } => why.clone(),
+            Task::Waiting => roster.status(&task),
+            _ => task.why.clone().unwrap_or_default(),
+        };
+        rows.push(vec![
+            task.order.name,
+            task.state.word().to_owned(),
+            format!("attempt {}", task.attempt),
+            about,
+        ]);
+    }
+    say(&(text_lines(lines) + &columns(&rows)))
+}
+
+/// Prints the logs of all tasks, or of those that `wanted` names: `map/00007/1`, `map/00007` or `map`.
+pub(super) async fn logs(jobs: &Jobs, id: &str, wanted: Option<&str>) -> Result<(), Failure> {
+    let mut tasks = jobs.tasks(id).await?;
+    if let Some(wanted) = wanted {
+        tasks.retain(|task| format!("{}/", task.order.name).starts_with(&format!("{wanted}/")));
+        if tasks.is_empty() {
+            return Err(Failure::Failed(format!(
+                "job {id} has no task {wanted}; `flotilla mapreduce show {id}` lists them"
+            )));
+        }
+    }
+    for task in tasks {
+        for attempt in 1..=task.attempt {
+            let (prefix, output) =
+                (format!("{} {attempt}: ", task.order.name), jobs.output(&task, attempt).await?);
+            for line in output.bytes(None).split_inclusive(|byte| *byte == b'\n') {
+                write_bytes(&[prefix.as_bytes(), line.strip_suffix(b"\n").unwrap_or(line), b"\n"].concat())?;
+            }
+            output.notices().iter().for_each(|notice| note(&format!("{prefix}{notice}")));
+        }
+    }
+    Ok(())
+}

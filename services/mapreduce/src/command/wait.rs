@@ -1,0 +1,93 @@
+//! Waits for a job, cancels it on a signal, and reports how it ended.
+
+use crate::jobs::{Jobs, Seen};
+use crate::record::State;
+use client::{Client, Error};
+use service_cli::Failure;
+use service_cli::escape;
+use service_cli::output::write_text;
+use service_cli::signals::Signals;
+use service_host::found_space;
+use service_work::Orders;
+use service_work::command::{self, DelayNotice, wait_or_cancel};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long a worker is waited for, and the pause between looks.
+const WORKER_TIME: Duration = Duration::from_secs(5);
+const WORKER_PAUSE: Duration = Duration::from_millis(100);
+
+/// Refuses a job that no worker would begin. A worker that has just started is seen a moment later.
+pub(super) async fn check_workers(client: &Client) -> Result<(), Failure> {
+    let orders = Orders::new(client);
+    found_space(client, service_work::SPACE).await?;
+    let (until, mut notice) = (Instant::now() + WORKER_TIME, DelayNotice::default());
+    loop {
+        let workers = orders.workers().await?;
+        let can = |kind: &str| workers.iter().any(|worker| worker.kinds.contains(kind));
+        if can("map") && can("reduce") {
+            return Ok(());
+        }
+        if Instant::now() >= until {
+            let why =
+                "no worker is there to do the job, so it was not submitted: `flotilla worker` starts one";
+            return Err(Failure::Failed(why.to_owned()));
+        }
+        notice.update("mapreduce", Some("waiting for a worker"));
+        sleep(WORKER_PAUSE).await;
+    }
+}
+
+/// Waits for a job's end and passes each state to `show`.
+pub(super) async fn wait(
+    jobs: &Jobs,
+    id: &str,
+    signals: Signals,
+    show: impl FnMut(&Seen),
+) -> Result<Seen, Failure> {
+    let end = async {
+        match jobs.wait(id, show).await {
+            Err(Error::NotFound) => Ok(None),
+            ended => ended.map(Some),
+        }
+    };
+    let advice = format!("job {id} may continue, `flotilla mapreduce cancel {id}` stops it");
+    let ended = wait_or_cancel(signals, end, cancel(jobs, id), &advice).await?;
+    ended.ok_or_else(|| Failure::Failed(format!("there is no job {id}")))
+}
+
+/// Cancels a job, and says what became of it.
+pub(super) async fn cancel(jobs: &Jobs, id: &str) -> Result<String, Error> {
+    jobs.cancel(id).await?;
+    Ok(match jobs.look(id).await?.ok_or(Error::NotFound)?.state {
+        State::Cancelled => format!("job {id} was called off"),
+        State::Failed => format!("job {id} had already failed"),
+        State::Done | State::Running => format!("job {id} had already written its output, which stays"),
+    })
+}
+
+/// Prints what a finished job has skipped. With `is_strict`, that is a failure.
+pub(super) async fn report_skipped(jobs: &Jobs, ended: &Seen, is_strict: bool) -> Result<(), Failure> {
+    command::report_skipped(&format!("job {}", ended.id), &jobs.skipped(ended).await?, is_strict)
+}
+
+/// Prints where the output is, or fails with the reason why there is none.
+pub(super) fn outcome(ended: &Seen) -> Result<(), Failure> {
+    let id = &ended.id;
+    match ended.state {
+        State::Done => {
+            let seconds =
+                ended.until_ms.unwrap_or(ended.since_ms).saturating_sub(ended.since_ms) as f64 / 1e3;
+            let folder = ended.job.folder.join(&ended.job.output);
+            Ok(write_text(&format!(
+                "job {id} done in {seconds:.1}s, its output is in {}\n",
+                folder.display()
+            ))?)
+        }
+        State::Cancelled => Err(Failure::Failed(format!("job {id} was called off"))),
+        State::Failed | State::Running => {
+            let why = escape::line(ended.why.as_deref().unwrap_or("no reason was recorded"));
+            Err(Failure::Failed(format!("job {id} failed: {why}; `flotilla mapreduce logs {id}` tells more")))
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! `flotilla pub` and `flotilla sub`: topics on the command line.
+
+use clap::Args;
+use client::Delivery;
+use service_cli::Failure;
+use service_cli::Nodes;
+use service_cli::output::{field, write_bytes, write_stderr};
+use std::io::{BufRead, stdin};
+
+/// Publish a message on a topic, or each line of the standard input.
+#[derive(Debug, Args)]
+pub(super) struct PubArgs {
+    /// The topic, as orders.new
+    topic: String,
+    /// The message [default: each line of the standard input]
+    message: Option<String>,
+    #[command(flatten)]
+    nodes: Nodes,
+}
+
+/// Print the messages of a topic, one per line.
+#[derive(Debug, Args)]
+pub(super) struct SubArgs {
+    /// The topic, or a pattern: orders.*, orders.>
+    topic: String,
+    /// Share the messages among the members of this group
+    #[arg(long, value_name = "NAME")]
+    group: Option<String>,
+    /// The most unacknowledged messages that this member of the group holds; 1 to 256, default 8
+    #[arg(long, value_name = "COUNT", requires = "group")]
+    prefetch: Option<u16>,
+    /// On a persistent topic, resume the subscription with this name; printed messages are acknowledged
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// On a persistent topic, start at this message number
+    #[arg(long, value_name = "NUMBER")]
+    from: Option<u64>,
+    /// Exit after this many messages
+    #[arg(long, value_name = "COUNT")]
+    count: Option<u64>,
+    #[command(flatten)]
+    nodes: Nodes,
+}
+
+pub(super) async fn publish(args: PubArgs) -> Result<(), Failure> {
+    let client = args.nodes.connect().await?;
+    if let Some(message) = args.message {
+        return Ok(client.publish(&args.topic, message.as_bytes(), None).await.map(drop)?);
+    }
+    for line in stdin().lock().lines() {
+        let line =
+            line.map_err(|error| Failure::Failed(format!("cannot read the standard input: {error}")))?;
+        client.publish(&args.topic, line.as_bytes(), None).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn subscribe(args: SubArgs) -> Result<(), Failure> {
+    let client = args.nodes.connect().await?;
+    let mut subscription = client.subscribe(&args.topic);
+    if let Some(group) = &args.group {
+        subscription = subscription.group(group);
+    }
+    if let Some(count) = args.prefetch {
+        subscription = subscription.prefetch(count);
+    }
+    if let Some(name) = &args.name {
+        subscription = subscription.named(name);
+    }
+    if let Some(from) = args.from {
+        subscription = subscription.from(from);
+    }
+    let mut left = args.count.unwrap_or(u64::MAX);
+    while left > 0 {
+        let message = match subscription.receive().await? {
+            Delivery::Message(message) => message,
+            Delivery::Lost(count) => {
+                write_stderr(&format!("LOST {} {count}\n", args.topic))?;
+                continue;
+            }
+            _ => continue,
+        };
+        write_bytes(&[&field(&message.payload)[..], b"\n"].concat())?;
+        if message.number.is_some() && (args.name.is_some() || args.group.is_some()) {
+            subscription.done(&message).await?;
+        }
+        left -= 1;
+    }
+    Ok(())
+}

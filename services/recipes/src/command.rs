@@ -1,0 +1,237 @@
+//! `flotilla lock` and `flotilla elect`: run a program while this process holds a lock or leads. The command ends the program
+//! before another process can take over.
+
+use clap::Args;
+use client::recipes::{Election, Held, Lock, whoami};
+use service_cli::arguments::parse_time;
+use service_cli::program::{
+    DaemonPolicy, END_TIME_MIN, EXIT_CLUSTER, EXIT_LOST, ForwardedSignals, Program, SIGNALS_HELP, exit_code,
+    is_shutdown_request,
+};
+use service_cli::{CliCommand, Failure, Group, Nodes, credentials, escape};
+use std::ffi::OsString;
+use std::process::ExitCode;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// How long a release may take. If it fails, the next holder waits for the TTL.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The pause before a campaign is retried.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+const HELP: &str = "Environment of the program:
+  FLOTILLA_FENCING_TOKEN  increases with each holder: a resource should refuse a lower one than it has seen
+  FLOTILLA_LEASE          send it as If-Lease, and a write to the cluster takes effect only while the lock is held
+  FLOTILLA_TOKEN          the fencing token too, unless the variable holds an access token
+
+Exit codes, beside those of the program:
+  75   another process holds the lock, and --now was given
+  124  the lock was lost, and the program was ended
+  125  the cluster is unreachable or refuses
+  126  the program cannot be started
+  127  the program was not found";
+
+/// What both commands take.
+#[derive(Debug, Args)]
+struct HolderArgs {
+    #[command(flatten)]
+    nodes: Nodes,
+    /// How long the lock lasts without a renewal: 500ms, 10s, 2m. The program gets SIGTERM when a quarter of that is left, and
+    /// SIGKILL when it expires, but at least a second later
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
+    ttl: Duration,
+    /// The program and its arguments
+    #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+/// Run a program while holding a lock.
+#[derive(Debug, Args)]
+#[command(after_help = format!("{HELP}\n\n{SIGNALS_HELP}"))]
+struct LockArgs {
+    /// The name of the lock
+    name: String,
+    /// Fail instead of waiting if another process holds the lock
+    #[arg(long)]
+    now: bool,
+    /// Let daemons that the program starts run on without the lock, as a deployment script needs
+    #[arg(long)]
+    keep_daemons: bool,
+    #[command(flatten)]
+    common: HolderArgs,
+}
+
+/// Run a program as long as this process leads.
+///
+/// If this process loses the lead, it ends the program, and starts it again when it is re-elected.
+#[derive(Debug, Args)]
+#[command(after_help = format!("{HELP}\n\n{SIGNALS_HELP}"))]
+struct ElectArgs {
+    /// The name of the election
+    name: String,
+    /// The name that others see while this process leads [default: the host name and process id]
+    #[arg(long, value_name = "TEXT")]
+    candidate: Option<String>,
+    #[command(flatten)]
+    common: HolderArgs,
+}
+
+/// The commands `lock` and `elect`.
+pub fn commands() -> Vec<CliCommand> {
+    let reported = |failure: Failure| failure.or_exit_code(EXIT_CLUSTER);
+    vec![
+        CliCommand::new("lock", Group::Services, "Run a program under a lock", async move |args| {
+            lock(args).await.map_err(reported)
+        }),
+        CliCommand::new("elect", Group::Services, "Run a program on one leader", async move |args| {
+            elect(args).await.map_err(reported)
+        }),
+    ]
+}
+
+async fn lock(args: LockArgs) -> Result<ExitCode, Failure> {
+    let LockArgs { name, now, keep_daemons, common } = args;
+    let daemons = if keep_daemons { DaemonPolicy::Keep } else { DaemonPolicy::Terminate };
+    let mut signals = ForwardedSignals::catch()?;
+    let acquired = async {
+        let lock = Lock::new(&common.nodes.connect().await?, &name).ttl(common.ttl);
+        if !now {
+            return Ok(lock.acquire().await?);
+        }
+        match lock.try_acquire().await? {
+            Some(held) => Ok(held),
+            None => {
+                let holder = lock.holder().await?;
+                let holder =
+                    holder.map_or_else(|| "another process".into(), |holder| escape::line(holder.name));
+                Err(Failure::Exit(75, format!("{name} is held by {holder}")))
+            }
+        }
+    };
+    let held = tokio::select! {
+        held = acquired => held?,
+        code = signals.termination() => return Ok(code),
+    };
+    let code = common.run(held, daemons, &mut signals, &mut false).await?;
+    code.ok_or_else(|| Failure::Exit(EXIT_LOST, format!("{name} was lost, and the program was ended")))
+}
+
+async fn elect(args: ElectArgs) -> Result<ExitCode, Failure> {
+    let ElectArgs { name, candidate, common } = args;
+    let mut signals = ForwardedSignals::catch()?;
+    let candidate = candidate.unwrap_or_else(whoami);
+    let client = tokio::select! {
+        client = common.nodes.connect() => client?,
+        code = signals.termination() => return Ok(code),
+    };
+    let election = Election::new(&client, &name, &candidate).ttl(common.ttl);
+    let mut is_stopping = false;
+    loop {
+        let held = tokio::select! {
+            held = campaign(&election) => held?,
+            code = signals.termination() => return Ok(code),
+        };
+        match common.run(held, DaemonPolicy::Terminate, &mut signals, &mut is_stopping).await? {
+            Some(code) => return Ok(code),
+            None if is_stopping => {
+                return Err(Failure::Exit(
+                    EXIT_LOST,
+                    "the lead was lost while the program was ending".into(),
+                ));
+            }
+            None => tracing::warn!(name, "the lead was lost, and the program was ended"),
+        }
+    }
+}
+
+/// Waits until this process leads, however long the cluster is away.
+async fn campaign(election: &Election) -> Result<Held, client::Error> {
+    loop {
+        match election.campaign().await {
+            Err(error) if error.retryable() => {
+                tracing::warn!(%error, "the cluster does not answer: waiting for it");
+                sleep(RETRY_INTERVAL).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+impl HolderArgs {
+    /// Runs the program to its end and releases `held`. Returns its exit code, or `None` if `held` was lost first. Sets
+    /// `is_stopping` once a signal requests a shutdown.
+    async fn run(
+        &self,
+        mut held: Held,
+        daemons: DaemonPolicy,
+        signals: &mut ForwardedSignals,
+        is_stopping: &mut bool,
+    ) -> Result<Option<ExitCode>, Failure> {
+        let (token, lease) = (held.token().to_string(), held.lease().to_string());
+        let variables = environment(&token, &lease, credentials::are_inherited());
+        let mut program = match Program::start(&self.command, &variables, daemons) {
+            Ok(program) => program,
+            Err(failure) => {
+                release(held).await;
+                return Err(failure);
+            }
+        };
+        loop {
+            tokio::select! {
+                status = program.ended() => {
+                    program.terminate(Instant::now() + END_TIME_MIN).await;
+                    release(held).await;
+                    return status.map(|status| Some(exit_code(status).into()));
+                }
+                signal = signals.recv() => {
+                    *is_stopping |= is_shutdown_request(signal);
+                    program.forward(signal);
+                }
+                () = held.lost() => {
+                    program.terminate(held.until().max(Instant::now() + END_TIME_MIN)).await;
+                    return Ok(None);
+                }
+            }
+        }
+    }
+}
+
+/// The program's variables. An access token in `FLOTILLA_TOKEN` is kept; otherwise that variable repeats the fencing token.
+fn environment(token: &str, lease: &str, has_credential: bool) -> Vec<(&'static str, String)> {
+    let again = (!has_credential).then_some(("FLOTILLA_TOKEN", token));
+    let variables = [("FLOTILLA_FENCING_TOKEN", token), ("FLOTILLA_LEASE", lease)].into_iter().chain(again);
+    variables.map(|(name, value)| (name, value.to_owned())).collect()
+}
+
+/// Releases at once, so that the next holder need not wait for the TTL.
+async fn release(held: Held) {
+    let late = |_| {
+        Err(client::Error::Unavailable { attempts: 1, last: format!("no answer in {RELEASE_TIMEOUT:?}") })
+    };
+    if let Err(error) = timeout(RELEASE_TIMEOUT, held.release()).await.unwrap_or_else(late) {
+        tracing::warn!(%error, "others have their turn later: no node has heard that this is free");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A program under a lock can ask the cluster with the token that its caller has, and knows the lock's number by its own name.
+    #[test]
+    fn credentials_stay_what_they_are() {
+        let value = |has_credential, name| {
+            environment("7", "9", has_credential)
+                .into_iter()
+                .find(|(known, _)| *known == name)
+                .map(|(_, value)| value)
+        };
+        assert_eq!(value(true, "FLOTILLA_TOKEN"), None);
+        assert_eq!(value(false, "FLOTILLA_TOKEN").as_deref(), Some("7"));
+        for has_credential in [true, false] {
+            assert_eq!(value(has_credential, "FLOTILLA_FENCING_TOKEN").as_deref(), Some("7"));
+            assert_eq!(value(has_credential, "FLOTILLA_LEASE").as_deref(), Some("9"));
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! `flotilla run`: runs a server program and keeps it registered while it runs.
+
+use super::owner_file::{OwnerFile, random_owner};
+use super::script_check::Script;
+use crate::check::{Check, Finding, Status};
+use crate::check_id::Subject;
+use crate::instance::Registration;
+use crate::machine::without_brackets;
+use crate::registry::{Registry, is_owner_conflict};
+use clap::Args;
+use client::{Client, Error};
+use rustix::process::Signal;
+use service_cli::arguments::{millis, parse_time};
+use service_cli::program::{
+    DaemonPolicy, END_TIME_MIN, ForwardedSignals, Program, SIGNALS_HELP, exit_code, is_shutdown_request,
+};
+use service_cli::{Failure, Nodes};
+use std::ffi::OsString;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::process::ExitCode;
+use std::time::Duration;
+use tokio::net::{TcpStream, UdpSocket, lookup_host};
+use tokio::time::{Instant, sleep, timeout};
+
+/// How long deregistration may take; if it fails, the TTL ends the registration.
+const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often a registration is renewed within its TTL.
+const RENEWALS_PER_TTL: u32 = 3;
+
+/// How often a registration that never expires is repeated.
+const INTERVAL_WITHOUT_TTL: Duration = Duration::from_secs(3);
+
+/// The name of the check that `--check` adds.
+const SCRIPT: &str = "script";
+
+/// The pause before the cluster, or the program's port, is tried again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+const HELP: &str = "Environment of the program:
+  FLOTILLA_SERVICE, FLOTILLA_INSTANCE  its names in the registry
+
+Exit codes, beside those of the program:
+  125  the cluster is unreachable or refuses
+  126  the program cannot be started
+  127  the program was not found";
+
+/// Run a server program, and keep it in the registry while it runs.
+///
+/// The command registers the program once its port accepts connections, and deregisters it when it exits or is about to be stopped.
+/// If another process has registered the same instance, this command leaves that registration alone and waits for it to end.
+#[derive(Debug, Args)]
+#[command(after_help = format!("{HELP}\n\n{SIGNALS_HELP}\nSIGTERM and SIGINT deregister the program first."))]
+pub(super) struct RunArgs {
+    /// The service name under which clients find the program
+    #[arg(long, value_name = "NAME")]
+    service: String,
+    /// The TCP port at which the program listens
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    port: u16,
+    /// The address that clients connect to [default: this machine's address on the route to the cluster]
+    #[arg(long, value_name = "HOST")]
+    address: Option<String>,
+    /// The name of this instance [default: its address and port]
+    #[arg(long, value_name = "NAME")]
+    instance: Option<String>,
+    /// A tag that clients can filter by; may be given several times
+    #[arg(long = "tag", value_name = "WORD")]
+    tags: Vec<String>,
+    /// A shell command that checks the health repeatedly: exit code 0 is passing, 1 warning, any other critical
+    #[arg(long, value_name = "SCRIPT")]
+    check: Option<String>,
+    /// How long the registration lasts without a renewal: 10s, 1m
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
+    ttl: Duration,
+    /// The delay between deregistering the program and signalling it, for clients that have just looked it up
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_time)]
+    drain: Duration,
+    #[command(flatten)]
+    nodes: Nodes,
+    /// The program and its arguments
+    #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+/// The registration of the program, and what renews it.
+struct Registrar {
+    registry: Registry,
+    service: String,
+    instance: String,
+    registration: Registration,
+    script: Option<Script>,
+    drain: Duration,
+    _owner_file: Option<OwnerFile>,
+}
+
+impl RunArgs {
+    /// The owner to register under, and the file that passes it on to a restart.
+    fn owner(&self, instance: &str) -> (Option<String>, Option<OwnerFile>) {
+        // A restart inherits the script's check, which suits it only with a script and the same TTL.
+        let identity = (self.nodes.given(), &self.service, instance, self.check.as_ref().map(|_| self.ttl));
+        let file = match OwnerFile::lock(&std::env::temp_dir(), identity) {
+            Ok(None) => return (Some(random_owner()), None),
+            Ok(file) => file,
+            Err(error) => {
+                tracing::debug!(%error, "no owner file: a restart after a crash waits for the TTL");
+                None
+            }
+        };
+        let owner = file.as_ref().map_or_else(random_owner, |file| file.owner.clone());
+        // A registration without a TTL outlives a reboot and the file does not, so any later start must be able to replace it.
+        ((!self.ttl.is_zero()).then_some(owner), file)
+    }
+
+    async fn registrar(&self) -> Result<Registrar, Failure> {
+        let client = self.nodes.connect().await?;
+        let address = match &self.address {
+            Some(address) => without_brackets(address).to_owned(),
+            None => own_address(&client).await?,
+        };
+        let registration = Registration {
+            address,
+            port: self.port,
+            tags: self.tags.iter().cloned().collect(),
+            meta: Default::default(),
+            ttl_ms: millis(self.ttl),
+        };
+        let instance = self.instance.clone().unwrap_or_else(|| registration.endpoint());
+        let (owner, owner_file) = self.owner(&instance);
+        let mut registry = Registry::new(client.space(crate::SPACE));
+        if let Some(owner) = owner {
+            registry = registry.with_owner(owner)?;
+        }
+        Ok(Registrar {
+            registry,
+            service: self.service.clone(),
+            instance,
+            _owner_file: owner_file,
+            registration,
+            script: self.check.clone().map(Script::new),
+            drain: self.drain,
+        })
+    }
+}
+
+pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
+    let mut signals = ForwardedSignals::catch()?;
+    let registrar = tokio::select! {
+        registrar = args.registrar() => registrar?,
+        code = signals.termination() => return Ok(code),
+    };
+    let variables =
+        [("FLOTILLA_SERVICE", registrar.service.clone()), ("FLOTILLA_INSTANCE", registrar.instance.clone())];
+    let mut program = Program::start(&args.command, &variables, DaemonPolicy::Terminate)?;
+    let ended = serve(&registrar, &mut program, &mut signals).await;
+    program.terminate(Instant::now() + END_TIME_MIN).await;
+    ended
+}
+
+/// Keeps the program registered until it exits or a signal stops it.
+async fn serve(
+    registrar: &Registrar,
+    program: &mut Program,
+    signals: &mut ForwardedSignals,
+) -> Result<ExitCode, Failure> {
+    let signal = tokio::select! {
+        event = next_event(program, signals) => match event {
+            ProgramEvent::Exited(code) => {
+                registrar.deregister().await;
+                return code;
+            }
+            ProgramEvent::Shutdown(signal) => signal,
+        },
+        refused = registrar.keep_registered() => return Err(refused.into()),
+    };
+    registrar.deregister().await;
+    // A second request ends the wait early.
+    if let Ok(ProgramEvent::Exited(code)) = timeout(registrar.drain, next_event(program, signals)).await {
+        return code;
+    }
+    program.forward(signal);
+    loop {
+        match next_event(program, signals).await {
+            ProgramEvent::Exited(code) => return code,
+            ProgramEvent::Shutdown(signal) => program.forward(signal),
+        }
+    }
+}
+
+/// What changes a program's registration.
+enum ProgramEvent {
+    Exited(Result<ExitCode, Failure>),
+    /// A signal that asks the program to exit, and was not forwarded yet.
+    Shutdown(Signal),
+}
+
+/// Waits for the next event, and forwards all other signals meanwhile.
+async fn next_event(program: &mut Program, signals: &mut ForwardedSignals) -> ProgramEvent {
+    loop {
+        tokio::select! {
+            status = program.ended() => return ProgramEvent::Exited(status.map(|status| exit_code(status).into())),
+            signal = signals.recv() => match is_shutdown_request(signal) {
+                true => return ProgramEvent::Shutdown(signal),
+                false => program.forward(signal),
+            },
+        }
+    }
+}
+
+impl Registrar {
+    /// Registers the program once it accepts connections, and renews that. Returns only if the cluster refuses.
+    async fn keep_registered(&self) -> Error {
+        while TcpStream::connect((&*self.registration.address, self.registration.port)).await.is_err() {
+            sleep(RETRY_INTERVAL).await;
+        }
+        while self.check().await.is_some_and(|found| found.status == Status::Critical) {
+            sleep(RETRY_INTERVAL).await;
+        }
+        let mut was_conflict = false;
+        loop {
+            let result = self.renew().await;
+            let is_conflict = result.as_ref().is_err_and(is_owner_conflict);
+            if is_conflict && !was_conflict {
+                let Self { service, instance, .. } = self;
+                tracing::warn!(
+                    service,
+                    instance,
+                    "another process has registered this instance; waiting for it to end"
+                );
+            }
+            was_conflict = is_conflict;
+            match result {
+                Ok(()) => sleep(self.interval()).await,
+                Err(_) if is_conflict => sleep(RETRY_INTERVAL).await,
+                Err(error) if error.retryable() => {
+                    tracing::warn!(%error, "the cluster does not answer: others may not find the program");
+                    sleep(RETRY_INTERVAL).await;
+                }
+                Err(error) => return error,
+            }
+        }
+    }
+
+    /// Renews the registration and reports the check's result.
+    async fn renew(&self) -> Result<(), Error> {
+        self.registry.register(&self.service, &self.instance, &self.registration).await?;
+        let Some(found) = self.check().await else { return Ok(()) };
+        let subject = Subject::Program(&self.service, &self.instance);
+        if !self.registry.report(subject, SCRIPT, &found).await? {
+            let check = Check { ttl_ms: Some(self.registration.ttl_ms), ..Check::default() };
+            self.registry.check(subject, SCRIPT, &check, found, Default::default()).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs the check, if there is one.
+    async fn check(&self) -> Option<Finding> {
+        Some(self.script.as_ref()?.check(self.interval()).await)
+    }
+
+    fn interval(&self) -> Duration {
+        match self.registration.ttl_ms {
+            0 => INTERVAL_WITHOUT_TTL,
+            ttl_ms => Duration::from_millis(ttl_ms) / RENEWALS_PER_TTL,
+        }
+    }
+
+    async fn deregister(&self) {
+        let left = timeout(DEREGISTER_TIMEOUT, self.registry.deregister(&self.service, &self.instance)).await;
+        let why = match left {
+            Ok(Err(error)) if !is_owner_conflict(&error) => error.to_string(),
+            Ok(_) => return,
+            Err(_) => "no answer in time".to_owned(),
+        };
+        tracing::warn!("cannot deregister the program, which stays listed until its TTL ends: {why}");
+    }
+}
+
+/// This machine's address on its way to the cluster. Nothing is sent to find it.
+async fn own_address(client: &Client) -> Result<String, Failure> {
+    let nodes = client.cluster().await?.nodes;
+    let mut last = io::Error::other("no node is known");
+    for node in nodes {
+        match local_address(&node.http).await {
+            Ok(address) => return Ok(address.to_string()),
+            Err(error) => last = error,
+        }
+    }
+    Err(Failure::Failed(format!("--address must say where others reach the program: {last}")))
+}
+
+async fn local_address(peer: &str) -> io::Result<IpAddr> {
+    let peer = lookup_host(peer).await?.next().ok_or(io::ErrorKind::NotFound)?;
+    let any = match peer {
+        SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
+        SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
+    };
+    let socket = UdpSocket::bind((any, 0)).await?;
+    socket.connect(peer).await?;
+    Ok(socket.local_addr()?.ip())
+}

@@ -1,0 +1,68 @@
+//! The health check of `flotilla run --check`: a shell command that runs beside the program.
+
+use crate::check::{Finding, Status};
+use service_cli::program::{AwaitedChild, ProcessGroup};
+use std::io;
+use std::process::{Output, Stdio};
+use std::time::Duration;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+/// What `sh` runs.
+#[derive(Clone, Debug)]
+pub(super) struct Script(String);
+
+impl Script {
+    pub(super) fn new(text: String) -> Self {
+        Self(text)
+    }
+
+    /// Runs the script: exit code 0 is passing, 1 warning, and any other critical. Its output is the reason.
+    pub(super) async fn check(&self, within: Duration) -> Finding {
+        match timeout(within, self.run()).await {
+            Ok(Ok(ended)) => {
+                let status = match ended.status.code() {
+                    Some(0) => Status::Passing,
+                    Some(1) => Status::Warning,
+                    _ => Status::Critical,
+                };
+                let said = [ended.stdout, ended.stderr].concat();
+                Finding::new(status, String::from_utf8_lossy(&said).trim_end())
+            }
+            Ok(Err(error)) => Finding::new(Status::Critical, format!("the check cannot be started: {error}")),
+            Err(_) => Finding::new(Status::Critical, format!("the check did not end in {within:?}")),
+        }
+    }
+
+    async fn run(&self) -> io::Result<Output> {
+        let mut command = Command::new("sh");
+        command.args(["-c", &self.0]).process_group(0).kill_on_drop(true);
+        let shell = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        // A script that times out is killed with its group, or one process would be left behind for each check.
+        let (_awaited, mut group) = (AwaitedChild::new(&shell), ProcessGroup::of(&shell));
+        let output = shell.wait_with_output().await?;
+        group.release();
+        Ok(output)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A script's exit code is the status and its output the reason; one that times out is critical.
+    #[tokio::test]
+    async fn exit_codes_say_how_it_is() {
+        for (script, status, output) in [
+            ("echo fine", Status::Passing, "fine"),
+            ("echo slow >&2; exit 1", Status::Warning, "slow"),
+            ("exit 2", Status::Critical, ""),
+            ("kill -9 $$", Status::Critical, ""),
+        ] {
+            let found = Script::new(script.to_owned()).check(Duration::from_secs(60)).await;
+            assert_eq!(found, Finding::new(status, output), "{script}");
+        }
+        let late = Script::new("sleep 60".to_owned()).check(Duration::from_millis(10)).await;
+        assert_eq!(late.status, Status::Critical);
+    }
+}

@@ -1,0 +1,130 @@
+//! `flotilla schedule add`: from the command line to one schedule.
+
+use super::options::{RunOptions, parse_missed, parse_overlap};
+use super::{files, report, target};
+use crate::definition::ApplyOutcome;
+use crate::schedule::{Message, Missed, Overlap, Program, Request, Schedule, Target};
+use crate::store::Schedules;
+use crate::times::When;
+use clap::{ArgGroup, Args};
+use client::Client;
+use service_cli::Failure;
+use service_cli::arguments::{millis, parse_time};
+use service_cli::terminal::note;
+use service_work::Orders;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const ADD_HELP: &str = "A program that is named by a relative path, as ./backup.sh, is uploaded from this machine: workers need not have it.
+The program starts in the current directory on a worker that has that directory.
+
+When clocks go forward, a skipped time of day runs at the end of the gap; when they go back, a repeated one runs once.
+An expression with a * or a step in its seconds, minutes or hours follows elapsed time.";
+
+#[derive(Debug, Args)]
+#[command(after_help = ADD_HELP)]
+#[command(group(ArgGroup::new("when").required(true).args(["cron", "every", "at", "after"])))]
+#[command(group(ArgGroup::new("what").required(true).args(["url", "topic", "mapreduce", "command"])))]
+pub(super) struct AddArgs {
+    /// Its name: letters, digits, -, _ and .
+    name: String,
+    /// A cron expression: minute, hour, day, month and weekday, optionally after seconds; or @daily and the like
+    #[arg(long, value_name = "EXPRESSION")]
+    cron: Option<String>,
+    /// The time zone of the cron expression
+    #[arg(long, value_name = "ZONE", default_value = "UTC", requires = "cron")]
+    zone: String,
+    /// Run at this interval: 30s, 5m
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    every: Option<Duration>,
+    /// Run once, at a time like 2026-12-24T18:00:00+01:00
+    #[arg(long, value_name = "MOMENT")]
+    at: Option<String>,
+    /// Run after each successful run of that schedule
+    #[arg(long, value_name = "NAME")]
+    after: Option<String>,
+    /// Send an HTTP request to this URL instead of running a program
+    #[arg(long, value_name = "URL")]
+    url: Option<String>,
+    /// Publish a message on that topic instead of running a program
+    #[arg(long, value_name = "TOPIC")]
+    topic: Option<String>,
+    /// Submit the MapReduce job that this JSON file describes
+    #[arg(long, value_name = "FILE")]
+    mapreduce: Option<PathBuf>,
+    /// The body of the request or message; a request with a body is a POST
+    #[arg(long, value_name = "TEXT", conflicts_with = "command")]
+    body: Option<String>,
+    /// A file to upload with the program; may be given several times
+    #[arg(long = "send", value_name = "FILE", requires = "command")]
+    files: Vec<PathBuf>,
+    /// The working directory of the program or job [default: the current one]
+    #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["url", "topic"])]
+    directory: Option<PathBuf>,
+    /// The one worker that may run the program
+    #[arg(long, value_name = "WORKER", requires = "command")]
+    on: Option<String>,
+    /// What happens if the schedule is due and its last run has not ended
+    #[arg(long, value_name = "allow|skip|replace|queue", default_value = "skip", value_parser = parse_overlap)]
+    overlap: Overlap,
+    /// What runs for times that were missed while the cluster was down: one run, a run for each, or nothing
+    #[arg(long, value_name = "once|all|skip", default_value = "once", value_parser = parse_missed)]
+    missed: Missed,
+    #[command(flatten)]
+    options: RunOptions,
+    /// The program and its arguments, or one quoted command line for /bin/sh; a worker runs it
+    #[arg(last = true, value_name = "COMMAND")]
+    command: Vec<String>,
+}
+
+impl AddArgs {
+    pub(super) async fn add(&self, client: &Client) -> Result<(), Failure> {
+        let (schedules, name) = (Schedules::new(client), &self.name);
+        let schedule = self.options.applied_to(Schedule {
+            overlap: self.overlap,
+            missed: self.missed,
+            ..Schedule::new(self.when(), self.target(&Orders::new(client)).await?)
+        });
+        match schedules.apply(name, &schedule).await? {
+            ApplyOutcome::Unchanged => note(&format!("the schedule {name} exists and is unchanged")),
+            ApplyOutcome::Changed => note(&format!("the schedule {name} existed and was changed")),
+            _ => {}
+        }
+        report::next(&schedules, name, 1).await?;
+        report::missing_worker(client, &schedule.target).await
+    }
+
+    fn when(&self) -> When {
+        match (&self.cron, self.every, &self.at, &self.after) {
+            (Some(cron), ..) => When::Cron { cron: cron.clone(), zone: self.zone.clone() },
+            (_, Some(every), ..) => When::Every { every_ms: millis(every) },
+            (_, _, Some(at), _) => When::At { at: at.clone() },
+            (_, _, _, after) => When::After { after: after.clone().unwrap_or_default() },
+        }
+    }
+
+    async fn target(&self, orders: &Orders) -> Result<Target, Failure> {
+        if let Some(url) = &self.url {
+            return Ok(Target::Request(Request {
+                url: url.clone(),
+                body: self.body.clone(),
+                ..Request::default()
+            }));
+        }
+        if let Some(topic) = &self.topic {
+            return Ok(Target::Message(Message { topic: topic.clone(), payload: self.body.clone() }));
+        }
+        let directory = files::directory(self.directory.as_deref())?;
+        if !directory.is_dir() {
+            note(&format!(
+                "warning: this machine has no directory {}; the worker must have it",
+                directory.display()
+            ));
+        }
+        if let Some(file) = &self.mapreduce {
+            return Ok(Target::MapReduce(Box::new(target::job(orders, file, &directory).await?)));
+        }
+        let program = target::program(orders, &self.command, &self.files, &directory).await?;
+        Ok(Target::Program(Program { on: self.on.clone(), ..program }))
+    }
+}

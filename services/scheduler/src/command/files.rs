@@ -1,0 +1,82 @@
+//! What the `schedule` commands read on this machine: text files, the working directory, and where programs are.
+
+use service_cli::Failure;
+use service_work::TextEncoding;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+/// The longest crontab or job description, in bytes.
+const TEXT_BYTES_MAX: u64 = 16 << 20;
+
+/// The text of a file, or of the standard input for `None`.
+pub(super) fn read_text(file: Option<&Path>) -> Result<String, Failure> {
+    let mut bytes = Vec::new();
+    let read = match file {
+        Some(file) => {
+            std::fs::File::open(file).and_then(|file| file.take(TEXT_BYTES_MAX + 1).read_to_end(&mut bytes))
+        }
+        None => std::io::stdin().take(TEXT_BYTES_MAX + 1).read_to_end(&mut bytes),
+    };
+    let text = read.map_err(|error| error.to_string()).and_then(|_| decode(&bytes));
+    let source = file.map_or_else(|| "the standard input".to_owned(), |file| file.display().to_string());
+    text.map_err(|why| Failure::Failed(format!("cannot read {source}: {why}")))
+}
+
+/// Decodes UTF-8, UTF-16 or UTF-32, with or without a byte-order mark.
+fn decode(bytes: &[u8]) -> Result<String, String> {
+    if bytes.len() as u64 > TEXT_BYTES_MAX {
+        return Err(format!("it is longer than {TEXT_BYTES_MAX} bytes"));
+    }
+    let decoded = TextEncoding::detect(bytes).decode(bytes);
+    let bytes =
+        decoded.map_err(|invalid| format!("its UTF-16 or UTF-32 is damaged at byte {}", invalid.offset))?;
+    let (text, has_errors) = (String::from_utf8_lossy(&bytes), str::from_utf8(&bytes).is_err());
+    // Old crontabs have names in Latin-1 in their comments, which do no harm.
+    let is_damaged = |line: &str| line.contains('\u{fffd}') && !line.trim_start().starts_with('#');
+    if let Some(index) = text.lines().position(is_damaged).filter(|_| has_errors) {
+        return Err(format!("line {} is not UTF-8; save the file in that encoding", index + 1));
+    }
+    if text.contains('\0') {
+        return Err("it contains NUL bytes; save it as text in UTF-8".to_owned());
+    }
+    Ok(text.into_owned())
+}
+
+/// `given` as an absolute path, or else the current directory.
+pub(super) fn directory(given: Option<&Path>) -> Result<PathBuf, Failure> {
+    let absolute = given.map_or_else(std::env::current_dir, std::path::absolute);
+    absolute.map_err(|error| {
+        Failure::Failed(format!("cannot tell the working directory; use --directory: {error}"))
+    })
+}
+
+/// A directory as a schedule stores it.
+pub(super) fn directory_text(directory: &Path) -> Result<String, Failure> {
+    let text = directory.to_str().map(str::to_owned);
+    text.ok_or_else(|| {
+        Failure::Failed(format!(
+            "the directory's name is not UTF-8; use --directory: {}",
+            directory.display()
+        ))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Every Unicode form of a file gives the same text, and another encoding is reported with its line unless only comments have it.
+    #[test]
+    fn encodings_are_decoded_or_named() {
+        let text = "@daily echo grüß\n";
+        for marked in [text.to_owned(), format!("\u{feff}{text}")] {
+            let utf16 =
+                |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
+            for bytes in [marked.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+                assert_eq!(decode(&bytes).unwrap(), text);
+            }
+        }
+        assert!(decode(b"# J\xf6rg\n@daily true\n").unwrap().ends_with("true\n"));
+        assert!(decode(b"# J\xf6rg\n@daily echo \xf6\n").unwrap_err().contains("line 2 is not UTF-8"));
+    }
+}

@@ -1,0 +1,88 @@
+//! Tells a system crontab, which has a user field, from a user's, where the command line does not say which it is.
+
+use crate::crontab::{CronJob, Crontab, Format};
+use service_cli::program::is_on_path;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// Words that a shell knows without a program of their name.
+const SHELL_WORDS: [&str; 16] = [
+    "case", "cd", "command", "eval", "exec", "exit", "export", "for", "if", "set", "source", "time",
+    "ulimit", "umask", "until", "while",
+];
+
+/// The users of this machine, with their home directories.
+pub(super) struct HomeDirectories(BTreeMap<String, String>);
+
+impl HomeDirectories {
+    /// Reads `/etc/passwd`. A machine without one still has root.
+    pub(super) fn local() -> Self {
+        Self::parse(&std::fs::read_to_string("/etc/passwd").unwrap_or_else(|_| "root:::::/root".to_owned()))
+    }
+
+    fn parse(passwd: &str) -> Self {
+        let account = |line: &str| {
+            let mut fields = line.split(':').map(str::to_owned);
+            fields.next().zip(fields.nth(4))
+        };
+        Self(passwd.lines().filter_map(account).collect())
+    }
+
+    pub(super) fn home(&self, user: &str) -> Option<&str> {
+        self.0.get(user).map(String::as_str)
+    }
+}
+
+/// The format that the file's place implies. Otherwise the system's, if every job can have a user field and one of those names an
+/// account and no program.
+pub(super) fn detect(file: Option<&Path>, text: &str, accounts: &HomeDirectories) -> Format {
+    let file = file.and_then(|file| std::path::absolute(file).ok());
+    if file.is_some_and(|file| {
+        file.ends_with("etc/crontab") || file.parent().is_some_and(|it| it.ends_with("cron.d"))
+    }) {
+        return Format::System;
+    }
+    let [user, system] =
+        [Format::User, Format::System].map(|format| Crontab::parse(text, format, "UTC").jobs);
+    let is_account = |name: &str| accounts.home(name).is_some() && !is_on_path(name);
+    let has_account = system.iter().filter_map(|job| job.user.as_deref()).any(is_account);
+    let starts_with_root = |job: &CronJob| job.command.split_whitespace().next() == Some("root");
+    // A line that lacks its user field must not turn root into the command of all others.
+    if has_account && system.len() == user.len() || user.iter().any(starts_with_root) {
+        Format::System
+    } else {
+        Format::User
+    }
+}
+
+/// The first word of a job that was read without a user field, if that word may be a user's name.
+pub(super) fn possible_user(job: &CronJob) -> Option<&str> {
+    let (word, rest) = job.command.split_once([' ', '\t']).filter(|_| job.user.is_none())?;
+    let is_name = word.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
+    let is_command = SHELL_WORDS.contains(&word) || rest.trim_start().starts_with('-');
+    (is_name && !is_command && !is_on_path(word)).then_some(word)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A user field is recognised by the file's place or by an account's name, and a program is not taken for a user.
+    #[test]
+    fn formats_are_detected() {
+        let accounts =
+            HomeDirectories::parse("root:x:0:0::/root:/bin/sh\nweb-user:x:1:1::/srv:\nsh:x:2:2::/:\n");
+        for (file, text, format) in [
+            (Some("/etc/cron.d/a"), "@daily unknown true", Format::System),
+            (Some("/etc/crontab"), "", Format::System),
+            (Some("copy"), "@daily web-user true\n@daily unknown true", Format::System),
+            (None, "@daily root true\n@daily /bin/true", Format::System),
+            (None, "@daily web-user -s subject", Format::User),
+            (None, "@daily sh job.sh\n@daily unknown true", Format::User),
+        ] {
+            assert_eq!(detect(file.map(Path::new), text, &accounts), format, "{text}");
+        }
+        let jobs = Crontab::parse("@daily unknown true\n@daily cd /\n@daily sh a", Format::User, "UTC").jobs;
+        assert_eq!(jobs.iter().filter_map(possible_user).collect::<Vec<_>>(), ["unknown"]);
+    }
+}

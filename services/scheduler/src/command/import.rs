@@ -1,0 +1,307 @@
+//! `flotilla schedule import`: a schedule for each job of a crontab.
+//!
+//! A job's name is `PREFIX.PROGRAM-HASH`. The hash covers its user, command and worker, and neither its times nor its line, so an edited
+//! crontab changes the schedules that it made before. An import that stops halfway is completed by running it again.
+
+use super::files::{directory, directory_text, read_text};
+use super::format::{HomeDirectories, detect, possible_user};
+use super::options::{RunOptions, parse_missed, parse_overlap};
+use super::report;
+use crate::crontab::{CronJob, Crontab, Format};
+use crate::definition::ApplyOutcome;
+use crate::page::when;
+use crate::schedule::{Missed, Overlap, Schedule, Target};
+use crate::store::Schedules;
+use clap::{Args, ValueEnum};
+use client::{Client, Code, Error};
+use jiff::tz::TimeZone;
+use service_cli::Failure;
+use service_cli::terminal::{note, say, text_lines};
+use service_work::WORKDIR_VARIABLE;
+use sha2::{Digest, Sha256};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
+
+/// The most characters that the prefix and the program each add to a name.
+const NAME_PART_CHARS_MAX: usize = 40;
+
+/// The digits of the hash in a name.
+const HASH_DIGITS: usize = 8;
+
+const IMPORT_HELP: &str = "Examples:
+  crontab -l | flotilla schedule import --dry-run
+  flotilla schedule import /etc/cron.d/backup --on web1
+
+Importing again changes only what has changed. Remove the jobs from cron afterwards, or both will run them.
+Exit codes: 0 all jobs imported, 1 a line was rejected (the others are imported), 2 wrong command line";
+
+#[derive(Debug, Args)]
+#[command(after_help = IMPORT_HELP)]
+pub(super) struct ImportArgs {
+    /// The crontab; the standard input if this is missing or -
+    file: Option<PathBuf>,
+    /// Print what would happen, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Whether a user name precedes each command [default: by the file's path and content]
+    #[arg(long, value_enum)]
+    format: Option<FormatArg>,
+    /// The time zone of jobs without CRON_TZ [default: this machine's]
+    #[arg(long, value_name = "ZONE")]
+    zone: Option<String>,
+    /// What the schedules' names start with [default: the file's name, or crontab]
+    #[arg(long, value_name = "NAME")]
+    prefix: Option<String>,
+    /// Remove the schedules with this prefix whose jobs are not in the crontab any more
+    #[arg(long)]
+    prune: bool,
+    /// The jobs' working directory [default: HOME, as in cron]
+    #[arg(long, value_name = "DIRECTORY")]
+    directory: Option<PathBuf>,
+    /// The one worker that may run the jobs
+    #[arg(long, value_name = "WORKER")]
+    on: Option<String>,
+    /// What happens if a job is due and its last run has not ended [default: allow, as in cron]
+    #[arg(long, value_name = "allow|skip|replace|queue", value_parser = parse_overlap)]
+    overlap: Option<Overlap>,
+    /// What runs for times that were missed while the cluster was down [default: skip, as in cron]
+    #[arg(long, value_name = "once|all|skip", value_parser = parse_missed)]
+    missed: Option<Missed>,
+    #[command(flatten)]
+    options: RunOptions,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum FormatArg {
+    /// As `crontab -l` prints it
+    User,
+    /// As /etc/crontab and /etc/cron.d, with a user name
+    System,
+}
+
+impl ImportArgs {
+    pub(super) async fn import(&self, client: &Client) -> Result<(), Failure> {
+        let (schedules, accounts, prefix) = (Schedules::new(client), HomeDirectories::local(), self.prefix());
+        let crontab = self.read(&accounts)?;
+        self.report_diagnostics(&crontab);
+        let existing: BTreeMap<_, _> =
+            schedules.all().await?.into_iter().map(|known| (known.name, known.schedule)).collect();
+        let (mut names, mut rejected, mut target) = (BTreeSet::new(), crontab.rejected.len(), None);
+        for job in &crontab.jobs {
+            let schedule = self.schedule(job, &accounts)?;
+            let name = self.name(job, &schedule, &existing, &names);
+            match self.apply(&schedules, &name, &schedule, existing.get(&name)).await {
+                Ok(verb) => {
+                    let when = when(&schedule.when);
+                    say(&text_lines([format!("line {}: {verb} {name}  {when}  {}", job.line, job.command)]))?;
+                    target = Some(schedule.target);
+                }
+                Err(Error::Rejected { code: Code::BadRequest, message }) => {
+                    rejected += 1;
+                    note(&format!("line {}: rejected: {message}", job.line));
+                }
+                Err(error) => return Err(error.into()),
+            }
+            names.insert(name);
+        }
+        // The job of a rejected line is still wanted, and an empty input is more likely a failed `crontab -l` than an order.
+        let prunes = self.prune && rejected == 0 && !names.is_empty();
+        for name in existing.keys().filter(|name| !names.contains(*name) && is_imported(name, &prefix)) {
+            self.handle_stale(&schedules, name, prunes).await?;
+        }
+        if let Some(target) = target {
+            report::missing_worker(client, &target).await?;
+        }
+        if self.dry_run {
+            note("dry run: nothing was changed");
+        }
+        if rejected == 0 && names.is_empty() {
+            note("the crontab has no jobs");
+        }
+        match rejected {
+            0 => Ok(()),
+            1 => Err(Failure::Failed("1 line was rejected".to_owned())),
+            _ => Err(Failure::Failed(format!("{rejected} lines were rejected"))),
+        }
+    }
+
+    fn file(&self) -> Option<&Path> {
+        self.file.as_deref().filter(|file| *file != Path::new("-"))
+    }
+
+    fn prefix(&self) -> String {
+        let file_name = self.file().and_then(Path::file_name).map(|name| name.to_string_lossy());
+        name_part(self.prefix.as_deref().or(file_name.as_deref()).unwrap_or_default(), "crontab")
+    }
+
+    fn read(&self, accounts: &HomeDirectories) -> Result<Crontab, Failure> {
+        if self.file.is_none() && std::io::stdin().is_terminal() {
+            return Err(Failure::Failed(
+                "name a crontab, or pipe one in: crontab -l | flotilla schedule import".to_owned(),
+            ));
+        }
+        let (zone, text) = (self.zone()?, read_text(self.file())?);
+        let format = match self.format {
+            Some(FormatArg::User) => Format::User,
+            Some(FormatArg::System) => Format::System,
+            None => detect(self.file(), &text, accounts),
+        };
+        Ok(Crontab::parse(&text, format, &zone))
+    }
+
+    /// cron goes by the machine's zone.
+    fn zone(&self) -> Result<String, Failure> {
+        if let Some(zone) = &self.zone {
+            TimeZone::get(zone)
+                .map_err(|_| Failure::Failed(format!("there is no such time zone: {zone:?}")))?;
+            return Ok(zone.clone());
+        }
+        let zone = TimeZone::try_system().ok().and_then(|zone| zone.iana_name().map(str::to_owned));
+        zone.ok_or_else(|| {
+            Failure::Failed("cannot tell this machine's time zone; name one with --zone".to_owned())
+        })
+    }
+
+    /// Prints the rejected lines, and all that is not imported as it is written, in the order of the lines.
+    fn report_diagnostics(&self, crontab: &Crontab) {
+        let rejected = crontab.rejected.iter().map(|it| (it.line, format!("rejected: {}", it.message)));
+        let warnings = crontab.warnings.iter().map(|it| (it.line, format!("warning: {}", it.message)));
+        let user_warning =
+            |job: &CronJob| match (&job.user, possible_user(job).filter(|_| self.format.is_none())) {
+                (Some(user), _) => {
+                    Some(format!("the user {user} is not applied: the job runs as the worker's user"))
+                }
+                (_, Some(word)) => Some(format!(
+                    "this machine has no program {word}; if that is a user, use --format system"
+                )),
+                _ => None,
+            };
+        let users = crontab
+            .jobs
+            .iter()
+            .filter_map(|job| Some((job.line, format!("warning: {}", user_warning(job)?))));
+        let all: BTreeSet<_> = rejected.chain(warnings).chain(users).collect();
+        all.into_iter().for_each(|(line, message)| note(&format!("line {line}: {message}")));
+    }
+
+    fn schedule(&self, job: &CronJob, accounts: &HomeDirectories) -> Result<Schedule, Failure> {
+        let mut schedule = self.options.applied_to(job.schedule.clone());
+        schedule.overlap = self.overlap.unwrap_or(schedule.overlap);
+        schedule.missed = self.missed.unwrap_or(schedule.missed);
+        if let Target::Program(program) = &mut schedule.target {
+            let users_home = job.user.as_deref().and_then(|user| accounts.home(user));
+            let home = program.env.get("HOME").map(String::as_str).or(users_home).map(PathBuf::from);
+            let given = self.directory.clone().or(home).or_else(std::env::home_dir);
+            program.env.insert(WORKDIR_VARIABLE.to_owned(), directory_text(&directory(given.as_deref())?)?);
+            program.on.clone_from(&self.on);
+        }
+        Ok(schedule)
+    }
+
+    /// The job's name, which is none of those `taken` by earlier lines. The same crontab may have been imported under another prefix,
+    /// as from a file and then from a pipe: an identical schedule keeps that name, so that the job does not run twice.
+    fn name(
+        &self,
+        job: &CronJob,
+        schedule: &Schedule,
+        existing: &BTreeMap<String, Schedule>,
+        taken: &BTreeSet<String>,
+    ) -> String {
+        let stem = stem(job, self.on.as_deref());
+        let first = format!("{}.{stem}", self.prefix());
+        let mut candidates =
+            std::iter::once(first.clone()).chain((2..).map(|number| format!("{first}.{number}")));
+        let own = candidates.find(|name| !taken.contains(name)).expect("only finitely many names are taken");
+        if self.prefix.is_some() || existing.get(&own) == Some(schedule) {
+            return own;
+        }
+        let is_same = |(name, other): &(&String, &Schedule)| {
+            name.split('.').nth(1) == Some(&stem) && *other == schedule && !taken.contains(*name)
+        };
+        existing.iter().find(is_same).map_or(own, |(name, _)| name.clone())
+    }
+
+    /// Stores a schedule, unless this is a dry run, and returns the word for what that does.
+    async fn apply(
+        &self,
+        schedules: &Schedules,
+        name: &str,
+        schedule: &Schedule,
+        existing: Option<&Schedule>,
+    ) -> Result<&'static str, Error> {
+        if existing == Some(schedule) {
+            return Ok("unchanged");
+        }
+        if self.dry_run {
+            schedules.validate(name, schedule).await?;
+            return Ok(if existing.is_some() { "would change" } else { "would create" });
+        }
+        Ok(match schedules.apply(name, schedule).await? {
+            ApplyOutcome::Created => "created",
+            ApplyOutcome::Unchanged => "unchanged",
+            _ => "changed",
+        })
+    }
+
+    /// Removes or reports a schedule of an earlier import whose job is not in the crontab.
+    async fn handle_stale(&self, schedules: &Schedules, name: &str, prunes: bool) -> Result<(), Failure> {
+        match (prunes, self.dry_run) {
+            (true, true) => say(&format!("would remove {name}\n"))?,
+            (true, false) => report::removed(name, &schedules.delete(name, false).await?)?,
+            (false, _) => note(&format!(
+                "warning: {name} was imported before, is not in this crontab and still runs; --prune removes it if the crontab has \
+                 jobs and no rejected line"
+            )),
+        }
+        Ok(())
+    }
+}
+
+/// `PROGRAM-HASH`. Changing how this is computed would make the next import of every crontab duplicate its jobs.
+fn stem(job: &CronJob, worker: Option<&str>) -> String {
+    let identity =
+        [job.user.as_deref().unwrap_or_default(), worker.unwrap_or_default(), &job.command].join("\n");
+    let hash: String =
+        Sha256::digest(identity)[..HASH_DIGITS / 2].iter().map(|byte| format!("{byte:02x}")).collect();
+    // In `test -x A && A` and `cd A && B` the last part says most.
+    let last = job.command.rsplit("&&").next().unwrap_or_default();
+    let is_program = |word: &&str| {
+        let is_syntax =
+            word.contains('=') || word.starts_with('-') || matches!(*word, "if" | "test" | "exec" | "nice");
+        word.contains(char::is_alphabetic) && !is_syntax
+    };
+    let program = last.split_whitespace().find(is_program).and_then(|word| word.rsplit('/').next());
+    format!("{}-{hash}", name_part(program.unwrap_or_default(), "job"))
+}
+
+/// `text` with only the characters of a name, and without points, which separate the parts.
+fn name_part(text: &str, fallback: &str) -> String {
+    let plain = |c: char| if c.is_ascii_alphanumeric() || c == '_' { c } else { '-' };
+    let part: String = text.chars().take(NAME_PART_CHARS_MAX).map(plain).collect();
+    Some(part.trim_matches('-')).filter(|part| !part.is_empty()).unwrap_or(fallback).to_owned()
+}
+
+/// Whether an import with this prefix makes names like `name`.
+fn is_imported(name: &str, prefix: &str) -> bool {
+    let mut parts = name.split('.');
+    let has_prefix = parts.next() == Some(prefix);
+    let hash = parts.next().and_then(|stem| stem.rsplit_once('-')).map_or("", |(_, hash)| hash);
+    has_prefix && hash.len() == HASH_DIGITS && hash.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A name depends on the command and not on its times, and is the same in every release.
+    #[test]
+    fn names_are_stable() {
+        let text = "@daily cd /srv && LANG=C ./bin/backup.sh -a\n\n1 2 * * * cd /srv && LANG=C ./bin/backup.sh -a \n@daily :";
+        let stems: Vec<_> =
+            Crontab::parse(text, Format::User, "UTC").jobs.iter().map(|job| stem(job, None)).collect();
+        assert_eq!(stems, ["backup-sh-36091a01", "backup-sh-36091a01", "job-014f8821"]);
+        assert!(is_imported(&format!("web.{}.2", stems[0]), "web"));
+        assert!(!is_imported("web.by-hand", "web") && !is_imported(&format!("web2.{}", stems[0]), "web"));
+    }
+}

@@ -1,0 +1,66 @@
+//! The options that `schedule add` and `schedule import` share: limits on a run, and what happens when it fails.
+
+use crate::schedule::{Message, Missed, Overlap, Request, Schedule, Target};
+use clap::Args;
+use service_cli::arguments::{millis, parse_time};
+use std::time::Duration;
+
+#[derive(Debug, Args)]
+pub(super) struct RunOptions {
+    /// How often a failed run is retried
+    #[arg(long, value_name = "COUNT", default_value_t = 0)]
+    retries: u32,
+    /// How long one attempt may take
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    time_limit: Option<Duration>,
+    /// How long after its time a run may end, all attempts included
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    deadline: Option<Duration>,
+    /// The URL to which a failed run is reported
+    #[arg(long, value_name = "URL")]
+    failure_url: Option<String>,
+    /// The topic on which a failed run is reported
+    #[arg(long, value_name = "TOPIC", conflicts_with = "failure_url")]
+    failure_topic: Option<String>,
+    /// How many finished runs the history keeps
+    #[arg(long, value_name = "COUNT", default_value_t = 20)]
+    keep: u32,
+}
+
+impl RunOptions {
+    /// `schedule` with these options.
+    pub(super) fn applied_to(&self, schedule: Schedule) -> Schedule {
+        let on_failure = match (&self.failure_url, &self.failure_topic) {
+            (Some(url), _) => Some(Target::Request(Request { url: url.clone(), ..Request::default() })),
+            (_, Some(topic)) => Some(Target::Message(Message { topic: topic.clone(), payload: None })),
+            _ => None,
+        };
+        Schedule {
+            retries: self.retries,
+            time_max_ms: self.time_limit.map(millis),
+            deadline_ms: self.deadline.map(millis),
+            on_failure,
+            keep: self.keep,
+            ..schedule
+        }
+    }
+}
+
+pub(super) fn parse_overlap(text: &str) -> Result<Overlap, String> {
+    match text {
+        "allow" => Ok(Overlap::Allow),
+        "skip" => Ok(Overlap::Skip),
+        "replace" => Ok(Overlap::Replace),
+        "queue" => Ok(Overlap::Queue),
+        _ => Err("expected allow, skip, replace or queue".to_owned()),
+    }
+}
+
+pub(super) fn parse_missed(text: &str) -> Result<Missed, String> {
+    match text {
+        "once" => Ok(Missed::Once),
+        "all" => Ok(Missed::All),
+        "skip" => Ok(Missed::Skip),
+        _ => Err("expected once, all or skip".to_owned()),
+    }
+}

@@ -1,0 +1,142 @@
+//! What the `schedule` commands print about schedules and their runs.
+
+use crate::model::Outcome;
+use crate::page::{next_time, outcome, what, when};
+use crate::schedule::Target;
+use crate::status::{ActiveRun, RunPhase, RunStatus, Status};
+use crate::store::Schedules;
+use crate::times::When;
+use client::{Client, Error};
+use serde::Serialize;
+use service_cli::Failure;
+use service_cli::output::OutputFormat;
+use service_cli::terminal::{columns_within, note, say, text_lines};
+use service_work::command::print_log;
+use service_work::{Orders, WaitReason};
+
+/// A column is padded to at most this many characters; a longer cell moves the rest of its own line.
+const COLUMN_CHARS_MAX: usize = 40;
+
+/// One line for each definition. Scripts read this format, which is that of the last release.
+pub(super) async fn list(schedules: &Schedules) -> Result<(), Failure> {
+    let all = schedules.statuses().await?;
+    say(&text_lines(all.iter().map(|Status { known, .. }| {
+        let paused = if known.state.is_paused { "  paused" } else { "" };
+        format!("{}  {}  {}{paused}", known.name, when(&known.schedule.when), what(&known.schedule.target))
+    })))?;
+    print_warnings(&all);
+    Ok(())
+}
+
+/// The schedules with their next time and last result.
+pub(super) async fn overview(schedules: &Schedules, output: OutputFormat) -> Result<(), Failure> {
+    let all = schedules.statuses().await?;
+    if output == OutputFormat::Json {
+        return say(&json_lines(&all));
+    }
+    let rows: Vec<_> = all.iter().map(row).collect();
+    say(&columns_within(&rows, COLUMN_CHARS_MAX))?;
+    print_warnings(&all);
+    Ok(())
+}
+
+fn print_warnings(all: &[Status]) {
+    let warning =
+        |status: &Status| Some(format!("warning: {}: {}", status.known.name, status.warning.as_ref()?));
+    all.iter().filter_map(warning).for_each(|warning| note(&warning));
+}
+
+fn row(Status { known, active, last, .. }: &Status) -> Vec<String> {
+    let last = last.as_ref().map_or_else(|| "none".to_owned(), outcome);
+    let now = match &active[..] {
+        [] => String::new(),
+        [run] => format!("  now: {}", run.status),
+        [run, more @ ..] => format!("  now: {} (and {} more)", run.status, more.len()),
+    };
+    let (next, results) = (format!("next: {}", next_time(known)), format!("last: {last}{now}"));
+    vec![known.name.clone(), when(&known.schedule.when), next, results, what(&known.schedule.target)]
+}
+
+pub(super) async fn next(schedules: &Schedules, name: &str, count: usize) -> Result<(), Failure> {
+    let known = schedules.get(name).await?.ok_or(Error::NotFound)?;
+    let preview = known.preview(schedules.now_ms().await?, count);
+    let mut lines = preview.times;
+    match &known.schedule.when {
+        _ if known.state.is_paused => note(&format!("{name} is paused: its times pass without a run")),
+        When::After { after } => note(&format!("{name} runs after each successful run of {after}")),
+        When::At { at } if lines.is_empty() && count > 0 => {
+            note(&format!("the time of {name} has passed: {at}"))
+        }
+        _ => {}
+    }
+    for change in preview.clock_changes.into_iter().filter(|_| count > 1) {
+        let times =
+            if change.times.is_empty() { "no run around it".to_owned() } else { change.times.join(", ") };
+        lines.push(format!("clocks change on {}: {times}", change.when));
+    }
+    say(&text_lines(lines))
+}
+
+pub(super) async fn history(schedules: &Schedules, name: &str, output: OutputFormat) -> Result<(), Failure> {
+    let mut active = schedules.status(name).await?.active;
+    let ended = schedules.ended(name).await?;
+    // A run may have ended between the two reads.
+    active.retain(|run| ended.iter().all(|ended| ended.id != run.id));
+    if output == OutputFormat::Json {
+        return say(&(json_lines(&active) + &json_lines(&ended)));
+    }
+    let active = active.iter().map(|run| format!("{}  {}", run.id, run.status));
+    say(&text_lines(active.chain(ended.iter().map(|run| format!("{}  {}", run.id, outcome(run))))))
+}
+
+/// Prints a run's exact output, and on stderr its status unless it has succeeded.
+pub(super) async fn log(client: &Client, name: &str, id: Option<&str>) -> Result<(), Failure> {
+    let schedules = Schedules::new(client);
+    let run = schedules.run_status(name, id).await?;
+    if let Some(task) = schedules.task(name, run.id()).await?.filter(|task| task.attempt > 0) {
+        print_log(&Orders::new(client), &task, task.attempt).await.map_err(Failure::failed)?;
+    }
+    match &run {
+        RunStatus::Active(run) => note(&format!("run {}: {}", run.id, run.status)),
+        RunStatus::Ended(run) if run.outcome != Outcome::Done => {
+            note(&format!("run {}: {}", run.id, outcome(run)))
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Says what the removal of a schedule did to its runs.
+pub(super) fn removed(name: &str, runs: &[ActiveRun]) -> Result<(), Failure> {
+    let fate = |run: &ActiveRun| match run.phase {
+        RunPhase::Running => format!(
+            "run {} was {} and is cancelled: a program gets SIGTERM, and SIGKILL a second later",
+            run.id, run.status
+        ),
+        RunPhase::Ending => format!("run {} was already ending", run.id),
+        _ => format!("run {} was waiting and is cancelled", run.id),
+    };
+    let idle = if runs.is_empty() { "; no run was in progress" } else { "" };
+    let first = format!("removed {name} with its history and logs{idle}");
+    say(&text_lines([first].into_iter().chain(runs.iter().map(fate))))
+}
+
+/// Warns if no worker that could run `target` is present.
+pub(super) async fn missing_worker(client: &Client, target: &Target) -> Result<(), Failure> {
+    let (kind, on) = match target {
+        Target::Program(program) => ("program", program.on.as_deref()),
+        Target::MapReduce(_) => ("map", None),
+        Target::Request(_) | Target::Message(_) => return Ok(()),
+    };
+    match Orders::new(client).roster().await?.obstacle(kind, on) {
+        None | Some(WaitReason::Busy) => {}
+        Some(reason) => note(&format!("warning: a run would be {reason}")),
+    }
+    Ok(())
+}
+
+fn json_lines(values: &[impl Serialize]) -> String {
+    text_lines(
+        values.iter().map(|value| serde_json::to_string(value).expect("plain data with text keys is JSON")),
+    )
+}

@@ -1,0 +1,151 @@
+//! Turns a command line or a MapReduce job's file into what a schedule runs, so that it means the same on a worker as in this shell.
+
+use super::files::{directory_text, read_text};
+use crate::schedule::Program;
+use service_cli::Failure;
+use service_cli::escape::shell_quote;
+use service_cli::program::is_on_path;
+use service_cli::terminal::note;
+use service_mapreduce::{Job, JobFiles, Map, Reduce};
+use service_work::command::read_file;
+use service_work::{Orders, Sent, WORKDIR_VARIABLE, shebang_problem};
+use std::collections::BTreeMap;
+use std::path::{Component, Path, PathBuf};
+
+/// Arguments that were most likely meant for a shell.
+const OPERATORS: [&str; 8] = ["|", "||", "&&", ">", ">>", "<", "2>", "2>&1"];
+
+/// The program that `words` mean in `directory`, with its files sent to the cluster.
+pub(super) async fn program(
+    orders: &Orders,
+    words: &[String],
+    files: &[PathBuf],
+    directory: &Path,
+) -> Result<Program, Failure> {
+    let mut program = parse(words, directory);
+    program.env.insert(WORKDIR_VARIABLE.to_owned(), directory_text(directory)?);
+    if let Some(operator) = words.iter().find(|word| OPERATORS.contains(&word.as_str())) {
+        note(&format!(
+            "warning: {operator} is passed as an argument; quote the whole command line to run it in a shell"
+        ));
+    }
+    for file in files {
+        program.files.push(send(orders, file, &file_name(file)?).await?);
+    }
+    let Some(first) = program.command.first_mut() else { return Ok(program) };
+    let path = directory.join(&*first);
+    let is_sent = program.files.iter().any(|file| first.strip_prefix("./") == Some(&file.name));
+    if !first.contains('/') || first.starts_with('/') {
+        if !is_on_path(first) {
+            note(&format!("warning: this machine has no program {first}; the worker must have it"));
+        }
+    } else if path.is_file() && !is_sent {
+        // Files of --send lie beside the program. Without any, it keeps its place, where a worker may find it too.
+        let name = plain_path(first).filter(|_| files.is_empty()).map_or_else(|| file_name(&path), Ok)?;
+        let sent = send(orders, &path, &name).await?;
+        if !sent.is_executable {
+            note(&format!(
+                "warning: {first} is not executable, so its runs will fail; use chmod +x and add it again"
+            ));
+        }
+        *first = format!("./{name}");
+        program.files.push(sent);
+    } else if !is_sent && directory.is_dir() {
+        return Err(Failure::Failed(format!("there is no program {first} in {}", directory.display())));
+    }
+    Ok(program)
+}
+
+/// One word with shell syntax is a command line for a shell, unless a file has that name. Otherwise the words are the program and its
+/// arguments, after any `NAME=VALUE`.
+fn parse(words: &[String], directory: &Path) -> Program {
+    if let [line] = words
+        && !line.is_empty()
+        && shell_quote(line) != *line
+        && !directory.join(line).is_file()
+    {
+        return Program {
+            command: vec!["/bin/sh".to_owned(), "-c".to_owned(), line.clone()],
+            ..Program::default()
+        };
+    }
+    let is_name =
+        |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    let assignments: Vec<_> =
+        words.iter().map_while(|word| word.split_once('=').filter(|(name, _)| is_name(name))).collect();
+    let env: BTreeMap<_, _> =
+        assignments.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+    Program { command: words[assignments.len()..].to_vec(), env, ..Program::default() }
+}
+
+/// A relative path without its `./`; `None` if it leaves the directory.
+fn plain_path(path: &str) -> Option<String> {
+    let parts = Path::new(path).components().filter(|part| *part != Component::CurDir);
+    let names = parts.map(|part| if let Component::Normal(name) = part { name.to_str() } else { None });
+    Some(names.collect::<Option<Vec<_>>>()?.join("/"))
+}
+
+fn file_name(file: &Path) -> Result<String, Failure> {
+    let name = file.file_name().ok_or_else(|| Failure::Failed("a file needs a name".to_owned()))?;
+    Ok(name.to_string_lossy().into_owned())
+}
+
+async fn send(orders: &Orders, file: &Path, name: &str) -> Result<Sent, Failure> {
+    let (bytes, is_executable) = read_file(file).await?;
+    if let Some(problem) = shebang_problem(name, &bytes) {
+        note(&format!("warning: {problem}"));
+    }
+    Ok(orders.send(name, bytes, is_executable).await?)
+}
+
+/// The job that `file` describes, as `mapreduce run` would submit it in `directory`: relative paths start there, and the files that its
+/// commands name go along.
+pub(super) async fn job(orders: &Orders, file: &Path, directory: &Path) -> Result<Job, Failure> {
+    let job = serde_json::from_str::<Job>(&read_text(Some(file))?);
+    let mut job = job.map_err(|why| Failure::Failed(format!("{}: {why}", file.display())))?;
+    job.folder = directory.join(&job.folder).components().collect();
+    for input in &job.input {
+        let is_path = !input.starts_with("job:")
+            && !input.starts_with("space:")
+            && !input.contains(['*', '?', '[', '{']);
+        if is_path && !job.folder.join(input).exists() {
+            note(&format!(
+                "warning: this machine has no input {input}; the workers must have it at each run"
+            ));
+        }
+    }
+    // A job that lists its files has sent them itself.
+    if job.files.is_empty() {
+        let mut files = JobFiles::new(&job.folder);
+        let map = if let Map::Program(command) = &mut job.map { Some(command) } else { None };
+        let reduce = if let Some(Reduce::Program(command)) = &mut job.reduce { Some(command) } else { None };
+        for command in [map, job.combine.as_mut(), reduce].into_iter().flatten() {
+            *command = files.command(command)?;
+        }
+        job.files = files.send(orders).await?;
+    }
+    Ok(job)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A quoted command line goes to a shell; separate words, and a file's name, do not.
+    #[test]
+    fn shell_syntax_is_recognised() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("my job"), "").unwrap();
+        let parsed = |words: &[&str]| {
+            parse(&words.iter().map(|word| word.to_string()).collect::<Vec<_>>(), directory.path())
+        };
+        for line in ["date >out", "a|b", "$HOME/job", "~/job", "A=1 job"] {
+            assert_eq!(parsed(&[line]).command, ["/bin/sh", "-c", line]);
+        }
+        for words in [&["./my job"][..], &["date"], &["grep", "a|b", "A=1"]] {
+            assert_eq!(parsed(words).command, words);
+        }
+        let assigned = parsed(&["A=1 2", "job"]);
+        assert_eq!((assigned.command, &*assigned.env["A"]), (vec!["job".to_owned()], "1 2"));
+    }
+}

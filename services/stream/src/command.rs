@@ -1,0 +1,257 @@
+//! `flotilla stream`: one description of a job, as a batch, every so often, or record by record.
+
+mod batch;
+
+use crate::KIND;
+use crate::description::{Description, Names};
+use crate::jobs::{Glance, Jobs, Pace, Part, Refusal, Shown};
+use clap::{Args, Subcommand};
+use client::Client;
+use serde_json::{Map, Value, json};
+use service_cli::arguments::parse_time;
+use service_cli::output::{OutputFormat, write_line};
+use service_cli::signals::Signals;
+use service_cli::terminal::note;
+use service_cli::{Failure, Nodes, escape};
+use service_work::command::report_skipped;
+use service_work::{Orders, Sent, TextEncoding};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// How long a cluster that has just begun may be without a worker.
+const WORKER_TIME: Duration = Duration::from_secs(15);
+
+/// How long a worker may be missing before the command says so.
+const NOTICE_TIME: Duration = Duration::from_secs(2);
+
+/// So many results of a batch are printed once it has ended.
+const RESULTS_SHOWN: usize = 100;
+
+/// Run a job as one batch, at intervals, or record by record, all from the same description.
+#[derive(Debug, Args)]
+pub(crate) struct StreamArgs {
+    #[command(flatten)]
+    nodes: Nodes,
+    /// The output format
+    #[arg(long, global = true, value_enum, default_value_t)]
+    output: OutputFormat,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Start a job, or resume a stopped one
+    Run {
+        /// Its description, in TOML or JSON
+        file: PathBuf,
+        /// Read the existing input once and wait for the results; Ctrl-C stops the batch
+        #[arg(long)]
+        batch: bool,
+        /// Exit with 1 if the batch skipped records, values or files; its results stay
+        #[arg(long, requires = "batch")]
+        strict: bool,
+        /// Process new input at this interval, as 5s, instead of record by record
+        #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "batch")]
+        every: Option<Duration>,
+    },
+    /// Validate a description without starting the job
+    Check {
+        /// The description, in TOML or JSON
+        file: PathBuf,
+    },
+    /// List the jobs
+    List,
+    /// Print a job's results: those of its last batch, updated by later records
+    Show {
+        job: String,
+        /// Only the group with these values, as ada or customer=ada
+        #[arg(long, value_name = "VALUE")]
+        group: Vec<String>,
+        /// How many of the latest results to print
+        #[arg(long, value_name = "COUNT", default_value_t = 100)]
+        limit: usize,
+        /// Print the records that came too late instead
+        #[arg(long)]
+        late: bool,
+    },
+    /// Stop a job; `run` resumes it
+    Stop { job: String },
+    /// Remove a job and its state; what it has written to its sink stays
+    Remove { job: String },
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::Failed(error) => error.into(),
+            other => Self::Failed(other.to_string()),
+        }
+    }
+}
+
+pub(crate) async fn run(args: StreamArgs) -> Result<(), Failure> {
+    let StreamArgs { nodes, output, command } = args;
+    if let Command::Check { file } = &command {
+        return read(file).map(drop);
+    }
+    let client = nodes.connect().await?;
+    let jobs = Jobs::new(&client);
+    match command {
+        Command::Run { file, batch: true, strict, .. } => run_batch(&jobs, &file, strict, output).await,
+        Command::Run { file, every, .. } => {
+            begin(&client, &file, every.map_or(Pace::Stream, Pace::Every)).await
+        }
+        Command::Check { .. } => Ok(()),
+        Command::List => {
+            let text = |job: &Glance| match output {
+                OutputFormat::Json => json!(job).to_string(),
+                OutputFormat::Text => escape::line(line(job)),
+            };
+            Ok(jobs.list().await?.iter().try_for_each(|job| write_line(&text(job)))?)
+        }
+        Command::Show { job, late: true, .. } => {
+            Ok(jobs.late(&job).await?.iter().try_for_each(|record| write_line(&record.to_string()))?)
+        }
+        Command::Show { job, group, limit, .. } => show(&jobs, &job, &group, limit, output).await,
+        Command::Stop { job } => Ok(jobs.stop(&job).await?),
+        Command::Remove { job } => Ok(jobs.remove(&job).await?),
+    }
+}
+
+/// The description in a file, with paths as they are meant from there.
+fn read(file: &Path) -> Result<Description, Failure> {
+    let wrong = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
+    let bytes = std::fs::read(file).map_err(|error| wrong(error.to_string()))?;
+    let encoding = TextEncoding::detect(&bytes);
+    let text = encoding.decode(&bytes).ok().and_then(|text| String::from_utf8(text.into_owned()).ok());
+    let text = text.ok_or_else(|| wrong(format!("the file is not valid {encoding}")))?;
+    let mut description = Description::parse(&text).map_err(wrong)?;
+    let folder = std::path::absolute(folder_of(file)).map_err(|error| wrong(error.to_string()))?;
+    let whole = |path: &String| folder.join(path).to_string_lossy().into_owned();
+    if !description.source.files.all().is_empty() {
+        description.source.files = Names::Several(description.source.files.all().iter().map(whole).collect());
+    }
+    description.sink.file = description.sink.file.as_ref().map(whole);
+    description.check().map_err(wrong)?;
+    Ok(description)
+}
+
+fn folder_of(file: &Path) -> &Path {
+    file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+async fn send_files(jobs: &Jobs, description: &Description, file: &Path) -> Result<Vec<Sent>, Failure> {
+    jobs.send(description, folder_of(file)).await.map_err(|error| Failure::Failed(error.to_string()))
+}
+
+/// Begins a stream. It waits in the cluster if no worker can take it.
+async fn begin(client: &Client, file: &Path, pace: Pace) -> Result<(), Failure> {
+    let (jobs, description) = (Jobs::new(client), read(file)?);
+    let name = jobs.begin(&description, pace, &send_files(&jobs, &description, file).await?).await?.name;
+    write_line(&format!(
+        "{name} begins: `flotilla stream list` says how far it is, `flotilla stream show {name}` what it came to"
+    ))?;
+    // In a new cluster, workers register once the first task is there.
+    jobs.has_worker(NOTICE_TIME).await?;
+    if let Some(reason) = Orders::new(client).roster().await?.obstacle(KIND, description.on.as_deref()) {
+        note(&format!("{name}: {reason}"));
+    }
+    Ok(())
+}
+
+async fn run_batch(jobs: &Jobs, file: &Path, is_strict: bool, output: OutputFormat) -> Result<(), Failure> {
+    let description = read(file)?;
+    let name = &description.name;
+    if !jobs.has_worker(NOTICE_TIME).await? {
+        note(&format!("{name}: waiting for a worker"));
+        if !jobs.has_worker(WORKER_TIME - NOTICE_TIME).await? {
+            return Err(Failure::Failed(
+                "there is no worker to do it: `flotilla worker` starts one".to_owned(),
+            ));
+        }
+    }
+    let files = send_files(jobs, &description, file).await?;
+    let signals = Signals::catch()?;
+    batch::wait(jobs, &jobs.begin(&description, Pace::Batch, &files).await?, signals).await?;
+    let skipped = jobs.skipped(name).await?;
+    // A closed stdout must not hide what was skipped.
+    let printed = print(&jobs.show(name, &[], RESULTS_SHOWN).await?, output);
+    report_skipped(name, &skipped, is_strict).and(printed)
+}
+
+/// Prints results, and on stderr why they may be incomplete.
+async fn show(
+    jobs: &Jobs,
+    name: &str,
+    group: &[String],
+    limit: usize,
+    output: OutputFormat,
+) -> Result<(), Failure> {
+    let mut shown = jobs.show(name, group, limit).await?;
+    // Results print a group as FIELD=VALUE.
+    let value = |(text, field): (&String, &String)| Some(text.strip_prefix(&format!("{field}="))?.to_owned());
+    let values: Option<Vec<String>> = group.iter().zip(&shown.columns).map(value).collect();
+    if let Some(values) = values.filter(|values| shown.results.is_empty() && !values.is_empty()) {
+        shown = jobs.show(name, &values, limit).await?;
+    }
+    print(&shown, output)?;
+    if shown.glance.why.is_some() {
+        note(&line(&shown.glance));
+    }
+    jobs.skipped(name).await?.iter().for_each(|line| note(line));
+    Ok(())
+}
+
+/// A job in one line.
+fn line(Glance { name, state, why, pace, parts }: &Glance) -> String {
+    let sum = |of: fn(&Part) -> u64| parts.iter().map(of).sum::<u64>();
+    let mut line = format!("{name}  {pace} {state}  {} records", sum(|part| part.records));
+    for (count, word) in [
+        (sum(|part| part.late), "late"),
+        (sum(|part| part.unread), "unread"),
+        (sum(|part| part.missing), "missing"),
+        (sum(|part| part.lag.unwrap_or_default()), "behind"),
+    ] {
+        if count > 0 {
+            line.push_str(&format!(", {count} {word}"));
+        }
+    }
+    if let Some(why) = parts.iter().find_map(|part| part.unread_why.as_ref()) {
+        line.push_str(&format!(" ({why})"));
+    }
+    if let Some(mark) = parts.iter().filter_map(|part| part.watermark.as_ref()).min() {
+        line.push_str(&format!("  up to {mark}"));
+    }
+    if let Some(why) = why {
+        line.push_str(&format!("  {why}"));
+    }
+    line
+}
+
+/// Results as lines, each with its fields in their order and two spaces between them.
+fn print(shown: &Shown, output: OutputFormat) -> Result<(), Failure> {
+    if output == OutputFormat::Json {
+        return Ok(write_line(&json!(shown).to_string())?);
+    }
+    let said = |value: &Value| match value {
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    };
+    let row = |result: &Map<String, Value>| {
+        let known = shown.columns.iter().filter_map(|column| Some((column, result.get(column)?)));
+        let open = result.get("complete").map(|_| "open".to_owned());
+        let fields = known.map(|(name, value)| format!("{name}={}", said(value)));
+        fields.chain(open).collect::<Vec<_>>().join("  ")
+    };
+    shown.results.iter().try_for_each(|result| write_line(&escape::line(row(result))))?;
+    if shown.has_more {
+        write_line("…")?;
+        note(&format!(
+            "only {} results are shown; `flotilla stream show {} --limit N` shows more",
+            shown.results.len(),
+            shown.glance.name
+        ));
+    }
+    Ok(())
+}

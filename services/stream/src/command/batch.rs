@@ -1,0 +1,56 @@
+//! Waits for the end of a batch, and stops it on a signal.
+
+use crate::jobs::{Begun, Jobs};
+use service_cli::Failure;
+use service_cli::escape;
+use service_cli::signals::Signals;
+use service_work::command::{DelayNotice, wait_or_cancel};
+use service_work::{Known, State};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How often the tasks are read without a change: workers come and go unannounced.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) async fn wait(jobs: &Jobs, begun: &Begun, signals: Signals) -> Result<(), Failure> {
+    let name = &begun.name;
+    let stop = async { jobs.stop_tasks(begun).await.map(|()| format!("the batch of {name} was stopped")) };
+    let advice = format!("the batch of {name} may continue, `flotilla stream stop {name}` stops it");
+    let why = wait_or_cancel(signals, follow(jobs, begun), stop, &advice).await?;
+    why.map_or(Ok(()), |why| Err(Failure::Failed(format!("{name} {why}"))))
+}
+
+/// Returns once the batch is over: with the reason, unless it is done.
+async fn follow(jobs: &Jobs, begun: &Begun) -> Result<Option<String>, client::Error> {
+    let mut notice = DelayNotice::default();
+    loop {
+        let tasks = jobs.tasks(&begun.name).await?;
+        let own: Vec<&Known> = tasks.iter().filter(|task| begun.tasks.contains(&task.order.name)).collect();
+        if own.len() < begun.tasks.len() {
+            return Ok(Some("was removed".to_owned()));
+        }
+        if let Some(why) = own.iter().find_map(|task| failure(&task.state)) {
+            // Its other parts would otherwise keep the next batch from starting.
+            jobs.stop_tasks(begun).await.or_else(|error| match error {
+                client::Error::NotFound => Ok(()),
+                error => Err(error),
+            })?;
+            return Ok(Some(why));
+        }
+        if own.iter().all(|task| task.state.is_over()) {
+            return Ok(None);
+        }
+        notice.update(&begun.name, jobs.delay(&own).await?.as_deref());
+        if let Ok(changed) = timeout(POLL_INTERVAL, jobs.changed(&begun.name, &tasks)).await {
+            changed?;
+        }
+    }
+}
+
+fn failure(state: &State) -> Option<String> {
+    match state {
+        State::Failed { why } => Some(format!("failed: {}", escape::line(why))),
+        State::Cancelled => Some("was stopped".to_owned()),
+        State::Waiting | State::Running { .. } | State::Done { .. } => None,
+    }
+}

@@ -1,0 +1,171 @@
+//! Follows one task until it is over: prints its output as the worker stores it, and says on stderr why it waits. It outlasts the loss of
+//! nodes, and prints no byte twice.
+
+use super::printer::OutputPrinter;
+use crate::order::{Known, Order, State};
+use crate::orders::Orders;
+use crate::output::OutputPosition;
+use crate::roster::WaitReason;
+use client::{Error, Outcome};
+use service_cli::Failure;
+use service_cli::escape;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The interval between polls doubles from the first to the second, so that a short program returns quickly.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
+
+/// How long a task waits before the user is told why.
+const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
+
+/// The same while a worker seems free: workers publish their load every 2 s.
+const UNCLAIMED_NOTICE_DELAY: Duration = Duration::from_secs(3);
+
+/// See the module.
+pub(super) struct OutputFollower<'a> {
+    orders: &'a Orders,
+    order: &'a Order,
+    /// Whether this process submitted the task. It then may write, and needs the result even without a reader of the output.
+    is_owner: bool,
+    attempt: u32,
+    position: OutputPosition,
+    printer: OutputPrinter,
+    waiting_since: Option<Instant>,
+    /// The last notice about why nothing happens.
+    announced: Option<String>,
+}
+
+enum PollError {
+    Cluster(Error),
+    Output(Failure),
+}
+
+impl From<Error> for PollError {
+    fn from(error: Error) -> Self {
+        Self::Cluster(error)
+    }
+}
+
+/// How to follow or stop a program that this process no longer follows.
+pub(super) fn advice(order: &Order) -> String {
+    let task = format!("{} {}", escape::shell_quote(&order.job), escape::shell_quote(&order.name));
+    format!(
+        "the program may continue: follow it with `flotilla work log --follow {task}`, stop it with `flotilla work cancel {task}`"
+    )
+}
+
+impl<'a> OutputFollower<'a> {
+    /// Follows a task that this process submits.
+    pub(super) fn owner(orders: &'a Orders, order: &'a Order) -> Self {
+        Self { is_owner: true, ..Self::observer(orders, order, 1) }
+    }
+
+    /// Follows any task from `attempt` on, and only reads.
+    pub(super) fn observer(orders: &'a Orders, order: &'a Order, attempt: u32) -> Self {
+        Self {
+            orders,
+            order,
+            is_owner: false,
+            attempt: attempt.max(1),
+            position: OutputPosition::default(),
+            printer: OutputPrinter::default(),
+            waiting_since: None,
+            announced: None,
+        }
+    }
+
+    /// Returns the task once it is over and all its output is printed.
+    pub(super) async fn follow(mut self) -> Result<Known, Failure> {
+        let (mut interval, mut is_connected) = (POLL_INTERVAL_MIN, true);
+        let why = loop {
+            match self.poll().await {
+                Ok(Some(task)) => {
+                    // A message about the failure follows.
+                    if !matches!(task.state, State::Done { .. }) {
+                        self.printer.end_line();
+                    }
+                    self.printer.finish();
+                    return Ok(task);
+                }
+                Ok(None) if self.printer.is_stdout_closed && !self.is_owner => {
+                    return Err(Failure::ClosedPipe);
+                }
+                Ok(None) => is_connected = true,
+                Err(PollError::Cluster(error))
+                    if error.retryable() || error.outcome() == Outcome::Unknown =>
+                {
+                    if std::mem::take(&mut is_connected) {
+                        self.printer.notify(&format!("waiting for the cluster: {error}"));
+                    }
+                }
+                Err(PollError::Cluster(Error::NotFound)) => {
+                    break format!("job {} was forgotten", self.order.job);
+                }
+                Err(PollError::Cluster(error)) => break format!("{error}; {}", advice(self.order)),
+                Err(PollError::Output(failure)) => break format!("{failure}; {}", advice(self.order)),
+            }
+            sleep(interval).await;
+            interval = POLL_INTERVAL_MAX.min(interval * 2);
+        };
+        self.printer.end_line();
+        Err(Failure::failed(why))
+    }
+
+    /// Prints what is new. The task is read before its output: a worker stores all output before it ends an attempt.
+    async fn poll(&mut self) -> Result<Option<Known>, PollError> {
+        let task = self.orders.one(&self.order.job, &self.order.name).await?.ok_or(Error::NotFound)?;
+        let is_over = task.state.is_over() && !task.is_ending;
+        if task.state != State::Waiting && self.waiting_since.take().is_some() {
+            self.announce_start(&task);
+        }
+        while self.attempt <= task.attempt {
+            let is_superseded = self.attempt < task.attempt;
+            let mut output = self.orders.output_from(&task, self.attempt, self.position).await?;
+            // Said once, when this attempt is left.
+            output.is_end_missing &= is_superseded || is_over;
+            self.position = output.next;
+            self.printer.print(output).await.map_err(PollError::Output)?;
+            if !is_superseded {
+                break;
+            }
+            (self.attempt, self.position) = (self.attempt + 1, OutputPosition::default());
+            self.printer.notify(&format!("the output of attempt {} follows", self.attempt));
+        }
+        if task.state == State::Waiting {
+            self.explain_wait(&task).await?;
+        } else if self.is_owner && self.printer.is_stdout_closed && !is_over {
+            self.announce("stdout is closed; waiting for the program to end, or for Ctrl-C".to_owned());
+        }
+        Ok(is_over.then_some(task))
+    }
+
+    async fn explain_wait(&mut self, task: &Known) -> Result<(), Error> {
+        if self.is_owner {
+            self.orders.fail_if_lost(task).await?;
+        }
+        let waited = self.waiting_since.get_or_insert_with(Instant::now).elapsed();
+        if waited >= WAIT_NOTICE_DELAY {
+            let roster = self.orders.roster().await?;
+            if waited >= UNCLAIMED_NOTICE_DELAY || roster.wait_reason(task) != Some(WaitReason::Unclaimed) {
+                self.announce(roster.status(task));
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends an announced wait.
+    fn announce_start(&mut self, task: &Known) {
+        if let (Some(_), State::Running { worker, .. }) = (self.announced.take(), &task.state) {
+            self.printer.notify(&format!("running on {worker}"));
+        }
+    }
+
+    /// Prints a notice unless it repeats the last one.
+    fn announce(&mut self, notice: String) {
+        if self.announced.as_ref() != Some(&notice) {
+            self.printer.notify(&notice);
+            self.announced = Some(notice);
+        }
+    }
+}

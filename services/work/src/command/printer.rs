@@ -1,0 +1,89 @@
+//! Prints a remote program's output to this process's stdout and stderr, and keeps flotilla's own notices on lines of their own.
+
+use crate::order::Known;
+use crate::orders::Orders;
+use crate::output::Output;
+use crate::piece::Stream;
+use service_cli::Failure;
+use service_cli::output;
+use service_cli::terminal::{note, note_text};
+use std::io::{self, IsTerminal};
+use tokio::task::spawn_blocking;
+
+/// See the module.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct OutputPrinter {
+    /// Whether the reader of stdout has gone away; further output for it is discarded.
+    pub(super) is_stdout_closed: bool,
+    /// Whether a notice would continue the program's last line.
+    is_line_open: bool,
+}
+
+impl OutputPrinter {
+    /// Prints the bytes, then what is missing from them. A slow reader blocks another thread, so that signals are still handled.
+    pub(super) async fn print(&mut self, output: Output) -> Result<(), Failure> {
+        let (mut printer, notices) = (*self, output.notices());
+        if !output.chunks.is_empty() {
+            let write = move || {
+                output
+                    .chunks
+                    .iter()
+                    .try_for_each(|(stream, bytes)| printer.write(*stream, bytes))
+                    .map(|()| printer)
+            };
+            let written = spawn_blocking(write).await.map_err(io::Error::other).flatten();
+            *self = written.map_err(|error| Failure::Failed(format!("cannot write the output: {error}")))?;
+        }
+        notices.iter().for_each(|notice| self.notify(notice));
+        Ok(())
+    }
+
+    pub(super) fn notify(&mut self, notice: &str) {
+        self.end_line();
+        notify(notice);
+    }
+
+    /// Ends the program's last line on stderr, before a message that follows it there.
+    pub(super) fn end_line(&mut self) {
+        if std::mem::take(&mut self.is_line_open) {
+            note_text("\n");
+        }
+    }
+
+    /// Leaves a terminal's prompt at the start of a line. Files and pipes get nothing added.
+    pub(super) fn finish(&mut self) {
+        if io::stderr().is_terminal() {
+            self.end_line();
+        }
+    }
+
+    fn write(&mut self, stream: Stream, bytes: &[u8]) -> io::Result<()> {
+        if stream == Stream::Stderr || io::stdout().is_terminal() {
+            self.is_line_open = !bytes.ends_with(b"\n");
+        }
+        let written = match stream {
+            Stream::Stdout => output::write_bytes(bytes),
+            Stream::Stderr => output::write_stderr_bytes(bytes),
+        };
+        match written {
+            Err(error) if output::is_closed_pipe(&error) => {
+                self.is_stdout_closed |= stream == Stream::Stdout;
+                Ok(())
+            }
+            written => written,
+        }
+    }
+}
+
+/// Prints an attempt's output, each stream to its own, and says on stderr what is missing from it.
+pub async fn print_log(orders: &Orders, task: &Known, attempt: u32) -> Result<(), Failure> {
+    let mut printer = OutputPrinter::default();
+    printer.print(orders.output(task, attempt).await?).await?;
+    printer.finish();
+    Ok(())
+}
+
+/// Prints one of flotilla's own lines on stderr.
+pub(super) fn notify(notice: &str) {
+    note(&format!("flotilla: {notice}"));
+}

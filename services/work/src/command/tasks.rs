@@ -1,0 +1,140 @@
+//! The actions of `flotilla work` that list, cancel, retry and forget jobs and tasks.
+
+use crate::order::{Known, Order, State};
+use crate::orders::Orders;
+use crate::roster::WorkerStatus;
+use crate::summary;
+use service_cli::escape;
+use service_host::Failure;
+
+const USAGE: &str = "expected nothing, JOB [TASK], WORKER, workers, run JOB -- COMMAND, log JOB [TASK], or show, cancel, again \
+                     or forget JOB";
+
+/// The task with this name, or the only one whose name starts with it; without a name, the job's latest task.
+pub(super) async fn find_task(orders: &Orders, job: &str, name: Option<&str>) -> Result<Known, Failure> {
+    if let Some(name) = name
+        && let Some(task) = orders.one(job, name).await?
+    {
+        return Ok(task);
+    }
+    let mut tasks = tasks_of(orders, job).await?.ok_or_else(|| no_job(job))?;
+    let Some(name) = name else {
+        return Ok(tasks
+            .into_iter()
+            .max_by_key(|task| task.since_ms)
+            .ok_or(format!("job {job} has no tasks"))?);
+    };
+    tasks.retain(|task| task.order.name.starts_with(name));
+    match tasks.len() {
+        0 => Err(no_task(job, name)),
+        1 => Ok(tasks.remove(0)),
+        count => Err(format!("{count} tasks of job {job} have names that start with {name}").into()),
+    }
+}
+
+/// Executes the words of a command line, and returns the text to print.
+pub(super) async fn execute(orders: &Orders, words: &[&str]) -> Result<String, Failure> {
+    match *words {
+        [] => list_jobs(orders, false).await,
+        ["--all"] => list_jobs(orders, true).await,
+        [action @ ("cancel" | "again"), job, ref task @ ..] if task.len() <= 1 => {
+            let task = task.first().copied();
+            require(orders, job, task).await?;
+            if action == "cancel" {
+                orders.cancel(job, task).await?
+            } else {
+                orders.again(job, task).await?
+            }
+            Ok(String::new())
+        }
+        ["forget", job] => Ok(orders.forget(job).await.map(|()| String::new())?),
+        ["show", name] | [name] => show(orders, name).await,
+        ["run", _] => Err("run needs a command: run JOB -- COMMAND".into()),
+        ["show", job, task] | [job, task] => {
+            show_task(orders, &find_task(orders, job, Some(task)).await?).await
+        }
+        _ => Err(USAGE.into()),
+    }
+}
+
+fn no_job(job: &str) -> Failure {
+    format!("there is no job {job}; `flotilla work --all` lists the jobs").into()
+}
+
+fn no_task(job: &str, task: &str) -> Failure {
+    format!("there is no task {task} in job {job}").into()
+}
+
+/// A job's tasks; `None` if there is no such job.
+async fn tasks_of(orders: &Orders, job: &str) -> Result<Option<Vec<Known>>, Failure> {
+    let tasks = orders.look(job).await?;
+    Ok((!tasks.is_empty() || orders.has_job(job).await?).then_some(tasks))
+}
+
+/// Fails unless the job exists, and the task under exactly this name.
+async fn require(orders: &Orders, job: &str, task: Option<&str>) -> Result<(), Failure> {
+    match task {
+        Some(task) => orders.one(job, task).await?.map(drop).ok_or_else(|| no_task(job, task)),
+        None => tasks_of(orders, job).await?.map(drop).ok_or_else(|| no_job(job)),
+    }
+}
+
+/// A result or a reason must not pass for another line.
+fn one_line(text: &str) -> String {
+    escape::line(text.trim_end()) + "\n"
+}
+
+async fn list_jobs(orders: &Orders, with_services: bool) -> Result<String, Failure> {
+    let (roster, mut text) = (orders.roster().await?, String::new());
+    let mut jobs = orders.jobs().await?;
+    jobs.retain(|job| with_services || !summary::is_served(job));
+    for job in jobs {
+        text +=
+            &one_line(&format!("{}  {}", job.name, summary::of_job(&orders.look(&job.name).await?, &roster)));
+    }
+    Ok(text)
+}
+
+/// The tasks of the job with this name; failing that, the worker with this name, or all for `workers`.
+async fn show(orders: &Orders, name: &str) -> Result<String, Failure> {
+    let roster = orders.roster().await?;
+    let worker_line =
+        |worker: &WorkerStatus| one_line(&format!("{}  {}", worker.name, summary::of_worker(worker)));
+    let task_line = |task: &Known| {
+        let (name, detail) = (&task.order.name, summary::of_task(task, &roster));
+        match &task.state {
+            State::Waiting => one_line(&format!("{name}  {detail}")),
+            state => one_line(&format!("{name}  {}  {detail}", state.word())),
+        }
+    };
+    let worker = roster.workers().iter().find(|worker| worker.name == name);
+    match (tasks_of(orders, name).await, worker) {
+        (Ok(Some(tasks)), _) => Ok(tasks.iter().map(task_line).collect()),
+        (Ok(None), _) if name == "workers" => Ok(roster.workers().iter().map(worker_line).collect()),
+        // A worker's name need not be a valid job name.
+        (_, Some(worker)) => Ok(worker_line(worker)),
+        (Ok(None), None) => {
+            Err(format!("there is no job or worker {name}; `flotilla work --all` lists the jobs").into())
+        }
+        (Err(error), None) => Err(error),
+    }
+}
+
+async fn show_task(orders: &Orders, task: &Known) -> Result<String, Failure> {
+    let Order { job, name, kind, what, attempts_max, .. } = &task.order;
+    let mut fields = vec![
+        ("job", job.clone()),
+        ("task", name.clone()),
+        ("status", orders.roster().await?.status(task)),
+        ("attempt", format!("{} (limit {attempts_max})", task.attempt)),
+        ("kind", kind.clone()),
+        ("what", what.to_string()),
+    ];
+    fields.extend(task.order.on.clone().map(|worker| ("on", worker)));
+    match &task.state {
+        State::Done { result } => fields.push(("result", result.to_string())),
+        _ if task.progress.is_null() => {}
+        _ => fields.push(("progress", task.progress.to_string())),
+    }
+    Ok(fields.iter().map(|(label, value)| one_line(&format!("{label:<9}{value}"))).collect())
+}
