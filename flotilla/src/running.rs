@@ -159,8 +159,9 @@ pub(crate) async fn start(
     };
     let readiness = Arc::new(Readiness::new());
     let checked = readiness.clone();
-    let started =
-        Node::start_with_readiness(config, parts, Arc::new(move |replicas| checked.check(replicas))).await;
+    let hooks = kvserver::ServiceHooks::new(|_| Vec::new())
+        .with_readiness(Arc::new(move |replicas| checked.check(replicas)));
+    let started = Node::start_with_services(config, parts, hooks).await;
     let node = started.map_err(|error| start_failure(node, error, &data, advice))?;
     let services = services.await.expect("a node that has started has asked for its services");
     Ok(Running { node, services, exporting, authenticator, readiness, peer_check, tls })

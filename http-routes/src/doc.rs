@@ -181,6 +181,11 @@ impl Content {
         Self { media_type, schema: |_| json!({"type": "string"}) }
     }
 
+    /// The value of `Content-Type`.
+    pub const fn media_type(&self) -> &'static str {
+        self.media_type
+    }
+
     /// The JSON that a `T` is deserialised from.
     pub const fn request<T: JsonSchema>() -> Self {
         Self { schema: |schemas| schemas.refer::<T>(SchemaDirection::Request), ..Self::OBJECT }

@@ -38,47 +38,53 @@ mod transactions;
 mod upgrade;
 mod watch;
 
-use crate::http::route::Routes;
+use crate::http::route::Route;
+use spaces::in_every_space;
 
-/// All that is served; metrics keep this order.
-pub(crate) const ROUTES: Routes = &[
-    keys::ROUTES,
-    listing::ROUTES,
-    batch::ROUTES,
-    transactions::ROUTES,
-    leases::ROUTES,
-    sequences::ROUTES,
-    watch::ROUTES,
-    last_change::ROUTES,
-    spaces::ROUTES,
-    cluster::ROUTES,
-    map::ROUTES,
-    groups::ROUTES,
-    leadership::ROUTES,
-    shards::ROUTES,
-    moves::ROUTES,
-    nodes::ROUTES,
-    upgrade::ROUTES,
-    placement::ROUTES,
-    backup::ROUTES,
-    tokens::ROUTES,
-    status::ROUTES,
-    health::ROUTES,
-    metrics::ROUTES,
-    openapi::ROUTES,
-];
+/// The node's own routes. A lookup tries them in this order, so the busiest come first.
+pub(crate) fn routes() -> Vec<Route> {
+    let resources = [
+        in_every_space(keys::routes()),
+        in_every_space(batch::routes()),
+        in_every_space(listing::routes()),
+        in_every_space(transactions::routes()),
+        in_every_space(sequences::routes()),
+        in_every_space(watch::routes()),
+        in_every_space(last_change::routes()),
+        leases::routes(),
+        spaces::routes(),
+        cluster::routes(),
+        map::routes(),
+        groups::routes(),
+        leadership::routes(),
+        shards::routes(),
+        moves::routes(),
+        nodes::routes(),
+        upgrade::routes(),
+        placement::routes(),
+        backup::routes(),
+        tokens::routes(),
+        status::routes(),
+        health::routes(),
+        metrics::routes(),
+        openapi::routes(),
+    ];
+    resources.into_iter().flatten().map(refusals::with_common_problems).collect()
+}
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::route;
+    use http_routes::RouteTable;
+    use hyper::Method;
 
     /// A route's own path leads to it, and near misses lead nowhere.
     #[test]
     fn paths_are_exact() {
-        let found = |path| route::find(ROUTES, path).map(|(_, route)| route.path);
-        for (_, route) in route::all(ROUTES) {
-            assert_eq!(found(route.path), Some(route.path));
+        let table = RouteTable::new(routes(), Vec::new());
+        let found = |path| table.entry(table.find(&Method::GET, path)).map(|entry| entry.label.as_str());
+        for entry in table.paths() {
+            assert_eq!(found(&entry.label), Some(entry.label.as_str()));
         }
         for path in [
             "/",

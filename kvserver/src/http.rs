@@ -9,15 +9,13 @@
 //!     places       how many there are, and who leaves when they run out
 //!     suspension   whether the process did not run for a while: older connections are closed then
 //!     connection   one connection: who is slow and who is idle (activity), how to part from who still sends (socket)
-//!       mounted      a request for a path of a router that the node was given
-//!       route        a request for one of the node's own: which endpoint answers, what it needs of its callers (needs), and
-//!                    what is told of it (about, schemas)
-//!         exchange     one request: id, permit, metrics, trace (traced), problem
-//!           front        what all share; origin: whether a browser may have been misused to send it
-//!           target · condition · body · json      how handlers read requests
+//!       exchange     a request, looked up in the one route table: the node's routes (route) and the services'
+//!         pipeline     what every request passes: id, trace (traced), origin, identity, permission, limit, audit, metrics
+//!           front        what all requests share; origin: whether a browser may have been misused to send it
+//!           target · condition · body · json      how the node's handlers read requests
+//!           service_handler                       calls a service's axum handler
 //! ```
 
-pub(crate) mod about;
 mod activity;
 mod answer_body;
 mod body;
@@ -29,16 +27,15 @@ pub(crate) mod front;
 mod guard;
 pub(crate) mod json;
 pub(crate) mod keep_alive;
-mod mounted;
-pub(crate) mod needs;
 mod origin;
 mod permit;
+mod pipeline;
 mod places;
 pub(crate) mod problem;
 pub(crate) mod request_id;
 pub(crate) mod route;
-pub(crate) mod schemas;
 mod server;
+mod service_handler;
 mod socket;
 mod suspension;
 pub(crate) mod target;

@@ -45,7 +45,7 @@ pub use config::{Join, NodeConfig};
 pub use error::{Failure, StartError};
 pub use http::{Config as HttpConfig, Guard};
 pub use in_process::send_from_service;
-pub use node::{Mount, Node, Parts, ReadinessHook, memory_bound};
+pub use node::{Mount, Node, Parts, ReadinessHook, ServiceHooks, memory_bound};
 pub use service::{Call, Service};
 pub use stages::traced;
 pub use startup::member_list::configured_members;

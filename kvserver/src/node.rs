@@ -45,6 +45,7 @@ use bytes::Bytes;
 use frontend::Frontend;
 pub use frontend::ReadinessHook;
 use futures_util::future::{BoxFuture, FutureExt};
+use http_routes::ServiceRoute;
 use memory::Memory;
 pub use memory::memory_bound;
 use proto::{Epoch, GroupId, Level, NodeId, NodeSpec};
@@ -80,6 +81,25 @@ const READY_PACE: Duration = Duration::from_millis(20);
 
 /// Makes the routes that a node serves beside its own, from the node as its front end sees it.
 pub type Mount = Box<dyn FnOnce(Arc<dyn Service>) -> axum::Router + Send>;
+
+/// What the services that run in a node's process add to its HTTP port.
+pub struct ServiceHooks {
+    routes: Box<dyn FnOnce(Arc<dyn Service>) -> Vec<ServiceRoute> + Send>,
+    readiness: ReadinessHook,
+}
+
+impl ServiceHooks {
+    /// `routes` is called once, with the node, before the node listens.
+    pub fn new(routes: impl FnOnce(Arc<dyn Service>) -> Vec<ServiceRoute> + Send + 'static) -> Self {
+        Self { routes: Box::new(routes), readiness: Arc::new(|readiness| readiness) }
+    }
+
+    /// Lets `readiness` decide what `/readyz` answers.
+    #[must_use]
+    pub fn with_readiness(self, readiness: ReadinessHook) -> Self {
+        Self { readiness, ..self }
+    }
+}
 
 /// What a node runs on and serves beside its own paths: this machine and nothing, but for what is said otherwise.
 pub struct Parts {
@@ -193,26 +213,26 @@ impl Node {
     /// # Errors
     /// [`StartError`]; nothing is left running.
     pub fn start_from(config: NodeConfig, parts: Parts) -> BoxFuture<'static, Result<Self, StartError>> {
-        Self::start_with_readiness(config, parts, Arc::new(|readiness| readiness))
+        Self::start_with_services(config, parts, ServiceHooks::new(|_| Vec::new()))
     }
 
-    /// Starts a node as [`start_from`](Self::start_from) does, with `hook` to decide what `/readyz` answers.
+    /// Starts a node as [`start_from`](Self::start_from) does, with services in its process.
     ///
     /// # Errors
     /// [`StartError`]; nothing is left running.
-    pub fn start_with_readiness(
+    pub fn start_with_services(
         config: NodeConfig,
         parts: Parts,
-        hook: ReadinessHook,
+        hooks: ServiceHooks,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
             if let Some(disk) = parts.disk.clone() {
-                return Self::begin(config, disk, parts, hook).await;
+                return Self::begin(config, disk, parts, hooks).await;
             }
             // On its own directory it also keeps to its share of the machine's memory.
             let memory = Memory::of_process(config.memory_bytes_max);
             let disk = Arc::new(SledDisk::open(&config.data).map_err(Fatal::from)?);
-            let mut node = Self::begin(memory.fit(config), disk, parts, hook).await?;
+            let mut node = Self::begin(memory.fit(config), disk, parts, hooks).await?;
             let (intake, replicas) = (node.router.host.intake().clone(), node.router.replicas.clone());
             node.tasks.spawn(memory.watch(intake, move || replicas.data_bytes()));
             Ok(node)
@@ -223,7 +243,7 @@ impl Node {
         config: NodeConfig,
         disk: Arc<dyn Disk>,
         parts: Parts,
-        hook: ReadinessHook,
+        hooks: ServiceHooks,
     ) -> Result<Self, StartError> {
         let (network, clock) = (parts.network.clone(), parts.clock.clone());
         config.validate().map_err(StartError::Config)?;
@@ -241,7 +261,7 @@ impl Node {
         let recalled = Recalled::find(&config, &host_config, &disk, &network, &clock).await?;
         let recalled = Recalled { is_renewed, vouched, ..recalled };
         let host = Host::start(host_config, disk.clone(), network, clock).await?;
-        match Self::assemble(&config, recalled, &host, &disk, parts, hook).await {
+        match Self::assemble(&config, recalled, &host, &disk, parts, hooks).await {
             Ok(node) => Ok(node),
             Err(error) => {
                 if let Err(also) = host.shutdown().await {
@@ -258,7 +278,7 @@ impl Node {
         host: &Arc<Host>,
         disk: &Arc<dyn Disk>,
         parts: Parts,
-        hook: ReadinessHook,
+        hooks: ServiceHooks,
     ) -> Result<Self, StartError> {
         let Parts { clients, clock, mount, authenticator, first_token: first, metrics, tracer, .. } = parts;
         let Recalled { born, known, is_renewed, vouched } = recalled;
@@ -332,12 +352,14 @@ impl Node {
         )
         .with_renewal(is_renewed);
         let (address, http) = (&config.http_listen, config.http.clone());
-        let frontend = Arc::new(frontend.with_metrics(metrics).with_readiness_hook(hook));
+        let frontend = Arc::new(frontend.with_metrics(metrics).with_readiness_hook(hooks.readiness));
         let mounted = mount.map(|mount| mount(frontend.clone()));
         let store =
             Store { service: frontend.clone(), clock: clock.clone(), authenticator: authenticator.clone() };
         let beside = Beside { mounted, authenticator: authenticator.clone(), clock, tracer };
-        let server = http::Server::bind_beside(&*clients, address, http, frontend.clone(), beside).await?;
+        let beside = (beside, (hooks.routes)(frontend.clone()));
+        let server =
+            http::Server::bind_with_services(&*clients, address, http, frontend.clone(), beside).await?;
         if authenticator.mode() != Mode::Off {
             let controller = controller.clone();
             tasks.spawn(Follower { store, authenticator, first, controller }.run());

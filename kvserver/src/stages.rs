@@ -168,6 +168,11 @@ pub(crate) fn note_idle(time: Duration) {
     NOTED.try_with(|noted| noted.idle.set(noted.idle.get() + time)).unwrap_or_default();
 }
 
+/// The context of the current request's span, if it is traced.
+pub(crate) fn trace_context() -> Option<traces::Context> {
+    NOTED.try_with(|noted| Some(noted.traced.as_ref()?.span.context())).ok().flatten()
+}
+
 /// Begins a span for what the leader of a group does for the request that is worked on here, where that is traced.
 pub(crate) fn ask_other_node(group: GroupId, leader: NodeId) -> Option<Span> {
     let ask = |noted: &Stages| {

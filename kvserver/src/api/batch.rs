@@ -6,20 +6,19 @@
 use crate::api::calls::{self, CONSISTENCY, MAX_LAG, ONCE, TIMEOUT, TOKEN, TOKENS};
 use crate::api::headers;
 use crate::api::keys::{check_key, check_new_key, written_status};
-use crate::api::refusals::{OF_BODIES, OF_WORK};
+use crate::api::refusals::OF_WORK;
 use crate::api::sending::items_outcome;
-use crate::http::about::{About, Body, Content, Status};
 use crate::http::config::{Config, binary_bytes_max, json_bytes_max};
 use crate::http::exchange::Asked;
 use crate::http::front::{Front, GRACE, Response};
 use crate::http::json::{self, Object};
-use crate::http::needs::Needs;
-use crate::http::problem::Problem;
-use crate::http::route::{Endpoint, Route};
+use crate::http::route::{POST, Route, limited};
 use crate::http::target::Query;
 use crate::service::{Answer, BatchAnswer, Operation, Reply};
 use crate::whole::whole_or_null;
 use bytes::Bytes;
+use http_routes::Permission::Anything;
+use http_routes::{Content, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use proto::request::{self, Items};
@@ -30,31 +29,31 @@ use std::borrow::Cow;
 use std::time::Duration;
 use tokio::time::Instant;
 
-pub(super) const ROUTES: &[Route] = &[Route {
-    path: "/v1/batch",
-    endpoints: &[Endpoint {
-        methods: &["POST"],
-        answer: |exchange| Box::pin(exchange.work(batch)),
-        needs: Needs::Anything(Right::Read),
-        about: &BATCH,
-    }],
-}];
-
-pub(super) const BATCH: About = About {
-    id: "batch",
-    summary: "Carry out many independent operations",
-    details: "The Rust client sends `application/vnd.flotilla.batch` instead of JSON, and gets the same type back. Such a batch \
-              carries its own consistency and deadline, and takes no query but `token`.",
-    takes: &[CONSISTENCY, MAX_LAG, TIMEOUT, ONCE, TOKEN, TOKENS],
-    body: Some(Body { is_required: true, contents: &[Content::taken::<Batch<'static>>()] }),
-    answers: &[Status::new(
-        200,
-        "One answer for each operation, in their order.",
-        &[headers::MAP_EPOCH, headers::FORWARDED, headers::LAG_MS, headers::NODE, headers::CONSISTENCY],
-    )
-    .with(&[Content::given::<Answered<'static>>()])],
-    refuses: &[OF_WORK, OF_BODIES],
-};
+pub(super) fn routes() -> Vec<Route> {
+    let answers =
+        ResponseDoc::json::<Answered<'static>>(200, "One answer for each operation, in their order.")
+            .headers(&[
+                headers::MAP_EPOCH,
+                headers::FORWARDED,
+                headers::LAG_MS,
+                headers::NODE,
+                headers::CONSISTENCY,
+            ]);
+    vec![
+        Route::new(POST, "/v1/batch", Anything(Right::Read), limited(batch)).doc(
+            RouteDoc::new("batch", "Carry out many independent operations")
+                .details(
+                    "The Rust client sends `application/vnd.flotilla.batch` instead of JSON, and gets the \
+                     same type back. Such a batch carries its own consistency and deadline, and takes no \
+                     query but `token`.",
+                )
+                .parameters(&[CONSISTENCY, MAX_LAG, TIMEOUT, ONCE, TOKEN, TOKENS])
+                .body(Content::request::<Batch<'static>>())
+                .responses(&[answers])
+                .responses(OF_WORK),
+        ),
+    ]
+}
 
 pub(super) const BINARY_TYPE: &str = "application/vnd.flotilla.batch";
 
@@ -64,7 +63,7 @@ const EPOCH: HeaderName = HeaderName::from_static("flotilla-epoch");
 /// How many operations on single keys the answering node sent on to others.
 const FORWARDED: HeaderName = HeaderName::from_static("flotilla-forwarded");
 
-pub(super) async fn batch(asked: Asked<'_>) -> Result<Response, Problem> {
+async fn batch(asked: Asked<'_>) -> Result<Response, Problem> {
     calls::refuse_unheeded(&asked.head.headers, &[calls::IF_LEASE_HEADER])?;
     if is_binary(&asked.head.headers)? { binary(asked).await } else { from_json(asked).await }
 }
@@ -89,7 +88,7 @@ pub(super) fn is_binary(headers: &HeaderMap) -> Result<bool, Problem> {
 
 /// The request carries its own deadline; here it is only held to the longest that there is.
 async fn binary(asked: Asked<'_>) -> Result<Response, Problem> {
-    let query = Query::parse(asked.head.uri.query(), std::iter::once(TOKENS.name))?;
+    let query = Query::parse(asked.head.uri.query(), std::iter::once("token"))?;
     let front = asked.front;
     let limits = front.body_limits(binary_bytes_max(&front.limits), Code::BatchTooLarge);
     let (message, _held) = asked.body.read(limits).await?;
@@ -263,7 +262,7 @@ struct AnsweredItem<'a> {
     length: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
-    code: Option<&'static str>,
+    code: Option<Cow<'static, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
     detail: Option<String>,
@@ -317,7 +316,7 @@ fn failed(problem: Problem) -> AnsweredItem<'static> {
         version: problem.current.map(|version| version.0),
         code: Some(problem.code),
         retryable: Some(problem.retryable),
-        outcome: Some(problem.outcome()),
+        outcome: Some(problem.outcome.name()),
         detail: Some(problem.detail),
         ..AnsweredItem::default()
     }

@@ -1,14 +1,13 @@
 //! What requests for keys have in common: how fresh a read must be, on which condition a request is carried out, by when,
 //! and under which name.
 
-use crate::http::about::Parameter;
 use crate::http::config::Config;
 use crate::http::front::Response;
 use crate::http::json;
-use crate::http::problem::Problem;
 use crate::http::target::Query;
 use crate::service::{Answers, IdempotencyKey, LeaseTerms};
 use bytes::Bytes;
+use http_routes::{Parameter, Problem};
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use proto::{Consistency, LEASE_TTL_MS_MAX, LeaseId, Revision, ShardId, Stay, WriteToken};
@@ -54,26 +53,22 @@ pub(super) const TIMEOUT: Parameter = Parameter::query(
 )
 .shared("Timeout");
 
-pub(super) const IF_MATCH: Parameter = Parameter {
-    example: Some(("tag", "\"7-41\"")),
-    ..Parameter::header(
+pub(super) const IF_MATCH: Parameter = Parameter::header(
         "If-Match",
         "The key must hold one of these values: entity tags, as `ETag` gives them, or `*` for any. A version alone, \
          `\"7\"`, stands for whatever is at that version, `\"0\"` for an absent key. Weak tags match nothing.",
         tags,
     )
     .shared("IfMatch")
-};
+.example("tag", "\"7-41\"");
 
-pub(super) const IF_NONE_MATCH: Parameter = Parameter {
-    example: Some(("absent", "*")),
-    ..Parameter::header(
-        "If-None-Match",
-        "The key must hold none of these values: entity tags, or `*` for any. A read is answered 304 otherwise.",
-        tags,
-    )
-    .shared("IfNoneMatch")
-};
+pub(super) const IF_NONE_MATCH: Parameter = Parameter::header(
+    "If-None-Match",
+    "The key must hold none of these values: entity tags, or `*` for any. A read is answered 304 otherwise.",
+    tags,
+)
+.shared("IfNoneMatch")
+.example("absent", "*");
 
 pub(super) const ONCE: Parameter = Parameter::header(
     "Idempotency-Key",
@@ -84,14 +79,13 @@ pub(super) const ONCE: Parameter = Parameter::header(
 )
 .shared("IdempotencyKey");
 
-pub(super) const TOKEN: Parameter = Parameter::header(
-    "Flotilla-Token",
-    "Sees the writes that were answered with these tokens, and is answered by any replica.",
-    || json!({"type": "string", "pattern": "^ *[0-9]{1,9}-[0-9]{1,19} *(, *[0-9]{1,9}-[0-9]{1,19} *)*$"}),
-);
+const SEES_WRITES: &str =
+    "Sees the writes that were answered with these tokens, and is answered by any replica.";
+
+pub(super) const TOKEN: Parameter = Parameter::header("Flotilla-Token", SEES_WRITES, write_tokens);
 
 /// The same in the query of a batch: clients that send binary ones set no header.
-pub(super) const TOKENS: Parameter = Parameter::query("token", TOKEN.says, TOKEN.schema);
+pub(super) const TOKENS: Parameter = Parameter::query("token", SEES_WRITES, write_tokens);
 
 pub(super) const IF_LEASE: Parameter = Parameter::header(
     "If-Lease",
@@ -112,6 +106,10 @@ pub(super) const KEY_TTL: Parameter = Parameter::query(
     || json::whole(1..=LEASE_TTL_MS_MAX),
 )
 .shared("KeyTtl");
+
+fn write_tokens() -> Value {
+    json!({"type": "string", "pattern": "^ *[0-9]{1,9}-[0-9]{1,19} *(, *[0-9]{1,9}-[0-9]{1,19} *)*$"})
+}
 
 /// `*`, or a list of tags.
 fn tags() -> Value {

@@ -1,33 +1,22 @@
 //! `/v1/cluster`: nodes, groups and shards, as far as this node knows.
 
-use crate::api::refusals::OF_LOOKS;
-use crate::http::about::{About, Content, Status};
 use crate::http::exchange::Asked;
 use crate::http::front::Response;
 use crate::http::json;
-use crate::http::needs::Needs;
-use crate::http::problem::Problem;
-use crate::http::route::{Endpoint, READ, Route};
+use crate::http::route::{GET_AND_HEAD, Route, unlimited};
 use crate::service::ClusterView;
+use http_routes::Permission::Anything;
+use http_routes::{Problem, RouteDoc};
 use proto::Right;
 
-pub(super) const ROUTES: &[Route] = &[Route {
-    path: "/v1/cluster",
-    endpoints: &[Endpoint {
-        methods: READ,
-        answer: |exchange| Box::pin(exchange.look(cluster)),
-        needs: Needs::Anything(Right::Read),
-        about: &ABOUT,
-    }],
-}];
-
-const ABOUT: About = About {
-    id: "cluster",
-    summary: "Nodes, groups and shards",
-    answers: &[Status::new(200, "As far as this node knows.", &[]).with(&[Content::given::<ClusterView>()])],
-    refuses: &[OF_LOOKS],
-    ..About::NOTHING
-};
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(GET_AND_HEAD, "/v1/cluster", Anything(Right::Read), unlimited(cluster)).doc(
+            RouteDoc::new("cluster", "Nodes, groups and shards")
+                .json::<ClusterView>(200, "As far as this node knows."),
+        ),
+    ]
+}
 
 async fn cluster(asked: Asked<'_>) -> Result<Response, Problem> {
     asked.query()?;

@@ -6,15 +6,15 @@
 
 use crate::api::calls::TIMEOUT;
 use crate::api::headers;
-use crate::api::refusals::{MAP_CONFLICT, OF_BODIES, OF_MAP};
-use crate::http::about::{About, Content, Parameter, Status};
+use crate::api::refusals::{MAP_CONFLICT, OF_MAP};
 use crate::http::condition;
 use crate::http::exchange::Asked;
 use crate::http::front::{Front, GRACE, Response};
 use crate::http::json;
-use crate::http::problem::{Problem, etag};
+use crate::http::problem;
 use crate::http::target::Query;
 use crate::service::{ChangedJson, PlanJson, PlannedMoveJson};
+use http_routes::{Parameter, Problem, ResponseDoc, RouteDoc, etag};
 use hyper::header::ETAG;
 use proto::request::{Operation, Request};
 use proto::{
@@ -31,27 +31,23 @@ use tokio::time::{Instant, timeout_at};
 const BODY_BYTES_MAX: usize = 4 << 10;
 
 /// The epoch that the map must be at.
-pub(super) const IF_EPOCH: Parameter = Parameter {
-    example: Some(("epoch", "\"7\"")),
-    ..Parameter::header(
+pub(super) const IF_EPOCH: Parameter = Parameter::header(
         "If-Match",
         "The map must be at this epoch: one number in double quotes. Otherwise the answer is 409 `epoch_mismatch`, and \
          nothing has changed.",
         || json!({"type": "string", "pattern": "^\"[0-9]{1,19}\"$"}),
     )
     .shared("IfEpoch")
-};
+.example("epoch", "\"7\"");
 
-/// What is told of a change without a body, but for what it does.
-pub(super) const CHANGE: About = About {
-    takes: &[IF_EPOCH, TIMEOUT],
-    answers: &[Status::new(200, "It holds now.", &[headers::EPOCH]).with(&[Content::given::<ChangedJson>()])],
-    refuses: &[OF_MAP, &[MAP_CONFLICT]],
-    ..About::NOTHING
-};
-
-/// The same of one with a body.
-pub(super) const CHANGE_AS_SAID: About = About { refuses: &[OF_MAP, OF_BODIES, &[MAP_CONFLICT]], ..CHANGE };
+/// The documentation that all changes of the map share.
+pub(super) fn change_doc(id: &'static str, summary: &'static str) -> RouteDoc {
+    let changed = ResponseDoc::json::<ChangedJson>(200, "It holds now.").headers(&[headers::EPOCH]);
+    RouteDoc::new(id, summary)
+        .parameters(&[IF_EPOCH, TIMEOUT])
+        .responses(&[changed, MAP_CONFLICT])
+        .responses(OF_MAP)
+}
 
 /// The id of a node or a group, in the path.
 pub(super) const ID: Parameter = Parameter::path("id", "", || json::whole(1..=u64::MAX));
@@ -138,7 +134,7 @@ pub(super) async fn in_time<T>(
     let timeout = |message| Error { code: Code::Timeout, outcome: unanswered, message }.into();
     match timeout_at(deadline + GRACE, asking).await {
         Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(ExecuteError::Refused(error))) => Err(error.into()),
+        Ok(Err(ExecuteError::Refused(error))) => Err(problem::of_controller(&error)),
         Ok(Err(error @ ExecuteError::Unreached(_))) => {
             Err(Error::new(Code::Unavailable, error.to_string()).into())
         }

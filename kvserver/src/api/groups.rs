@@ -1,70 +1,33 @@
 //! `/v1/cluster/groups`: groups of data added, weighed and removed.
 
-use crate::api::calls::TIMEOUT;
-use crate::api::controller::{self, CHANGE, CHANGE_AS_SAID, Changing, ID, IF_EPOCH};
-use crate::http::about::{About, Body, Content};
+use crate::api::controller::{self, Changing, ID, change_doc};
 use crate::http::exchange::Asked;
 use crate::http::front::Response;
-use crate::http::needs::Needs;
-use crate::http::problem::Problem;
-use crate::http::route::{Endpoint, Route};
+use crate::http::route::{DELETE, POST, PUT, Route, limited};
 use crate::whole::{Whole, whole, whole_or_null};
+use http_routes::Permission::Cluster;
+use http_routes::{Content, Problem};
 use proto::{ControllerChange, GroupId, NewGroups, Right};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use shardctrler::bounds::{GROUP_ID_MAX, GROUPS_MAX};
 use std::collections::BTreeSet;
 
-pub(super) const ROUTES: &[Route] = &[
-    Route {
-        path: "/v1/cluster/groups",
-        endpoints: &[Endpoint {
-            methods: &["POST"],
-            answer: |exchange| Box::pin(exchange.work(add)),
-            needs: Needs::Cluster(Right::Admin),
-            about: &ADD,
-        }],
-    },
-    Route {
-        path: "/v1/cluster/groups/{id}",
-        endpoints: &[
-            Endpoint {
-                methods: &["PUT"],
-                answer: |exchange| Box::pin(exchange.work(weigh)),
-                needs: Needs::Cluster(Right::Admin),
-                about: &WEIGH,
-            },
-            Endpoint {
-                methods: &["DELETE"],
-                answer: |exchange| Box::pin(exchange.work(remove)),
-                needs: Needs::Cluster(Right::Admin),
-                about: &REMOVE,
-            },
-        ],
-    },
-];
-
-const ADD: About = About {
-    id: "addGroups",
-    summary: "Add groups, and balance the shards",
-    body: Some(Body { is_required: false, contents: &[Content::taken::<Added>()] }),
-    ..CHANGE_AS_SAID
-};
-
-const WEIGH: About = About {
-    id: "weighGroup",
-    summary: "Give a group another share of shards",
-    takes: &[ID, IF_EPOCH, TIMEOUT],
-    body: Some(Body { is_required: true, contents: &[Content::taken::<Weighed>()] }),
-    ..CHANGE_AS_SAID
-};
-
-const REMOVE: About = About {
-    id: "removeGroup",
-    summary: "Move all shards off a group, then end it",
-    takes: &[ID, IF_EPOCH, TIMEOUT],
-    ..CHANGE
-};
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(POST, "/v1/cluster/groups", Cluster(Right::Admin), limited(add)).doc(
+            change_doc("addGroups", "Add groups, and balance the shards")
+                .optional_body(Content::request::<Added>()),
+        ),
+        Route::new(PUT, "/v1/cluster/groups/{id}", Cluster(Right::Admin), limited(weigh)).doc(
+            change_doc("weighGroup", "Give a group another share of shards")
+                .parameters(&[ID])
+                .body(Content::request::<Weighed>()),
+        ),
+        Route::new(DELETE, "/v1/cluster/groups/{id}", Cluster(Right::Admin), limited(remove))
+            .doc(change_doc("removeGroup", "Move all shards off a group, then end it").parameters(&[ID])),
+    ]
+}
 
 /// Groups to add: so many, or these.
 #[derive(Deserialize, JsonSchema)]

@@ -2,51 +2,26 @@
 //!
 //! `/healthz` looks at nothing, and answers while everything else is stuck.
 
-use crate::api::refusals::{OF_HEALTH, UNAVAILABLE};
-use crate::http::about::{About, Content, Status};
+use crate::api::refusals::UNAVAILABLE;
 use crate::http::exchange::Asked;
 use crate::http::front::{self, Response};
-use crate::http::needs::Needs;
-use crate::http::problem::Problem;
-use crate::http::route::{Endpoint, READ, Route};
+use crate::http::route::{GET_AND_HEAD, Route, unlimited};
+use http_routes::Permission::Public;
+use http_routes::{Content, Problem, ResponseDoc, RouteDoc};
 use proto::{Code, Error};
 
-pub(super) const ROUTES: &[Route] = &[
-    Route {
-        path: "/healthz",
-        endpoints: &[Endpoint {
-            methods: READ,
-            answer: |exchange| Box::pin(exchange.look(health)),
-            needs: Needs::Nothing,
-            about: &HEALTH,
-        }],
-    },
-    Route {
-        path: "/readyz",
-        endpoints: &[Endpoint {
-            methods: READ,
-            answer: |exchange| Box::pin(exchange.look(ready)),
-            needs: Needs::Nothing,
-            about: &READY,
-        }],
-    },
-];
-
-const HEALTH: About = About {
-    id: "health",
-    summary: "Whether the process serves",
-    answers: &[Status::new(200, "It does.", &[]).with(&[Content::TEXT])],
-    refuses: &[OF_HEALTH],
-    ..About::NOTHING
-};
-
-const READY: About = About {
-    id: "ready",
-    summary: "Whether this node's replicas, tokens and service endpoints are ready",
-    answers: &[Status::new(200, "Yes.", &[]).with(&[Content::TEXT])],
-    refuses: &[OF_HEALTH, &[UNAVAILABLE]],
-    ..About::NOTHING
-};
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(GET_AND_HEAD, "/healthz", Public, unlimited(health)).doc(
+            RouteDoc::new("health", "Whether the process serves")
+                .responses(&[ResponseDoc::new(200, "It does.").content(Content::TEXT)]),
+        ),
+        Route::new(GET_AND_HEAD, "/readyz", Public, unlimited(ready)).doc(
+            RouteDoc::new("ready", "Whether this node's replicas, tokens and service endpoints are ready")
+                .responses(&[ResponseDoc::new(200, "Yes.").content(Content::TEXT), UNAVAILABLE]),
+        ),
+    ]
+}
 
 async fn health(asked: Asked<'_>) -> Result<Response, Problem> {
     asked.query()?;

@@ -8,21 +8,18 @@ use crate::api::calls::{
     TOKEN,
 };
 use crate::api::headers;
-use crate::api::refusals::{
-    INSUFFICIENT_STORAGE, KEY_REUSED, NOT_FOUND, OF_BODIES, OF_WORK, PRECONDITION_FAILED,
-};
-use crate::http::about::{About, Body, Content, Header, Parameter, Status};
+use crate::api::refusals::{INSUFFICIENT_STORAGE, KEY_REUSED, NOT_FOUND, OF_WORK, PRECONDITION_FAILED};
 use crate::http::condition::{Condition, Evaluation, State, refuse_parts};
 use crate::http::exchange::Asked;
 use crate::http::front::{self, Front, Response};
-use crate::http::needs::Needs;
-use crate::http::problem::{Problem, VERSION, etag};
-use crate::http::route::{Endpoint, Route};
+use crate::http::route::{DELETE, GET, HEAD, POST, PUT, Route, limited};
 use crate::http::target::{Plus, decode};
 use crate::machine::bounds::KEY_BYTES_MAX;
 use crate::refusal::check_key_length;
 use crate::service::{Answer, Answers, IdempotencyKey, LeaseTerms, Operation, Reply};
 use bytes::Bytes;
+use http_routes::Permission::Keys;
+use http_routes::{Content, Header, Parameter, Problem, ResponseDoc, RouteDoc, VERSION, etag};
 use hyper::header::{ETAG, HeaderName, HeaderValue};
 use hyper::{Method, StatusCode};
 use proto::request::{self, Items};
@@ -30,41 +27,41 @@ use proto::{Code, Error, Expect, Level, Limits, Outcome, Revision, Right, Versio
 use serde_json::json;
 use tokio::time::Instant;
 
-pub(super) const ROUTES: &[Route] = &[Route {
-    path: "/v1/kv/{key}",
-    endpoints: &[
-        Endpoint {
-            methods: &["GET"],
-            answer: |exchange| Box::pin(exchange.work(read)),
-            needs: Needs::Keys(Right::Read),
-            about: &GET,
-        },
-        Endpoint {
-            methods: &["HEAD"],
-            answer: |exchange| Box::pin(exchange.work(read)),
-            needs: Needs::Keys(Right::Read),
-            about: &HEAD,
-        },
-        Endpoint {
-            methods: &["PUT"],
-            answer: |exchange| Box::pin(exchange.work(write)),
-            needs: Needs::Keys(Right::Write),
-            about: &PUT,
-        },
-        Endpoint {
-            methods: &["POST"],
-            answer: |exchange| Box::pin(exchange.work(write)),
-            needs: Needs::Keys(Right::Write),
-            about: &APPEND,
-        },
-        Endpoint {
-            methods: &["DELETE"],
-            answer: |exchange| Box::pin(exchange.work(write)),
-            needs: Needs::Keys(Right::Write),
-            about: &DELETE,
-        },
-    ],
-}];
+pub(super) fn routes() -> Vec<Route> {
+    let read_doc = |id, summary, found| {
+        RouteDoc::new(id, summary)
+            .parameters(&[KEY, CONSISTENCY, MAX_LAG, TIMEOUT, IF_MATCH, IF_NONE_MATCH, TOKEN])
+            .responses(&[found, NOT_MODIFIED, NOT_FOUND, PRECONDITION_FAILED])
+            .responses(OF_WORK)
+    };
+    let write_doc = |id, summary, changed| {
+        RouteDoc::new(id, summary)
+            .parameters(&[NEW_KEY, TIMEOUT, IF_MATCH, IF_NONE_MATCH, ONCE, IF_LEASE, ATTACH_LEASE, KEY_TTL])
+            .body(Content::BYTES)
+            .responses(&[ResponseDoc::new(200, changed).headers(OF_WRITES), CREATED])
+            .responses(&[PRECONDITION_FAILED, KEY_REUSED, INSUFFICIENT_STORAGE])
+            .responses(OF_WORK)
+    };
+    let found = |description| ResponseDoc::new(200, description).headers(OF_READS);
+    let get = read_doc("get", "Read a value", found("The value.").content(Content::BYTES));
+    let exists = found("The key exists; Content-Length is the value's.");
+    let head = read_doc("head", "Read everything but the value", exists);
+    let put = write_doc("put", "Write a value", "The value was replaced.");
+    let append = write_doc("append", "Append to a value", "The bytes were added to the end.");
+    let delete = RouteDoc::new("delete", "Delete a key")
+        .parameters(&[KEY, TIMEOUT, IF_MATCH, IF_NONE_MATCH, ONCE, IF_LEASE])
+        .responses(&[ResponseDoc::new(204, "The key is gone.").headers(OF_DELETES)])
+        .responses(&[NOT_FOUND, PRECONDITION_FAILED, KEY_REUSED])
+        .responses(OF_WORK);
+    let path = "/v1/kv/{**key}";
+    vec![
+        Route::new(GET, path, Keys(Right::Read), limited(read)).doc(get),
+        Route::new(HEAD, path, Keys(Right::Read), limited(read)).doc(head),
+        Route::new(PUT, path, Keys(Right::Write), limited(write)).doc(put),
+        Route::new(POST, path, Keys(Right::Write), limited(write)).doc(append),
+        Route::new(DELETE, path, Keys(Right::Write), limited(write)).doc(delete),
+    ]
+}
 
 /// A key that may be there since the limit was higher.
 pub(super) const KEY: Parameter = Parameter::path(
@@ -74,11 +71,11 @@ pub(super) const KEY: Parameter = Parameter::path(
 );
 
 /// A key that may be new.
-pub(super) const NEW_KEY: Parameter = Parameter {
-    says: "Any bytes, percent-encoded; slashes may stand as they are. Nothing is normalised. At most 4,096 bytes.",
-    schema: || json!({"type": "string", "minLength": 1, "maxLength": Limits::default().key_bytes_max}),
-    ..KEY
-};
+const NEW_KEY: Parameter = Parameter::path(
+    "key",
+    "Any bytes, percent-encoded; slashes may stand as they are. Nothing is normalised. At most 4,096 bytes.",
+    || json!({"type": "string", "minLength": 1, "maxLength": Limits::default().key_bytes_max}),
+);
 
 /// What a read is answered with beside the value.
 const OF_READS: &[Header] = &[
@@ -95,58 +92,19 @@ const OF_READS: &[Header] = &[
 const OF_WRITES: &[Header] =
     &[headers::ETAG, headers::VERSION, headers::REVISION, headers::SHARD, headers::LENGTH, headers::TOKEN];
 
-const NOT_MODIFIED: Status = Status::new(304, "The caller has this version already.", OF_READS);
+const OF_DELETES: &[Header] = &[headers::REVISION, headers::SHARD, headers::TOKEN];
 
-pub(super) const GET: About = About {
-    id: "get",
-    summary: "Read a value",
-    takes: &[KEY, CONSISTENCY, MAX_LAG, TIMEOUT, IF_MATCH, IF_NONE_MATCH, TOKEN],
-    answers: &[Status::new(200, "The value.", OF_READS).with(&[Content::BYTES]), NOT_MODIFIED],
-    refuses: &[OF_WORK, &[NOT_FOUND, PRECONDITION_FAILED]],
-    ..About::NOTHING
-};
+const NOT_MODIFIED: ResponseDoc =
+    ResponseDoc::new(304, "The caller has this version already.").headers(OF_READS);
 
-pub(super) const HEAD: About = About {
-    id: "head",
-    summary: "Read everything but the value",
-    answers: &[Status::new(200, "The key exists; Content-Length is the value's.", OF_READS), NOT_MODIFIED],
-    ..GET
-};
-
-pub(super) const PUT: About = About {
-    id: "put",
-    summary: "Write a value",
-    takes: &[NEW_KEY, TIMEOUT, IF_MATCH, IF_NONE_MATCH, ONCE, IF_LEASE, ATTACH_LEASE, KEY_TTL],
-    body: Some(Body { is_required: true, contents: &[Content::BYTES] }),
-    answers: &[Status::new(200, "The value was replaced.", OF_WRITES), CREATED],
-    refuses: &[OF_WORK, OF_BODIES, &[PRECONDITION_FAILED, KEY_REUSED, INSUFFICIENT_STORAGE]],
-    ..About::NOTHING
-};
-
-const CREATED: Status = Status::new(201, "The key was created.", OF_WRITES);
-
-pub(super) const APPEND: About = About {
-    id: "append",
-    summary: "Append to a value",
-    answers: &[Status::new(200, "The bytes were added to the end.", OF_WRITES), CREATED],
-    ..PUT
-};
-
-pub(super) const DELETE: About = About {
-    id: "delete",
-    summary: "Delete a key",
-    takes: &[KEY, TIMEOUT, IF_MATCH, IF_NONE_MATCH, ONCE, IF_LEASE],
-    answers: &[Status::new(204, "The key is gone.", &[headers::REVISION, headers::SHARD, headers::TOKEN])],
-    refuses: &[OF_WORK, &[NOT_FOUND, PRECONDITION_FAILED, KEY_REUSED]],
-    ..About::NOTHING
-};
+const CREATED: ResponseDoc = ResponseDoc::new(201, "The key was created.").headers(OF_WRITES);
 
 const REVISION: HeaderName = HeaderName::from_static("flotilla-revision");
 const SHARD: HeaderName = HeaderName::from_static("flotilla-shard");
 const LENGTH: HeaderName = HeaderName::from_static("flotilla-length");
 
 /// `GET` and `HEAD`; hyper leaves the body of the latter out.
-pub(super) async fn read(asked: Asked<'_>) -> Result<Response, Problem> {
+async fn read(asked: Asked<'_>) -> Result<Response, Problem> {
     let (front, key) = (asked.front, key(&asked)?);
     let query = asked.query()?;
     let deadline = front.deadline(&query)?;
@@ -169,7 +127,7 @@ pub(super) async fn read(asked: Asked<'_>) -> Result<Response, Problem> {
     };
     let mut response = match value(front, &key, &condition, &mut answers) {
         Ok(response) => response,
-        Err(problem) => problem.into_response(asked.id),
+        Err(problem) => problem.response(asked.id),
     };
     if has_token {
         calls::tell_served(&mut response, consistency, &answers);
@@ -207,7 +165,7 @@ fn value(
 }
 
 /// `PUT`, `POST` and `DELETE`.
-pub(super) async fn write(asked: Asked<'_>) -> Result<Response, Problem> {
+async fn write(asked: Asked<'_>) -> Result<Response, Problem> {
     let (front, key) = (asked.front, key(&asked)?);
     let query = asked.query()?;
     front.deadline(&query)?;
@@ -216,7 +174,12 @@ pub(super) async fn write(asked: Asked<'_>) -> Result<Response, Problem> {
     let name = calls::idempotency_key(&asked.head.headers)?;
     let terms = calls::lease_terms(&asked.head.headers, &query)?;
     if terms.is_some() && name.is_some() {
-        return Err(Problem::not_once("a write with if-lease, lease or ttl takes no idempotency-key"));
+        let detail = "a write with if-lease, lease or ttl takes no idempotency-key";
+        return Err(Problem::with_code(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            "idempotency_key_not_taken",
+            detail,
+        ));
     }
     let is_delete = asked.head.method == Method::DELETE;
     let (value, _held) = if is_delete {

@@ -3,50 +3,28 @@
 use crate::api::calls::TIMEOUT;
 use crate::api::keys::{self, KEY};
 use crate::api::refusals::{NO_LAST_CHANGE, OF_WORK};
-use crate::api::spaces::SPACE;
-use crate::http::about::{About, Content, Status};
 use crate::http::exchange::Asked;
 use crate::http::front::Response;
 use crate::http::json;
-use crate::http::needs::Needs;
-use crate::http::problem::Problem;
-use crate::http::route::{Endpoint, Route};
+use crate::http::route::{GET, Route, limited};
 use crate::service::LastChangeJson;
+use http_routes::Permission::Keys;
+use http_routes::{Problem, RouteDoc};
 use proto::Right;
 use proto::request::{LastChange, Operation};
 
-pub(super) const ROUTES: &[Route] = &[
-    Route {
-        path: "/v1/last-change/{key}",
-        endpoints: &[Endpoint {
-            methods: &["GET"],
-            answer: |exchange| Box::pin(exchange.work(last_change)),
-            needs: Needs::Keys(Right::Read),
-            about: &GET,
-        }],
-    },
-    Route {
-        path: "/v1/spaces/{space}/last-change/{key}",
-        endpoints: &[Endpoint {
-            methods: &["GET"],
-            answer: |exchange| Box::pin(exchange.work(last_change)),
-            needs: Needs::Keys(Right::Read),
-            about: &GET_IN_SPACE,
-        }],
-    },
-];
-
-const GET: About = About {
-    id: "lastChange",
-    summary: "Who changed a key last, and when",
-    details: "Only changes to the spaces in the setting `audit.writes` are recorded.",
-    takes: &[KEY, TIMEOUT],
-    answers: &[Status::new(200, "The last change.", &[]).with(&[Content::given::<LastChangeJson>()])],
-    refuses: &[OF_WORK, &[NO_LAST_CHANGE]],
-    ..About::NOTHING
-};
-
-const GET_IN_SPACE: About = About { id: "lastChangeInSpace", takes: &[SPACE, KEY, TIMEOUT], ..GET };
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(GET, "/v1/last-change/{**key}", Keys(Right::Read), limited(last_change)).doc(
+            RouteDoc::new("lastChange", "Who changed a key last, and when")
+                .details("Only changes to the spaces in the setting `audit.writes` are recorded.")
+                .parameters(&[KEY, TIMEOUT])
+                .json::<LastChangeJson>(200, "The last change.")
+                .responses(&[NO_LAST_CHANGE])
+                .responses(OF_WORK),
+        ),
+    ]
+}
 
 async fn last_change(asked: Asked<'_>) -> Result<Response, Problem> {
     let key = keys::key(&asked)?;

@@ -2,67 +2,50 @@
 
 use crate::api::calls::{LEASE_MAX, TIMEOUT, lease_in};
 use crate::api::refusals::{INSUFFICIENT_STORAGE, OF_WORK, UNKNOWN_LEASE};
-use crate::http::about::{About, Content, Parameter, Status};
 use crate::http::exchange::Asked;
 use crate::http::front::Response;
 use crate::http::json;
-use crate::http::needs::Needs;
-use crate::http::problem::Problem;
-use crate::http::route::{Endpoint, Route};
+use crate::http::route::{DELETE, GET, POST, Route, limited};
 use crate::service::{LeaseAsk, LeaseView};
 use bytes::Bytes;
+use http_routes::Permission::Anything;
+use http_routes::{Parameter, Problem, RouteDoc};
 use proto::request::Operation;
 use proto::{LEASE_TTL_MS_MAX, LeaseId, Right};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
 
-pub(super) const ROUTES: &[Route] = &[
-    Route {
-        path: "/v1/leases",
-        endpoints: &[Endpoint {
-            methods: &["POST"],
-            answer: |exchange| Box::pin(exchange.work(grant)),
-            needs: Needs::Anything(Right::Write),
-            about: &GRANT,
-        }],
-    },
-    Route {
-        path: "/v1/leases/{lease}",
-        endpoints: &[
-            Endpoint {
-                methods: &["GET"],
-                answer: |exchange| Box::pin(exchange.work(look)),
-                needs: Needs::Anything(Right::Read),
-                about: &LOOK,
-            },
-            Endpoint {
-                methods: &["DELETE"],
-                answer: |exchange| Box::pin(exchange.work(revoke)),
-                needs: Needs::Anything(Right::Write),
-                about: &REVOKE,
-            },
-        ],
-    },
-    Route {
-        path: "/v1/leases/{lease}/keepalive",
-        endpoints: &[Endpoint {
-            methods: &["POST"],
-            answer: |exchange| Box::pin(exchange.work(keep_alive)),
-            needs: Needs::Anything(Right::Write),
-            about: &KEEP_ALIVE,
-        }],
-    },
-    Route {
-        path: "/v1/leases/{lease}/revoke",
-        endpoints: &[Endpoint {
-            methods: &["POST"],
-            answer: |exchange| Box::pin(exchange.work(revoke)),
-            needs: Needs::Anything(Right::Write),
-            about: &REVOKE_BY_POST,
-        }],
-    },
-];
+pub(super) fn routes() -> Vec<Route> {
+    let fencing = "Its number serves as a fencing token: it is never given again. Where the caller's token \
+         is for some keys, the lease is its own: other such tokens cannot end it, and use it only \
+         where they are for all keys that are attached to it.";
+    let doc =
+        |id, summary| RouteDoc::new(id, summary).json::<LeaseJson>(200, "The lease.").responses(OF_WORK);
+    let of_lease = |id, summary| doc(id, summary).parameters(&[LEASE, TIMEOUT]).responses(&[UNKNOWN_LEASE]);
+    let revoke_doc = |id| {
+        of_lease(id, "End a lease").details(
+            "No write that demands it takes effect any more. The keys that are attached to it are \
+             removed at once, or in a moment.",
+        )
+    };
+    vec![
+        Route::new(POST, "/v1/leases", Anything(Right::Write), limited(grant)).doc(
+            doc("grantLease", "Grant a lease")
+                .details(fencing)
+                .parameters(&[TTL, NEAR, TIMEOUT])
+                .responses(&[INSUFFICIENT_STORAGE]),
+        ),
+        Route::new(GET, "/v1/leases/{lease}", Anything(Right::Read), limited(look))
+            .doc(of_lease("getLease", "See how long a lease lasts").details(fencing)),
+        Route::new(DELETE, "/v1/leases/{lease}", Anything(Right::Write), limited(revoke))
+            .doc(revoke_doc("revokeLease")),
+        Route::new(POST, "/v1/leases/{lease}/keepalive", Anything(Right::Write), limited(keep_alive))
+            .doc(of_lease("keepLeaseAlive", "Keep a lease alive").details("It has all its time again.")),
+        Route::new(POST, "/v1/leases/{lease}/revoke", Anything(Right::Write), limited(revoke))
+            .doc(revoke_doc("revokeLeaseByPost")),
+    ]
+}
 
 const LEASE: Parameter = Parameter::path("lease", "The number of a lease.", || json::whole(0..=LEASE_MAX));
 
@@ -81,41 +64,6 @@ const NEAR: Parameter = Parameter::query(
      higher number. A token for some keys must be for this one.",
     || json!({"type": "string"}),
 );
-
-const GRANT: About = About {
-    id: "grantLease",
-    summary: "Grant a lease",
-    details: "Its number serves as a fencing token: it is never given again. Where the caller's token is for some keys, the lease is \
-              its own: other such tokens cannot end it, and use it only where they are for all keys that are attached to it.",
-    takes: &[TTL, NEAR, TIMEOUT],
-    answers: &[Status::new(200, "The lease.", &[]).with(&[Content::given::<LeaseJson>()])],
-    refuses: &[OF_WORK, &[INSUFFICIENT_STORAGE]],
-    ..About::NOTHING
-};
-
-const LOOK: About = About {
-    id: "getLease",
-    summary: "See how long a lease lasts",
-    takes: &[LEASE, TIMEOUT],
-    refuses: &[OF_WORK, &[UNKNOWN_LEASE]],
-    ..GRANT
-};
-
-const KEEP_ALIVE: About = About {
-    id: "keepLeaseAlive",
-    summary: "Keep a lease alive",
-    details: "It has all its time again.",
-    ..LOOK
-};
-
-const REVOKE: About = About {
-    id: "revokeLease",
-    summary: "End a lease",
-    details: "No write that demands it takes effect any more. The keys that are attached to it are removed at once, or in a moment.",
-    ..LOOK
-};
-
-const REVOKE_BY_POST: About = About { id: "revokeLeaseByPost", ..REVOKE };
 
 /// A lease.
 #[derive(Serialize, JsonSchema)]

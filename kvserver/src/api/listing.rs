@@ -5,15 +5,15 @@ use crate::api::cursor::Listing;
 use crate::api::headers;
 use crate::api::keys::check_key;
 use crate::api::refusals::OF_WORK;
-use crate::http::about::{About, Content, Parameter, Status};
 use crate::http::exchange::Asked;
 use crate::http::front::Response;
 use crate::http::json;
-use crate::http::needs::Needs;
-use crate::http::problem::Problem;
-use crate::http::route::{Endpoint, READ, Route};
+use crate::http::route::{GET_AND_HEAD, Route, limited};
 use crate::service::{Operation, Record, Reply};
 use bytes::Bytes;
+use http_routes::Permission::Keys;
+use http_routes::{Parameter, Problem, ResponseDoc, RouteDoc};
+use hyper::StatusCode;
 use proto::request::Items;
 use proto::{Outcome, Right};
 use schemars::JsonSchema;
@@ -21,42 +21,37 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use std::borrow::Cow;
 
-pub(super) const ROUTES: &[Route] = &[Route {
-    path: "/v1/kv",
-    endpoints: &[Endpoint {
-        methods: READ,
-        answer: |exchange| Box::pin(exchange.work(list)),
-        needs: Needs::Keys(Right::Read),
-        about: &LIST,
-    }],
-}];
+pub(super) fn routes() -> Vec<Route> {
+    let page = ResponseDoc::json::<Page<'static>>(200, "One page.").headers(&[
+        headers::LAG_MS,
+        headers::NODE,
+        headers::CONSISTENCY,
+    ]);
+    vec![
+        Route::new(GET_AND_HEAD, "/v1/kv", Keys(Right::Read), limited(list)).doc(
+            RouteDoc::new("list", "List keys in byte order")
+                .parameters(&[PREFIX, START, LIMIT, CURSOR, KEYS_ONLY, CONSISTENCY, MAX_LAG, TIMEOUT])
+                .responses(&[page])
+                .responses(OF_WORK),
+        ),
+    ]
+}
 
 const LIMIT_DEFAULT: u64 = 100;
 const LIMIT_MAX: u64 = 1_000;
 
-pub(super) const PREFIX: Parameter =
-    Parameter::query("prefix", "Only keys that start so. At most 16,384 bytes.", text);
-pub(super) const START: Parameter =
+const PREFIX: Parameter = Parameter::query("prefix", "Only keys that start so. At most 16,384 bytes.", text);
+const START: Parameter =
     Parameter::query("start", "Only keys at or after this one. At most 16,384 bytes.", text);
-pub(super) const LIMIT: Parameter = Parameter::query(
+const LIMIT: Parameter = Parameter::query(
     "limit",
     "",
     || json!({"type": "integer", "minimum": 1, "maximum": LIMIT_MAX, "default": LIMIT_DEFAULT}),
 );
-pub(super) const CURSOR: Parameter =
+const CURSOR: Parameter =
     Parameter::query("cursor", "From the page before; goes with the same prefix and start.", text);
-pub(super) const KEYS_ONLY: Parameter =
+const KEYS_ONLY: Parameter =
     Parameter::query("keys-only", "", || json!({"type": "boolean", "default": false}));
-
-pub(super) const LIST: About = About {
-    id: "list",
-    summary: "List keys in byte order",
-    takes: &[PREFIX, START, LIMIT, CURSOR, KEYS_ONLY, CONSISTENCY, MAX_LAG, TIMEOUT],
-    answers: &[Status::new(200, "One page.", &[headers::LAG_MS, headers::NODE, headers::CONSISTENCY])
-        .with(&[Content::given::<Page<'static>>()])],
-    refuses: &[OF_WORK],
-    ..About::NOTHING
-};
 
 pub(super) fn text() -> Value {
     json!({"type": "string"})
@@ -102,7 +97,7 @@ impl<'a> Listed<'a> {
 }
 
 /// Answers one page.
-pub(super) async fn list(asked: Asked<'_>) -> Result<Response, Problem> {
+async fn list(asked: Asked<'_>) -> Result<Response, Problem> {
     let (front, query) = (asked.front, asked.query()?);
     let consistency = calls::consistency(&query)?;
     let keys_only = query.switch("keys-only")?;
@@ -112,9 +107,10 @@ pub(super) async fn list(asked: Asked<'_>) -> Result<Response, Problem> {
     check_key(start)?;
     let listing = Listing { cluster: &front.cluster, space: asked.space(), prefix, start };
     let after = query.bytes("cursor").map(|cursor| listing.last(cursor)).transpose();
+    let bad_cursor = |detail| Problem::with_code(StatusCode::BAD_REQUEST, "bad_cursor", detail);
     let scan = Operation::Scan {
         prefix: Bytes::copy_from_slice(prefix),
-        after: after.map_err(Problem::bad_cursor)?.map(Bytes::from),
+        after: after.map_err(bad_cursor)?.map(Bytes::from),
         start: Bytes::copy_from_slice(start),
         limit: u32::try_from(limit).expect("the limit is at most LIMIT_MAX"),
         bytes_max: front.config.page_bytes_max,

@@ -4,44 +4,30 @@ use crate::api::calls::TIMEOUT;
 use crate::api::controller::{at_epoch, in_time, tagged};
 use crate::api::headers;
 use crate::api::refusals::OF_MAP;
-use crate::http::about::{About, Content, Parameter, Status};
 use crate::http::exchange::Asked;
 use crate::http::front::Response;
 use crate::http::json;
-use crate::http::needs::Needs;
-use crate::http::problem::Problem;
-use crate::http::route::{Endpoint, READ, Route};
+use crate::http::route::{GET_AND_HEAD, Route, limited};
 use crate::service::{MapJson, ShardMapJson};
+use http_routes::Permission::Cluster;
+use http_routes::{Parameter, Problem, ResponseDoc, RouteDoc};
 use proto::{Epoch, Outcome, Right};
 
-pub(super) const ROUTES: &[Route] = &[Route {
-    path: "/v1/cluster/map",
-    endpoints: &[Endpoint {
-        methods: READ,
-        answer: |exchange| Box::pin(exchange.work(map)),
-        needs: Needs::Cluster(Right::Read),
-        about: &ABOUT,
-    }],
-}];
-
-const ABOUT: About = About {
-    id: "map",
-    summary: "The controller's map",
-    takes: &[
-        Parameter::query("epoch", "Only which group served which shard at this epoch.", || {
-            json::whole(0..=u64::MAX)
-        }),
-        TIMEOUT,
-    ],
-    answers: &[Status::new(
-        200,
-        "As far as this node knows; of an epoch, as the controller says.",
-        &[headers::EPOCH],
-    )
-    .with(&[Content::given::<MapJson>()])],
-    refuses: &[OF_MAP],
-    ..About::NOTHING
-};
+pub(super) fn routes() -> Vec<Route> {
+    let epoch = Parameter::query("epoch", "Only which group served which shard at this epoch.", || {
+        json::whole(0..=u64::MAX)
+    });
+    let found =
+        ResponseDoc::json::<MapJson>(200, "As far as this node knows; of an epoch, as the controller says.");
+    vec![
+        Route::new(GET_AND_HEAD, "/v1/cluster/map", Cluster(Right::Read), limited(map)).doc(
+            RouteDoc::new("map", "The controller's map")
+                .parameters(&[epoch, TIMEOUT])
+                .responses(&[found.headers(&[headers::EPOCH])])
+                .responses(OF_MAP),
+        ),
+    ]
+}
 
 /// The map that this node knows, or the shard map of an epoch.
 async fn map(asked: Asked<'_>) -> Result<Response, Problem> {

@@ -1,54 +1,31 @@
 //! `/v1/cluster/moves`: how shards move, and that one stays.
 
-use crate::api::calls::TIMEOUT;
-use crate::api::controller::{self, CHANGE, CHANGE_AS_SAID, Changing, IF_EPOCH};
-use crate::http::about::{About, Body, Content};
+use crate::api::controller::{self, Changing, change_doc};
 use crate::http::exchange::Asked;
 use crate::http::front::Response;
-use crate::http::needs::Needs;
-use crate::http::problem::Problem;
-use crate::http::route::{Endpoint, Route};
+use crate::http::route::{DELETE, PUT, Route, limited};
 use crate::whole::{whole_or_null, whole_or_told_null};
+use http_routes::Permission::Cluster;
+use http_routes::{Content, Problem};
 use proto::{ControllerChange, Right, ShardId};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use shardctrler::bounds::MOVES_MAX;
 
-pub(super) const ROUTES: &[Route] = &[
-    Route {
-        path: "/v1/cluster/moves",
-        endpoints: &[Endpoint {
-            methods: &["PUT"],
-            answer: |exchange| Box::pin(exchange.work(set)),
-            needs: Needs::Cluster(Right::Admin),
-            about: &SET,
-        }],
-    },
-    Route {
-        path: "/v1/cluster/moves/{shard}",
-        endpoints: &[Endpoint {
-            methods: &["DELETE"],
-            answer: |exchange| Box::pin(exchange.work(cancel)),
-            needs: Needs::Cluster(Right::Admin),
-            about: &CANCEL,
-        }],
-    },
-];
-
-const SET: About = About {
-    id: "setMoves",
-    summary: "Pause, resume or throttle moves",
-    details: "Either `paused`, or both `copy_bytes_per_second` (null for no limit) and `moves_max`.",
-    body: Some(Body { is_required: true, contents: &[Content::taken::<Pace>()] }),
-    ..CHANGE_AS_SAID
-};
-
-const CANCEL: About = About {
-    id: "cancelMove",
-    summary: "Leave a shard where it is",
-    takes: &[controller::shard("shard"), IF_EPOCH, TIMEOUT],
-    ..CHANGE
-};
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(PUT, "/v1/cluster/moves", Cluster(Right::Admin), limited(set)).doc(
+            change_doc("setMoves", "Pause, resume or throttle moves")
+                .details(
+                    "Either `paused`, or both `copy_bytes_per_second` (null for no limit) and `moves_max`.",
+                )
+                .body(Content::request::<Pace>()),
+        ),
+        Route::new(DELETE, "/v1/cluster/moves/{shard}", Cluster(Right::Admin), limited(cancel)).doc(
+            change_doc("cancelMove", "Leave a shard where it is").parameters(&[controller::shard("shard")]),
+        ),
+    ]
+}
 
 /// How moves are to go on: `paused` alone, or both limits.
 #[derive(Deserialize, JsonSchema)]

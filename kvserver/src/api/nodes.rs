@@ -1,75 +1,33 @@
 //! `/v1/cluster/nodes`: nodes drained and forgotten, and when a silent one counts as dead.
 
-use crate::api::calls::TIMEOUT;
-use crate::api::controller::{self, CHANGE, CHANGE_AS_SAID, Changing, ID, IF_EPOCH};
+use crate::api::controller::{self, Changing, ID, change_doc};
 use crate::api::tokens::forget_node;
-use crate::http::about::{About, Body, Content};
 use crate::http::exchange::Asked;
 use crate::http::front::Response;
-use crate::http::needs::Needs;
-use crate::http::problem::Problem;
-use crate::http::route::{Endpoint, Route};
+use crate::http::route::{DELETE, POST, PUT, Route, limited};
 use crate::whole::whole;
+use http_routes::Permission::Cluster;
+use http_routes::{Content, Problem};
 use proto::{ControllerChange, NodeId, Right};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use shardctrler::bounds::DEAD_AFTER_MIN_MS;
 
-pub(super) const ROUTES: &[Route] = &[
-    Route {
-        path: "/v1/cluster/nodes",
-        endpoints: &[Endpoint {
-            methods: &["PUT"],
-            answer: |exchange| Box::pin(exchange.work(set)),
-            needs: Needs::Cluster(Right::Admin),
-            about: &SET,
-        }],
-    },
-    Route {
-        path: "/v1/cluster/nodes/{id}",
-        endpoints: &[Endpoint {
-            methods: &["DELETE"],
-            answer: |exchange| Box::pin(exchange.work(remove)),
-            needs: Needs::Cluster(Right::Admin),
-            about: &REMOVE,
-        }],
-    },
-    Route {
-        path: "/v1/cluster/nodes/{id}/drain",
-        endpoints: &[Endpoint {
-            methods: &["POST"],
-            answer: |exchange| Box::pin(exchange.work(drain)),
-            needs: Needs::Cluster(Right::Admin),
-            about: &DRAIN,
-        }],
-    },
-    Route {
-        path: "/v1/cluster/nodes/{id}/undrain",
-        endpoints: &[Endpoint {
-            methods: &["POST"],
-            answer: |exchange| Box::pin(exchange.work(undrain)),
-            needs: Needs::Cluster(Right::Admin),
-            about: &UNDRAIN,
-        }],
-    },
-];
-
-const SET: About = About {
-    id: "setNodes",
-    summary: "Set when a silent node counts as dead",
-    details: "A node that was silent for so long has its replicas rebuilt on others.",
-    body: Some(Body { is_required: true, contents: &[Content::taken::<Judgement>()] }),
-    ..CHANGE_AS_SAID
-};
-
-/// What is told of a change of one node, but for what it does.
-const OF_ONE: About = About { takes: &[ID, IF_EPOCH, TIMEOUT], ..CHANGE };
-
-const REMOVE: About = About { id: "removeNode", summary: "Forget a node that holds no replica", ..OF_ONE };
-
-const DRAIN: About = About { id: "drainNode", summary: "Move all replicas off a node", ..OF_ONE };
-
-const UNDRAIN: About = About { id: "undrainNode", summary: "Take a drain back", ..OF_ONE };
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(PUT, "/v1/cluster/nodes", Cluster(Right::Admin), limited(set)).doc(
+            change_doc("setNodes", "Set when a silent node counts as dead")
+                .details("A node that was silent for so long has its replicas rebuilt on others.")
+                .body(Content::request::<Judgement>()),
+        ),
+        Route::new(DELETE, "/v1/cluster/nodes/{id}", Cluster(Right::Admin), limited(remove))
+            .doc(change_doc("removeNode", "Forget a node that holds no replica").parameters(&[ID])),
+        Route::new(POST, "/v1/cluster/nodes/{id}/drain", Cluster(Right::Admin), limited(drain))
+            .doc(change_doc("drainNode", "Move all replicas off a node").parameters(&[ID])),
+        Route::new(POST, "/v1/cluster/nodes/{id}/undrain", Cluster(Right::Admin), limited(undrain))
+            .doc(change_doc("undrainNode", "Take a drain back").parameters(&[ID])),
+    ]
+}
 
 /// How nodes are judged.
 #[derive(Deserialize, JsonSchema)]

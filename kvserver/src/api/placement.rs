@@ -1,54 +1,33 @@
 //! `/v1/cluster/rebalance` and `/v1/cluster/plan`: shards and replicas balanced, and what a change would move.
 
-use crate::api::controller::{self, CHANGE, CHANGE_AS_SAID, Changing};
+use crate::api::controller::{self, Changing, change_doc};
 use crate::api::headers;
-use crate::http::about::{About, Body, Content, Status};
 use crate::http::exchange::Asked;
 use crate::http::front::Response;
-use crate::http::needs::Needs;
-use crate::http::problem::Problem;
-use crate::http::route::{Endpoint, Route};
+use crate::http::route::{POST, Route, limited};
 use crate::service::PlanJson;
 use crate::whole::whole_or_null;
+use http_routes::Permission::Cluster;
+use http_routes::{Content, Problem, ResponseDoc};
 use proto::{ControllerChange, GroupId, NewGroups, Right};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use shardctrler::bounds::GROUPS_MAX;
 
-pub(super) const ROUTES: &[Route] = &[
-    Route {
-        path: "/v1/cluster/rebalance",
-        endpoints: &[Endpoint {
-            methods: &["POST"],
-            answer: |exchange| Box::pin(exchange.work(rebalance)),
-            needs: Needs::Cluster(Right::Admin),
-            about: &REBALANCE,
-        }],
-    },
-    Route {
-        path: "/v1/cluster/plan",
-        endpoints: &[Endpoint {
-            methods: &["POST"],
-            answer: |exchange| Box::pin(exchange.work(plan)),
-            needs: Needs::Cluster(Right::Read),
-            about: &PLAN,
-        }],
-    },
-];
-
-const REBALANCE: About =
-    About { id: "rebalance", summary: "Balance shards over groups and replicas over nodes", ..CHANGE };
-
-const PLAN: About = About {
-    id: "plan",
-    summary: "Which moves a change would bring about; nothing is changed",
-    details: "Either `add_groups` or `remove_group`.",
-    body: Some(Body { is_required: true, contents: &[Content::taken::<Planned>()] }),
-    answers: &[
-        Status::new(200, "The moves, by shard.", &[headers::EPOCH]).with(&[Content::given::<PlanJson>()])
-    ],
-    ..CHANGE_AS_SAID
-};
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(POST, "/v1/cluster/rebalance", Cluster(Right::Admin), limited(rebalance))
+            .doc(change_doc("rebalance", "Balance shards over groups and replicas over nodes")),
+        Route::new(POST, "/v1/cluster/plan", Cluster(Right::Read), limited(plan)).doc(
+            change_doc("plan", "Which moves a change would bring about; nothing is changed")
+                .details("Either `add_groups` or `remove_group`.")
+                .body(Content::request::<Planned>())
+                .responses(&[
+                    ResponseDoc::json::<PlanJson>(200, "The moves, by shard.").headers(&[headers::EPOCH])
+                ]),
+        ),
+    ]
+}
 
 /// What to plan: one of the two.
 #[derive(Deserialize, JsonSchema)]

@@ -1,62 +1,64 @@
 //! How requests are refused: the problems that several endpoints answer, as the API's description tells of them.
 
-use crate::api::headers::{
-    ACCEPT_ENCODING, AUTHENTICATE, CACHE_CONTROL, CONTENT_TYPE_OPTIONS, ETAG, RETRY_AFTER, VERSION,
-};
-use crate::http::about::{Content, Header, Status};
-use crate::http::problem::{Document, PROBLEM_TYPE};
+use crate::api::headers::{ACCEPT_ENCODING, AUTHENTICATE, ETAG, RETRY_AFTER, VERSION};
+use http_routes::{Header, Permission, ResponseDoc, Route};
 
-const fn refusal(code: u16, part: &'static str, says: &'static str, headers: &'static [Header]) -> Status {
-    const PROBLEM: &[Content] = &[Content { kind: PROBLEM_TYPE, ..Content::given::<Document<'static>>() }];
-    Status { code, says, headers, contents: PROBLEM, part: Some(part) }
+const CACHE_CONTROL: Header = Header::CACHE_CONTROL;
+const CONTENT_TYPE_OPTIONS: Header = Header::CONTENT_TYPE_OPTIONS;
+
+/// The headers of a problem that a read may get, too.
+const OF_READS: &[Header] = &[CACHE_CONTROL, CONTENT_TYPE_OPTIONS];
+
+const fn refusal(
+    status: u16,
+    component: &'static str,
+    description: &'static str,
+    headers: &'static [Header],
+) -> ResponseDoc {
+    ResponseDoc::problem(status, description).headers(headers).shared(component)
 }
 
-pub(super) const BAD_REQUEST: Status = refusal(
+const BAD_REQUEST: ResponseDoc = refusal(
     400,
     "BadRequest",
     "The request is wrong in itself; the detail names the part. A write with Content-Range, If-Modified-Since \
      or If-Unmodified-Since is.",
-    &[CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
+    OF_READS,
 );
-pub(super) const UNAUTHORIZED: Status = refusal(
+const UNAUTHORIZED: ResponseDoc = refusal(
     401,
     "Unauthorized",
     "Callers need a token here (`access.tokens` of the node's configuration), and this one has none, or one that is unknown, was \
      revoked or has expired.",
     &[AUTHENTICATE, CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
 );
-pub(super) const FORBIDDEN: Status = refusal(
+const FORBIDDEN: ResponseDoc = refusal(
     403,
     "Forbidden",
     "A web page may be misusing a browser: another site asks (`other_site`), or `Host` is no name of this \
      node (`host_not_allowed`). `http.allowed_hosts` of the node's configuration lists further names. Or the caller's \
      token is not for this, or the space does not allow it (`forbidden`).",
-    &[CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
+    OF_READS,
 );
-pub(super) const NOT_FOUND: Status =
-    refusal(404, "NotFound", "The key does not exist.", &[CACHE_CONTROL, CONTENT_TYPE_OPTIONS]);
-pub(super) const UNKNOWN_SPACE: Status = refusal(
-    404,
-    "UnknownSpace",
-    "There is no such space: `unknown_space`.",
-    &[CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
-);
-pub(super) const NOTHING_THERE: Status = refusal(
+pub(super) const NOT_FOUND: ResponseDoc = refusal(404, "NotFound", "The key does not exist.", OF_READS);
+pub(super) const UNKNOWN_SPACE: ResponseDoc =
+    refusal(404, "UnknownSpace", "There is no such space: `unknown_space`.", OF_READS);
+pub(super) const NOTHING_THERE: ResponseDoc = refusal(
     404,
     "NothingThere",
     "The key does not exist, or there is no such space: `not_found`, `unknown_space`.",
-    &[CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
+    OF_READS,
 );
-pub(super) const UNKNOWN_PART: Status = refusal(
+const UNKNOWN_PART: ResponseDoc = refusal(
     404,
     "UnknownPart",
     "There is no such node, group, shard, space or epoch: `unknown_node`, `unknown_group`, `unknown_shard`, \
      `unknown_space`, `epoch_ahead`, `epoch_forgotten`.",
-    &[CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
+    OF_READS,
 );
-pub(super) const REQUEST_TIMEOUT: Status =
+const REQUEST_TIMEOUT: ResponseDoc =
     refusal(408, "RequestTimeout", "The body did not arrive in time. Nothing was done.", &[]);
-pub(super) const MAP_CONFLICT: Status = refusal(
+pub(super) const MAP_CONFLICT: ResponseDoc = refusal(
     409,
     "MapConflict",
     "The map does not allow it now, and nothing has changed: `epoch_mismatch`, `stale`, `born`, \
@@ -64,88 +66,74 @@ pub(super) const MAP_CONFLICT: Status = refusal(
      `shard_moving`, `shard_there`, `shard_not_moving`, `space_name_used`, `level_too_low`, `earlier_build`.",
     &[],
 );
-pub(super) const TRANSFER_REFUSED: Status = refusal(
+pub(super) const TRANSFER_REFUSED: ResponseDoc = refusal(
     409,
     "TransferRefused",
     "The node cannot lead the group (`transfer_refused`; the detail says why), or the map is at another epoch \
      (`epoch_mismatch`). Nothing has changed.",
     &[],
 );
-pub(super) const PRECONDITION_FAILED: Status = refusal(
+pub(super) const PRECONDITION_FAILED: ResponseDoc = refusal(
     412,
     "PreconditionFailed",
     "The condition does not hold; `Flotilla-Version` and `version` tell the key's version, 0 where it is \
      absent. Or the lease that it demands has ended: `lease_ended`.",
     &[ETAG, VERSION, CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
 );
-pub(super) const UNKNOWN_LEASE: Status = refusal(
-    404,
-    "UnknownLease",
-    "The lease has ended or never was: `not_found`.",
-    &[CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
-);
-pub(super) const NO_LAST_CHANGE: Status = refusal(
+pub(super) const UNKNOWN_LEASE: ResponseDoc =
+    refusal(404, "UnknownLease", "The lease has ended or never was: `not_found`.", OF_READS);
+pub(super) const NO_LAST_CHANGE: ResponseDoc = refusal(
     404,
     "NoLastChange",
     "The key's last change was not recorded (`not_found`), or there is no such space (`unknown_space`).",
-    &[CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
+    OF_READS,
 );
-pub(super) const NO_TOKEN: Status =
+pub(super) const NO_TOKEN: ResponseDoc =
     refusal(404, "NoToken", "There is no token of this name: `not_found`.", &[]);
-pub(super) const TOKEN_NAME_USED: Status =
+pub(super) const TOKEN_NAME_USED: ResponseDoc =
     refusal(412, "TokenNameUsed", "There is a token of this name: `version_mismatch`.", &[ETAG, VERSION]);
-pub(super) const LEASE_ENDED: Status =
+pub(super) const LEASE_ENDED: ResponseDoc =
     refusal(412, "LeaseEnded", "A lease has ended or never was: `lease_ended`. Nothing was done.", &[]);
-pub(super) const TOO_LARGE: Status = refusal(
+const TOO_LARGE: ResponseDoc = refusal(
     413,
     "TooLarge",
     "The value or batch exceeds its limit: `value_too_large`, `batch_too_large`.",
     &[],
 );
-pub(super) const UNSUPPORTED_MEDIA_TYPE: Status = refusal(
+const UNSUPPORTED_MEDIA_TYPE: ResponseDoc = refusal(
     415,
     "UnsupportedMediaType",
     "The body has a `Content-Encoding`, which would be lost, or, of a batch, is neither JSON nor binary.",
     &[ACCEPT_ENCODING],
 );
-pub(super) const KEY_REUSED: Status = refusal(
+pub(super) const KEY_REUSED: ResponseDoc = refusal(
     422,
     "KeyReused",
     "The `Idempotency-Key` was given to another request for this key before: `idempotency_key_reused`. Or the write has \
      to do with a lease, and takes none: `idempotency_key_not_taken`. This one was not carried out.",
     &[],
 );
-/// No endpoint answers this: the head is not read so far.
-pub(super) const HEAD_TOO_LARGE: Status = Status {
-    part: Some("HeadTooLarge"),
-    ..Status::new(
-        431,
-        "The path, the query and the headers together are too large. No document says so.",
-        &[],
-    )
-};
-pub(super) const TOO_MANY_REQUESTS: Status = refusal(
+pub(super) const TOO_MANY_REQUESTS: ResponseDoc = refusal(
     429,
     "TooManyRequests",
     "A bound on work or answers in flight is reached. Nothing was done, but for a batch with writes whose \
      `outcome` is `unknown`.",
     &[RETRY_AFTER, CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
 );
-pub(super) const INTERNAL: Status =
-    refusal(500, "Internal", "A disk or an invariant failed.", &[CACHE_CONTROL, CONTENT_TYPE_OPTIONS]);
-pub(super) const UNAVAILABLE: Status = refusal(
+const INTERNAL: ResponseDoc = refusal(500, "Internal", "A disk or an invariant failed.", OF_READS);
+pub(super) const UNAVAILABLE: ResponseDoc = refusal(
     503,
     "Unavailable",
     "Not now: `no_leader`, `not_leader`, `too_stale`, `unavailable`, `wrong_group`, `unborn`, `contended`.",
     &[RETRY_AFTER, CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
 );
-pub(super) const TIMEOUT: Status = refusal(
+const TIMEOUT: ResponseDoc = refusal(
     504,
     "Timeout",
     "Not answered within the deadline; `outcome` tells whether it may have happened.",
-    &[CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
+    OF_READS,
 );
-pub(super) const INSUFFICIENT_STORAGE: Status = refusal(
+pub(super) const INSUFFICIENT_STORAGE: ResponseDoc = refusal(
     507,
     "InsufficientStorage",
     "The disk or the memory of the key's nodes is nearly full: `insufficient_storage`. Nothing was written; \
@@ -153,15 +141,18 @@ pub(super) const INSUFFICIENT_STORAGE: Status = refusal(
     &[],
 );
 
-/// What a question may be refused with that everybody may ask.
-pub(super) const OF_HEALTH: &[Status] = &[BAD_REQUEST, FORBIDDEN];
-/// The same where a token is needed.
-pub(super) const OF_LOOKS: &[Status] = &[BAD_REQUEST, UNAUTHORIZED, FORBIDDEN];
-/// What others have to do with.
-pub(super) const OF_WORK: &[Status] =
-    &[BAD_REQUEST, UNAUTHORIZED, FORBIDDEN, TOO_MANY_REQUESTS, INTERNAL, UNAVAILABLE, TIMEOUT];
-/// The same where the controller answers.
-pub(super) const OF_MAP: &[Status] =
-    &[BAD_REQUEST, UNAUTHORIZED, FORBIDDEN, UNKNOWN_PART, TOO_MANY_REQUESTS, UNAVAILABLE, TIMEOUT];
-/// What more there is where a body is read.
-pub(super) const OF_BODIES: &[Status] = &[REQUEST_TIMEOUT, TOO_LARGE, UNSUPPORTED_MEDIA_TYPE];
+/// The problems of a request that goes to a group.
+pub(super) const OF_WORK: &[ResponseDoc] = &[TOO_MANY_REQUESTS, INTERNAL, UNAVAILABLE, TIMEOUT];
+/// The problems of a request that goes to the controller.
+pub(super) const OF_MAP: &[ResponseDoc] = &[UNKNOWN_PART, TOO_MANY_REQUESTS, UNAVAILABLE, TIMEOUT];
+
+/// Documents the problems that come from the pipeline and from reading a body, rather than from the handler.
+pub(super) fn with_common_problems<H>(mut route: Route<H>) -> Route<H> {
+    let of_tokens: &[_] = if route.permission == Permission::Public { &[] } else { &[UNAUTHORIZED] };
+    route.doc = route.doc.map(|doc| {
+        let of_bodies: &[_] =
+            if doc.body.is_some() { &[REQUEST_TIMEOUT, TOO_LARGE, UNSUPPORTED_MEDIA_TYPE] } else { &[] };
+        doc.responses(&[BAD_REQUEST, FORBIDDEN]).responses(of_tokens).responses(of_bodies)
+    });
+    route
+}

@@ -2,8 +2,8 @@
 
 use crate::http::exchange::Asked;
 use crate::http::front::GRACE;
-use crate::http::problem::Problem;
 use crate::refusal::check_bounds;
+use http_routes::Problem;
 use proto::request::{Answers, Items, Operation, Reply, Request, item};
 use proto::{Code, Consistency, DEFAULT_SPACE, Error, Outcome};
 use tokio::time::{Instant, timeout_at};

@@ -1,18 +1,16 @@
 //! `/v1/sequences/{key}`: values under a prefix and the next number. `/v1/sequences`: which number that is at least.
 
 use crate::api::calls::{self, ATTACH_LEASE, IF_LEASE, KEY_TTL, TIMEOUT};
-use crate::api::keys::{KEY, NEW_KEY, check_new_key, key};
-use crate::api::refusals::{INSUFFICIENT_STORAGE, LEASE_ENDED, OF_BODIES, OF_WORK, UNKNOWN_SPACE};
-use crate::api::spaces::SPACE;
-use crate::http::about::{About, Body, Content, Parameter, Status};
+use crate::api::keys::{KEY, check_new_key, key};
+use crate::api::refusals::{INSUFFICIENT_STORAGE, LEASE_ENDED, OF_WORK};
 use crate::http::condition::refuse_parts;
 use crate::http::exchange::Asked;
 use crate::http::front::{self, Response};
 use crate::http::json;
-use crate::http::needs::Needs;
-use crate::http::problem::Problem;
-use crate::http::route::{Endpoint, Route};
+use crate::http::route::{DELETE, POST, Route, limited};
 use crate::whole::whole;
+use http_routes::Permission::{Anything, Keys};
+use http_routes::{Content, Parameter, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
 use proto::request::{KeyNumbered, Operation, SEQUENCE_NUMBER_MAX};
@@ -22,130 +20,59 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::borrow::Cow;
 
-pub(super) const ROUTES: &[Route] = &[
-    Route {
-        path: "/v1/sequences/{key}",
-        endpoints: &[
-            Endpoint {
-                methods: &["POST"],
-                answer: |exchange| Box::pin(exchange.work(push)),
-                needs: Needs::Keys(Right::Write),
-                about: &PUSH,
-            },
-            Endpoint {
-                methods: &["DELETE"],
-                answer: |exchange| Box::pin(exchange.work(forget)),
-                needs: Needs::Keys(Right::Write),
-                about: &FORGET,
-            },
-        ],
-    },
-    Route {
-        path: "/v1/spaces/{space}/sequences/{key}",
-        endpoints: &[
-            Endpoint {
-                methods: &["POST"],
-                answer: |exchange| Box::pin(exchange.work(push)),
-                needs: Needs::Keys(Right::Write),
-                about: &PUSH_IN_SPACE,
-            },
-            Endpoint {
-                methods: &["DELETE"],
-                answer: |exchange| Box::pin(exchange.work(forget)),
-                needs: Needs::Keys(Right::Write),
-                about: &FORGET_IN_SPACE,
-            },
-        ],
-    },
-    Route {
-        path: "/v1/sequences",
-        endpoints: &[Endpoint {
-            methods: &["POST"],
-            answer: |exchange| Box::pin(exchange.work(raise)),
-            needs: Needs::Anything(Right::Read),
-            about: &RAISE,
-        }],
-    },
-    Route {
-        path: "/v1/spaces/{space}/sequences",
-        endpoints: &[Endpoint {
-            methods: &["POST"],
-            answer: |exchange| Box::pin(exchange.work(raise)),
-            needs: Needs::Anything(Right::Read),
-            about: &RAISE_IN_SPACE,
-        }],
-    },
-];
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(POST, "/v1/sequences/{**key}", Keys(Right::Write), limited(push)).doc(
+            RouteDoc::new("putNext", "Write a value under the next number")
+                .details(
+                    "The key is the prefix and ten digits: `jobs/0000000042`. Numbers come in the order of \
+                     the writes, without a gap.",
+                )
+                .parameters(&[PREFIX, TIMEOUT, IF_LEASE, ATTACH_LEASE, KEY_TTL])
+                .body(Content::BYTES)
+                .json::<Numbered<'static>>(200, "The key that was created.")
+                .responses(&[LEASE_ENDED, INSUFFICIENT_STORAGE])
+                .responses(OF_WORK),
+        ),
+        Route::new(DELETE, "/v1/sequences/{**key}", Keys(Right::Write), limited(forget)).doc(
+            RouteDoc::new("forgetSequence", "Forget the last number")
+                .details(
+                    "The next number is then the one behind the highest that is there. No key is removed.",
+                )
+                .parameters(&[OLD_PREFIX, TIMEOUT])
+                .responses(&[ResponseDoc::new(204, "It is forgotten, or never was.")])
+                .responses(OF_WORK),
+        ),
+        Route::new(POST, "/v1/sequences", Anything(Right::Read), limited(raise)).doc(
+            RouteDoc::new("raiseSequence", "Have the next number be above another")
+                .details(
+                    "It is the one after `last`, or a later one where that was taken before: no number is \
+                     given twice.",
+                )
+                .parameters(&[TIMEOUT])
+                .body(Content::request::<Raising<'static>>())
+                .json::<Raised>(200, "The last number from now on.")
+                .responses(OF_WORK),
+        ),
+    ]
+}
 
 /// The longest body that raises a sequence: each byte of its prefix may be escaped.
 const RAISE_BYTES_MAX: usize = 32 << 10;
 
 /// A number has ten digits.
-const PREFIX: Parameter = Parameter {
-    says: "What the key begins with, as `jobs/`. Any bytes, percent-encoded, at most 4,086.",
-    schema: || json!({"type": "string", "minLength": 1, "maxLength": prefix_bytes_max()}),
-    ..NEW_KEY
-};
+const PREFIX: Parameter = Parameter::path(
+    "key",
+    "What the key begins with, as `jobs/`. Any bytes, percent-encoded, at most 4,086.",
+    || json!({"type": "string", "minLength": 1, "maxLength": prefix_bytes_max()}),
+);
 
 fn prefix_bytes_max() -> usize {
     Limits::default().key_bytes_max - 10
 }
 
-const PUSH: About = About {
-    id: "putNext",
-    summary: "Write a value under the next number",
-    details: "The key is the prefix and ten digits: `jobs/0000000042`. Numbers come in the order of the writes, without a gap.",
-    takes: &[PREFIX, TIMEOUT, IF_LEASE, ATTACH_LEASE, KEY_TTL],
-    body: Some(Body { is_required: true, contents: &[Content::BYTES] }),
-    answers: &[
-        Status::new(200, "The key that was created.", &[]).with(&[Content::given::<Numbered<'static>>()])
-    ],
-    refuses: &[OF_WORK, OF_BODIES, &[LEASE_ENDED, INSUFFICIENT_STORAGE]],
-};
-
-const PUSH_IN_SPACE: About = About {
-    id: "putNextInSpace",
-    takes: &[SPACE, PREFIX, TIMEOUT, IF_LEASE, ATTACH_LEASE, KEY_TTL],
-    refuses: &[OF_WORK, OF_BODIES, &[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]],
-    ..PUSH
-};
-
 /// A prefix that may be from a time when keys could be longer.
-const OLD_PREFIX: Parameter = Parameter { says: "What the keys begin with.", ..KEY };
-
-const FORGET: About = About {
-    id: "forgetSequence",
-    summary: "Forget the last number",
-    details: "The next number is then the one behind the highest that is there. No key is removed.",
-    takes: &[OLD_PREFIX, TIMEOUT],
-    answers: &[Status::new(204, "It is forgotten, or never was.", &[])],
-    refuses: &[OF_WORK],
-    ..About::NOTHING
-};
-
-const FORGET_IN_SPACE: About = About {
-    id: "forgetSequenceInSpace",
-    takes: &[SPACE, OLD_PREFIX, TIMEOUT],
-    refuses: &[OF_WORK, &[UNKNOWN_SPACE]],
-    ..FORGET
-};
-
-const RAISE: About = About {
-    id: "raiseSequence",
-    summary: "Have the next number be above another",
-    details: "It is the one after `last`, or a later one where that was taken before: no number is given twice.",
-    takes: &[TIMEOUT],
-    body: Some(Body { is_required: true, contents: &[Content::taken::<Raising<'static>>()] }),
-    answers: &[Status::new(200, "The last number from now on.", &[]).with(&[Content::given::<Raised>()])],
-    refuses: &[OF_WORK, OF_BODIES],
-};
-
-const RAISE_IN_SPACE: About = About {
-    id: "raiseSequenceInSpace",
-    takes: &[SPACE, TIMEOUT],
-    refuses: &[OF_WORK, OF_BODIES, &[UNKNOWN_SPACE]],
-    ..RAISE
-};
+const OLD_PREFIX: Parameter = KEY.description("What the keys begin with.");
 
 /// Which sequence is to be how far. With `b64`, the prefix is base64.
 #[derive(Deserialize, JsonSchema)]

@@ -1,35 +1,25 @@
 //! `/v1/cluster/shards`: shards sent to other groups.
 
-use crate::api::calls::TIMEOUT;
-use crate::api::controller::{self, CHANGE_AS_SAID, Changing, IF_EPOCH};
-use crate::http::about::{About, Body, Content};
+use crate::api::controller::{self, Changing, change_doc};
 use crate::http::exchange::Asked;
 use crate::http::front::Response;
-use crate::http::needs::Needs;
-use crate::http::problem::Problem;
-use crate::http::route::{Endpoint, Route};
+use crate::http::route::{POST, Route, limited};
 use crate::whole::whole;
+use http_routes::Permission::Cluster;
+use http_routes::{Content, Problem};
 use proto::{ControllerChange, GroupId, Right, ShardId};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-pub(super) const ROUTES: &[Route] = &[Route {
-    path: "/v1/cluster/shards/{id}/move",
-    endpoints: &[Endpoint {
-        methods: &["POST"],
-        answer: |exchange| Box::pin(exchange.work(send)),
-        needs: Needs::Cluster(Right::Admin),
-        about: &MOVE,
-    }],
-}];
-
-const MOVE: About = About {
-    id: "moveShard",
-    summary: "Move a shard to another group",
-    takes: &[controller::shard("id"), IF_EPOCH, TIMEOUT],
-    body: Some(Body { is_required: true, contents: &[Content::taken::<Destination>()] }),
-    ..CHANGE_AS_SAID
-};
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(POST, "/v1/cluster/shards/{id}/move", Cluster(Right::Admin), limited(send)).doc(
+            change_doc("moveShard", "Move a shard to another group")
+                .parameters(&[controller::shard("id")])
+                .body(Content::request::<Destination>()),
+        ),
+    ]
+}
 
 /// Where a shard is to go.
 #[derive(Deserialize, JsonSchema)]

@@ -2,20 +2,19 @@
 
 use crate::api::calls::TIMEOUT;
 use crate::api::controller;
-use crate::api::refusals::{NO_TOKEN, OF_BODIES, OF_WORK, TOKEN_NAME_USED};
-use crate::http::about::{About, Body, Content, Parameter, Status};
+use crate::api::refusals::{NO_TOKEN, OF_WORK, TOKEN_NAME_USED};
 use crate::http::exchange::Asked;
 use crate::http::front::{self, Front, Response};
 use crate::http::json;
-use crate::http::needs::Needs;
-use crate::http::problem::Problem;
-use crate::http::route::{Endpoint, Route};
+use crate::http::route::{DELETE, GET, POST, Route, limited};
 use crate::service::{AuditJson, DeedJson, MadeTokenJson, NewTokenJson, TokenJson, TokensJson};
 use crate::tokens::{Made, NAME_USED, NOBODY, Noted, Store};
 use crate::whole::whole_or_null;
 use access::{
     Authenticator, Caller, Grant, Mode, NODE_PREFIX, Record, TokenRole, is_token_name, redact_audit_entry,
 };
+use http_routes::Permission::Cluster;
+use http_routes::{Content, Parameter, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use proto::{Code, Error, NodeId, Right};
 use serde::Deserialize;
@@ -33,52 +32,50 @@ const FORGETTING_TIME_MAX: Duration = Duration::from_secs(2);
 const DEEDS_DEFAULT: u64 = 100;
 const DEEDS_MAX: u64 = 10_000;
 
-pub(super) const ROUTES: &[Route] = &[
-    Route {
-        path: "/v1/tokens",
-        endpoints: &[
-            Endpoint {
-                methods: &["GET"],
-                answer: |exchange| Box::pin(exchange.work(list)),
-                needs: Needs::Cluster(Right::Admin),
-                about: &LIST,
-            },
-            Endpoint {
-                methods: &["POST"],
-                answer: |exchange| Box::pin(exchange.work(create)),
-                needs: Needs::Cluster(Right::Admin),
-                about: &CREATE,
-            },
-        ],
-    },
-    Route {
-        path: "/v1/tokens/{name}",
-        endpoints: &[Endpoint {
-            methods: &["DELETE"],
-            answer: |exchange| Box::pin(exchange.work(revoke)),
-            needs: Needs::Cluster(Right::Admin),
-            about: &REVOKE,
-        }],
-    },
-    Route {
-        path: "/v1/tokens/{name}/rotate",
-        endpoints: &[Endpoint {
-            methods: &["POST"],
-            answer: |exchange| Box::pin(exchange.work(rotate)),
-            needs: Needs::Cluster(Right::Admin),
-            about: &ROTATE,
-        }],
-    },
-    Route {
-        path: "/v1/audit",
-        endpoints: &[Endpoint {
-            methods: &["GET"],
-            answer: |exchange| Box::pin(exchange.work(audit)),
-            needs: Needs::Cluster(Right::Admin),
-            about: &AUDIT,
-        }],
-    },
-];
+pub(super) fn routes() -> Vec<Route> {
+    let created = ResponseDoc::json::<MadeTokenJson>(200, "It is known to all nodes in a moment.");
+    vec![
+        Route::new(GET, "/v1/tokens", Cluster(Right::Admin), limited(list)).doc(
+            RouteDoc::new("listTokens", "List the tokens, without their secrets")
+                .parameters(&[TIMEOUT])
+                .json::<TokensJson>(200, "All of them.")
+                .responses(OF_WORK),
+        ),
+        Route::new(POST, "/v1/tokens", Cluster(Right::Admin), limited(create)).doc(
+            RouteDoc::new("createToken", "Make a token")
+                .details(
+                    "Its secret is told in this answer alone: the cluster keeps a digest. While tokens are \
+                     optional, who has none makes the first admin's, and no other after it.",
+                )
+                .parameters(&[TIMEOUT])
+                .body(Content::request::<NewTokenJson>())
+                .responses(&[created, TOKEN_NAME_USED])
+                .responses(OF_WORK),
+        ),
+        Route::new(DELETE, "/v1/tokens/{name}", Cluster(Right::Admin), limited(revoke)).doc(
+            RouteDoc::new("revokeToken", "Revoke a token")
+                .details(
+                    "That of a node is refused as long as the node is on the map: it needs it. So is the \
+                     last admin's, unless `last-admin` says otherwise.",
+                )
+                .parameters(&[NAME, LAST_ADMIN, TIMEOUT])
+                .responses(&[ResponseDoc::new(204, "All nodes refuse it in a moment."), NO_TOKEN])
+                .responses(OF_WORK),
+        ),
+        Route::new(POST, "/v1/tokens/{name}/rotate", Cluster(Right::Admin), limited(rotate)).doc(
+            RouteDoc::new("rotateToken", "Give a token a new secret")
+                .parameters(&[NAME, KEEP, LASTS, TIMEOUT])
+                .responses(&[created, NO_TOKEN])
+                .responses(OF_WORK),
+        ),
+        Route::new(GET, "/v1/audit", Cluster(Right::Admin), limited(audit)).doc(
+            RouteDoc::new("audit", "What admins did")
+                .parameters(&[LIMIT, TIMEOUT])
+                .json::<AuditJson>(200, "The latest last.")
+                .responses(OF_WORK),
+        ),
+    ]
+}
 
 const NAME: Parameter = Parameter::path(
     "name",
@@ -108,56 +105,6 @@ const LIMIT: Parameter =
     Parameter::query("limit", "How many, the latest ones; 100 where it is left out.", || {
         json::whole(1..=DEEDS_MAX)
     });
-
-const LIST: About = About {
-    id: "listTokens",
-    summary: "List the tokens, without their secrets",
-    takes: &[TIMEOUT],
-    answers: &[Status::new(200, "All of them.", &[]).with(&[Content::given::<TokensJson>()])],
-    refuses: &[OF_WORK],
-    ..About::NOTHING
-};
-
-const CREATE: About = About {
-    id: "createToken",
-    summary: "Make a token",
-    details: "Its secret is told in this answer alone: the cluster keeps a digest. While tokens are optional, who has none makes the first \
-              admin's, and no other after it.",
-    takes: &[TIMEOUT],
-    body: Some(Body { is_required: true, contents: &[Content::taken::<NewTokenJson>()] }),
-    answers: &[Status::new(200, "It is known to all nodes in a moment.", &[])
-        .with(&[Content::given::<MadeTokenJson>()])],
-    refuses: &[OF_WORK, OF_BODIES, &[TOKEN_NAME_USED]],
-};
-
-const REVOKE: About = About {
-    id: "revokeToken",
-    summary: "Revoke a token",
-    details: "That of a node is refused as long as the node is on the map: it needs it. So is the last admin's, unless `last-admin` says \
-              otherwise.",
-    takes: &[NAME, LAST_ADMIN, TIMEOUT],
-    answers: &[Status::new(204, "All nodes refuse it in a moment.", &[])],
-    refuses: &[OF_WORK, &[NO_TOKEN]],
-    ..About::NOTHING
-};
-
-const ROTATE: About = About {
-    id: "rotateToken",
-    summary: "Give a token a new secret",
-    takes: &[NAME, KEEP, LASTS, TIMEOUT],
-    answers: CREATE.answers,
-    refuses: &[OF_WORK, &[NO_TOKEN]],
-    ..About::NOTHING
-};
-
-const AUDIT: About = About {
-    id: "audit",
-    summary: "What admins did",
-    takes: &[LIMIT, TIMEOUT],
-    answers: &[Status::new(200, "The latest last.", &[]).with(&[Content::given::<AuditJson>()])],
-    refuses: &[OF_WORK],
-    ..About::NOTHING
-};
 
 /// A [`NewTokenJson`] as the node reads it: that type has no value for the role `backup`.
 #[derive(Deserialize)]

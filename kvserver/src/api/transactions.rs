@@ -3,19 +3,17 @@
 
 use crate::api::batch::{BINARY_TYPE, is_binary};
 use crate::api::calls::{self, IF_LEASE, TIMEOUT};
-use crate::api::refusals::{INSUFFICIENT_STORAGE, LEASE_ENDED, OF_BODIES, OF_WORK, UNKNOWN_SPACE};
-use crate::api::spaces::SPACE;
-use crate::http::about::{About, Body, Content, Status};
+use crate::api::refusals::{INSUFFICIENT_STORAGE, LEASE_ENDED, OF_WORK, UNKNOWN_SPACE};
 use crate::http::config::{binary_bytes_max, json_bytes_max};
 use crate::http::exchange::Asked;
 use crate::http::front::Response;
 use crate::http::json::{self, Object};
-use crate::http::needs::Needs;
-use crate::http::problem::Problem;
-use crate::http::route::{Endpoint, Route};
+use crate::http::route::{POST, Route, limited};
 use crate::http::target::Query;
 use crate::service::TRANSACTION_ACTIONS_MAX;
 use crate::whole::{Whole, whole_or_null};
+use http_routes::Permission::Anything;
+use http_routes::{Content, Problem, RouteDoc};
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
 use proto::request::{KeyAction, KeyFound, KeyPlace, KeyTest, Operation, Request, Transacted, Transaction};
 use proto::{Code, Expect, ExtendedReply, LeaseId, Outcome, Revision, Right, Stay, Version};
@@ -25,40 +23,13 @@ use std::borrow::Cow;
 use std::time::Duration;
 use tokio::time::Instant;
 
-pub(super) const ROUTES: &[Route] = &[
-    Route {
-        path: "/v1/txn",
-        endpoints: &[Endpoint {
-            methods: &["POST"],
-            answer: |exchange| Box::pin(exchange.work(transact)),
-            needs: Needs::Anything(Right::Read),
-            about: &TRANSACT,
-        }],
-    },
-    Route {
-        path: "/v1/spaces/{space}/txn",
-        endpoints: &[Endpoint {
-            methods: &["POST"],
-            answer: |exchange| Box::pin(exchange.work(transact)),
-            needs: Needs::Anything(Right::Read),
-            about: &TRANSACT_IN_SPACE,
-        }],
-    },
-];
-
-const TRANSACT: About = About {
-    id: "transact",
-    summary: "Carry out a transaction",
-    details: "Where all conditions hold, `then` is carried out, else `else`; all of it at one moment, or nothing. The Rust client \
-              sends `application/vnd.flotilla.batch` instead of JSON, with the deadline in the message and no query.",
-    takes: &[TIMEOUT, IF_LEASE],
-    body: Some(Body { is_required: true, contents: &[Content::taken::<Asking<'static>>()] }),
-    answers: &[Status::new(200, "It was carried out.", &[]).with(&[Content::given::<Told<'static>>()])],
-    refuses: &[OF_WORK, OF_BODIES, &[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]],
-};
-
-const TRANSACT_IN_SPACE: About =
-    About { id: "transactInSpace", takes: &[SPACE, TIMEOUT, IF_LEASE], ..TRANSACT };
+pub(super) fn routes() -> Vec<Route> {
+    vec![Route::new(POST, "/v1/txn", Anything(Right::Read), limited(transact)).doc(RouteDoc::new("transact", "Carry out a transaction").details(
+                    "Where all conditions hold, `then` is carried out, else `else`; all of it at one moment, \
+                     or nothing. The Rust client sends `application/vnd.flotilla.batch` instead of JSON, with \
+                     the deadline in the message and no query.",
+).parameters(&[TIMEOUT, IF_LEASE]).body(Content::request::<Asking<'static>>()).json::<Told<'static>>(200, "It was carried out.").responses(&[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]).responses(OF_WORK))]
+}
 
 /// A transaction. A `space` is that of the path where none is named. With `b64`, key and value are base64.
 #[derive(Deserialize, JsonSchema)]

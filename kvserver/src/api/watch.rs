@@ -1,15 +1,11 @@
 //! `/v1/watch`: changes of keys as they happen, as server-sent events or by long polling.
 
 use crate::api::listing::text;
-use crate::api::refusals::{OF_WORK, UNKNOWN_SPACE};
-use crate::api::spaces::SPACE;
-use crate::http::about::{About, Content, Parameter, Status};
+use crate::api::refusals::OF_WORK;
 use crate::http::exchange::{Asked, Telling};
 use crate::http::json;
 use crate::http::keep_alive::{KeepAliveTimer, LongPoll};
-use crate::http::needs::Needs;
-use crate::http::problem::Problem;
-use crate::http::route::{Endpoint, Route};
+use crate::http::route::{GET, Route, unlimited};
 use crate::http::target::Query;
 use crate::service::{KeyChange, Told, WATCH_BEGIN_TIME, Wanted, Watch, Watched, first_changes};
 use crate::stages;
@@ -17,6 +13,8 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{iter, unfold};
+use http_routes::Permission::Keys;
+use http_routes::{Parameter, Problem, RouteDoc};
 use hyper::HeaderMap;
 use hyper::header::HeaderName;
 use proto::{Error, Outcome, Right};
@@ -29,26 +27,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-pub(super) const ROUTES: &[Route] = &[
-    Route {
-        path: "/v1/watch",
-        endpoints: &[Endpoint {
-            methods: &["GET"],
-            answer: |exchange| Box::pin(exchange.tell(watch)),
-            needs: Needs::Keys(Right::Read),
-            about: &WATCH,
-        }],
-    },
-    Route {
-        path: "/v1/spaces/{space}/watch",
-        endpoints: &[Endpoint {
-            methods: &["GET"],
-            answer: |exchange| Box::pin(exchange.tell(watch)),
-            needs: Needs::Keys(Right::Read),
-            about: &WATCH_IN_SPACE,
-        }],
-    },
-];
+pub(super) fn routes() -> Vec<Route> {
+    vec![Route::new(GET, "/v1/watch", Keys(Right::Read), unlimited(watch)).doc(RouteDoc::new("watch", "Wait for changes").details(
+                    "A long poll: pass each response's `token` as `from` of the next request. For an \
+                     `EventSource`, leave `wait` out: the response is then `text/event-stream`, with changes \
+                     as messages, whose ids are the tokens behind them; `progress`, with a new token and no \
+                     change; `compacted`, where some changes are forgotten: list the keys, what follows comes \
+                     after that; `refused`, the last one, with the reason.",
+).parameters(&[KEY, PREFIX, VALUES, FROM, WAIT]).json::<Changes<'static>>(200, "Changes, in order for each key.").responses(OF_WORK))]
+}
 
 /// The longest that a caller may wait for a change.
 const WAIT_MS_MAX: u64 = 60_000;
@@ -78,36 +65,13 @@ const FROM: Parameter = Parameter::query(
     text,
 );
 /// Required of generated clients: they read a response to its end, and a stream of events has none.
-const WAIT: Parameter = Parameter {
-    is_required: true,
-    ..Parameter::query(
+const WAIT: Parameter = Parameter::query(
         "wait",
         "Answers as soon as there is a change, or after so many milliseconds. Each second of the wait, a space before the \
          JSON shows that the node is still up to date.",
         || json::whole(0..=WAIT_MS_MAX),
     )
-};
-
-const WATCH: About = About {
-    id: "watch",
-    summary: "Wait for changes",
-    details: "A long poll: pass each response's `token` as `from` of the next request. For an `EventSource`, leave `wait` out: the \
-              response is then `text/event-stream`, with changes as messages, whose ids are the tokens behind them; `progress`, \
-              with a new token and no change; `compacted`, where some changes are forgotten: list the keys, what follows comes \
-              after that; `refused`, the last one, with the reason.",
-    takes: &[KEY, PREFIX, VALUES, FROM, WAIT],
-    answers: &[Status::new(200, "Changes, in order for each key.", &[])
-        .with(&[Content::given::<Changes<'static>>()])],
-    refuses: &[OF_WORK],
-    ..About::NOTHING
-};
-
-const WATCH_IN_SPACE: About = About {
-    id: "watchInSpace",
-    takes: &[SPACE, KEY, PREFIX, VALUES, FROM, WAIT],
-    refuses: &[OF_WORK, &[UNKNOWN_SPACE]],
-    ..WATCH
-};
+.required();
 
 /// What has changed, as it is written.
 #[derive(Serialize, JsonSchema)]

@@ -1,4 +1,4 @@
-//! An answer's body: whole in memory for the node's own paths, or as a mounted router makes it.
+//! An answer's body: whole in memory for the node's own paths, or as a service makes it.
 
 use crate::http::activity::Activity;
 use crate::http::permit::Share;
@@ -16,19 +16,17 @@ use std::task::{Context, Poll};
 pub(crate) enum AnswerBody {
     /// Bounded by what handlers ask the service for.
     Whole(Full<Bytes>),
-    /// Of a length that is known.
-    Mounted(Measured),
+    /// Of a known length, with its share of the memory for answers.
+    Sized { body: Body, _share: Option<Share> },
     /// Made as it goes.
     Stream(Streaming),
 }
 
-/// A body of a length that is known, with its share of the memory for answers.
-pub(crate) struct Measured {
-    pub(crate) body: Body,
-    pub(crate) _share: Option<Share>,
-}
-
 impl AnswerBody {
+    pub(crate) fn sized(body: Body, share: Option<Share>) -> Self {
+        Self::Sized { body, _share: share }
+    }
+
     /// One that is made as it goes, on a connection that has its `share` of the streams.
     pub(crate) fn stream(
         body: Body,
@@ -75,7 +73,7 @@ impl HttpBody for AnswerBody {
             Self::Whole(body) => {
                 Pin::new(body).poll_frame(cx).map_err(|never: std::convert::Infallible| match never {})
             }
-            Self::Mounted(measured) => Pin::new(&mut measured.body).poll_frame(cx),
+            Self::Sized { body, .. } => Pin::new(body).poll_frame(cx),
             Self::Stream(stream) if stream.is_events && stream.activity.is_stopping() => Poll::Ready(None),
             Self::Stream(stream) => Pin::new(&mut stream.body).poll_frame(cx),
         }
@@ -84,7 +82,7 @@ impl HttpBody for AnswerBody {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Whole(body) => body.is_end_stream(),
-            Self::Mounted(measured) => measured.body.is_end_stream(),
+            Self::Sized { body, .. } => body.is_end_stream(),
             Self::Stream(stream) => stream.body.is_end_stream(),
         }
     }
@@ -92,7 +90,7 @@ impl HttpBody for AnswerBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Whole(body) => body.size_hint(),
-            Self::Mounted(measured) => measured.body.size_hint(),
+            Self::Sized { body, .. } => body.size_hint(),
             Self::Stream(stream) => stream.body.size_hint(),
         }
     }

@@ -7,18 +7,22 @@
 //! the token is revoked or expires before its last byte.
 
 use crate::http::permit::{Gate, Permit};
-use crate::http::problem::Problem;
 use crate::stages::{self, Stage};
 use access::{Authenticator, Caller};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
+use http_routes::Problem;
 use hyper::HeaderMap;
-use hyper::body::{Body as _, Incoming};
+use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::header::{CONTENT_ENCODING, EXPECT, HeaderValue};
 use proto::{Code, Error};
+use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, Sleep, sleep, timeout};
 
 /// A refused body up to this size is read and thrown away, so that the connection can go on; the connection of a
 /// larger one closes.
@@ -41,7 +45,10 @@ pub(crate) struct BodyLimits<'a> {
 /// A body on its way in.
 #[derive(Debug)]
 pub(crate) struct RequestBody {
-    incoming: Incoming,
+    /// `None` once a [`BodyStream`] has it.
+    incoming: Option<Incoming>,
+    /// Whether that stream has reached the end.
+    stream_ended: Option<Arc<AtomicBool>>,
     /// The declared length; `None` where the body comes in chunks.
     declared: Option<u64>,
     /// The caller waits for `100 Continue` before it sends.
@@ -64,7 +71,8 @@ impl RequestBody {
             true => (false, None),
             false => (headers.contains_key(EXPECT), headers.get(CONTENT_ENCODING).cloned()),
         };
-        Self { incoming, declared, waits, encoding, ended, given_up: false, sender: None }
+        let (incoming, stream_ended) = (Some(incoming), None);
+        Self { incoming, stream_ended, declared, waits, encoding, ended, given_up: false, sender: None }
     }
 
     /// Makes [`read`](Self::read) fail once the token of `caller` is no longer valid.
@@ -105,10 +113,20 @@ impl RequestBody {
         Ok((bytes.ok_or_else(|| too_large(&limits.too_large))?, permit))
     }
 
+    /// The body as a stream, which fails after a pause of `timeout`.
+    pub(crate) fn stream(&mut self, timeout: Duration) -> BodyStream {
+        let incoming = self.incoming.take().expect("a body is streamed once");
+        let has_ended = Arc::clone(self.stream_ended.insert(Arc::default()));
+        BodyStream { incoming, timeout, waits: None, has_ended }
+    }
+
     /// Readies the connection for the next request: whether it can be used for one.
     pub(crate) async fn settle(&mut self) -> bool {
         if self.ended {
             return true;
+        }
+        if let Some(ended) = &self.stream_ended {
+            return ended.load(Ordering::Relaxed);
         }
         let large = self.declared.is_none_or(|declared| declared > DRAIN_BYTES_MAX);
         if self.waits || self.given_up || large {
@@ -180,13 +198,55 @@ impl RequestBody {
 
     /// The next bytes; `None` at the end. Trailers are passed over.
     async fn chunk(&mut self) -> Result<Option<Bytes>, hyper::Error> {
-        while let Some(frame) = self.incoming.frame().await {
+        let incoming = self.incoming.as_mut().expect("a body is either read or streamed");
+        while let Some(frame) = incoming.frame().await {
             if let Ok(bytes) = frame?.into_data() {
                 return Ok(Some(bytes));
             }
         }
         self.ended = true;
         Ok(None)
+    }
+}
+
+/// A body that a handler reads piece by piece. It fails if nothing arrives for too long.
+pub(crate) struct BodyStream {
+    incoming: Incoming,
+    timeout: Duration,
+    /// Runs while the handler waits for more.
+    waits: Option<Pin<Box<Sleep>>>,
+    /// Read to its end: the connection stands at the next request.
+    has_ended: Arc<AtomicBool>,
+}
+
+impl Body for BodyStream {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
+        let Poll::Ready(frame) = Pin::new(&mut self.incoming).poll_frame(cx) else {
+            let timeout = self.timeout;
+            let waits = self.waits.get_or_insert_with(|| Box::pin(sleep(timeout)));
+            let late =
+                || io::Error::new(io::ErrorKind::TimedOut, "the rest of the body did not arrive in time");
+            return waits.as_mut().poll(cx).map(|()| Some(Err(late())));
+        };
+        self.waits = None;
+        if frame.is_none() || self.incoming.is_end_stream() {
+            self.has_ended.store(true, Ordering::Relaxed);
+        }
+        Poll::Ready(frame.map(|frame| frame.map_err(io::Error::other)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.incoming.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.incoming.size_hint()
     }
 }
 

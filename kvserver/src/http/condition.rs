@@ -4,7 +4,7 @@
 //! A version alone, `"7"`, stands for whatever is at that version, and `"0"` for an absent key. A condition that is not
 //! understood is refused. It must never be dropped, because the caller believes that it protects a write.
 
-use crate::http::problem::Problem;
+use http_routes::Problem;
 use hyper::HeaderMap;
 use hyper::header::{
     CONTENT_RANGE, HeaderName, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE,

@@ -8,25 +8,21 @@
 
 use crate::http::activity::Activity;
 use crate::http::answer_body::AnswerBody;
-use crate::http::exchange::{Answering, Exchange};
-use crate::http::front::Front;
-use crate::http::mounted;
-use crate::http::needs::Needs;
-use crate::http::problem::Problem;
-use crate::http::request_id::RequestId;
-use crate::http::route::{self, Routes};
+use crate::http::exchange::{Answered, Asked, ConnectionState, Exchange};
+use crate::http::front::{self, Front};
+use crate::http::pipeline::{self, Limit};
+use crate::http::problem::closing_response;
 use crate::http::socket::{PARTING_TIMEOUT, Socket, part};
-use axum::Router;
+use futures_util::future::BoxFuture;
+use http_routes::Problem;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::Service as HyperService;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
-use proto::Right;
 use raftstore::Stream;
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -36,23 +32,15 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 /// Serves one connection until it ends, is too slow, is dismissed, or `stop` says that it is enough: then the
 /// request in flight is finished and no other taken. Where the process was suspended meanwhile, it ends at
 /// once, unless it is a stream.
-pub(crate) async fn serve(
-    (stream, peer): (Box<dyn Stream>, Option<IpAddr>),
-    activity: Arc<Activity>,
-    front: Arc<Front>,
-    routes: Routes,
-    mounted: Option<Router>,
-    mut stop: watch::Receiver<bool>,
-) {
+pub(crate) async fn serve(stream: Box<dyn Stream>, state: ConnectionState, mut stop: watch::Receiver<bool>) {
+    let (front, activity) = (Arc::clone(&state.front), Arc::clone(&state.activity));
     let _open = front.traffic.connection();
     let socket = Socket::new(stream, Arc::clone(&front), Arc::clone(&activity));
-    let requests =
-        Requests { front: Arc::clone(&front), routes, mounted, activity: Arc::clone(&activity), peer };
     let mut connection = http1::Builder::new()
         .half_close(true)
         .header_read_timeout(None)
         .max_header_size(front.config.header_bytes_max)
-        .serve_connection(TokioIo::new(socket), requests)
+        .serve_connection(TokioIo::new(socket), Dispatcher(Arc::new(state)))
         .with_upgrades();
     let mut timer = std::pin::pin!(sleep(front.config.idle_timeout()));
     let mut stopping = false;
@@ -107,7 +95,7 @@ pub(crate) async fn serve(
         let waited = front.config.header_read_timeout_ms;
         let problem = Problem::request_timeout(format!("head did not arrive within {waited} ms"));
         let stream = parts.io.into_inner().stream;
-        part(stream, &problem.into_message(RequestId::fresh())).await;
+        part(stream, &closing_response(&problem)).await;
     }
 }
 
@@ -184,40 +172,26 @@ fn poll_overdue(
     Poll::Pending
 }
 
-/// What hyper calls with each request.
-struct Requests {
-    front: Arc<Front>,
-    routes: Routes,
-    mounted: Option<Router>,
-    activity: Arc<Activity>,
-    /// The client's address.
-    peer: Option<IpAddr>,
-}
+/// Looks each request up and starts its pipeline.
+struct Dispatcher(Arc<ConnectionState>);
 
-impl HyperService<Request<Incoming>> for Requests {
+impl HyperService<Request<Incoming>> for Dispatcher {
     type Response = Response<AnswerBody>;
     type Error = Infallible;
-    type Future = Answering;
+    type Future = BoxFuture<'static, Answered>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        let (front, connection, peer) = (Arc::clone(&self.front), Arc::clone(&self.activity), self.peer);
-        connection.work();
-        let (place, route) = route::find(self.routes, request.uri().path()).unzip();
-        if route.is_none()
-            && let Some(router) = self.mounted.clone()
-        {
-            return Box::pin(async move {
-                let response = mounted::answer(&front, router, request, &connection, peer).await;
-                if !connection.is_stream() {
-                    connection.answered();
-                }
-                Ok(response)
-            });
+        self.0.activity.work();
+        let lookup = self.0.routes.find(request.method(), request.uri().path());
+        let exchange = Exchange { connection: Arc::clone(&self.0), request, lookup };
+        match self.0.routes.route(lookup) {
+            Some(route) => (route.handler)(exchange),
+            None => Box::pin(pipeline::run(exchange, Limit::None, no_route)),
         }
-        // Who has no token is not told either what is not served.
-        let needs = Needs::Anything(Right::Read);
-        // An unknown path or method is reported as such, whatever the body.
-        let (takes, accepts_body) = (&[], true);
-        route::answer(route, Exchange { front, connection, peer, request, place, takes, accepts_body, needs })
     }
+}
+
+/// The 404 or 405.
+async fn no_route(asked: Asked<'_>) -> Result<front::Response, Problem> {
+    Err(asked.connection.routes.miss(asked.lookup))
 }

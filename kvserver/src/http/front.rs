@@ -4,7 +4,6 @@ use crate::http::body::BodyLimits;
 use crate::http::config::Config;
 use crate::http::origin::{Origins, Stranger};
 use crate::http::permit::{Gate, Share};
-use crate::http::problem::Problem;
 use crate::http::suspension::SuspensionDetector;
 use crate::http::target::Query;
 use crate::http::traffic::Traffic;
@@ -17,13 +16,14 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http_body_util::Full;
+use http_routes::Problem;
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::http::request::Parts;
 use proto::{Code, Error, Limits, Outcome, PROGRAM_HEADER};
 use raftstore::Clock;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
@@ -80,12 +80,13 @@ pub(crate) struct Front {
     pub(crate) cluster: String,
     pub(crate) origins: Origins,
     pub(crate) traffic: Traffic,
+    /// `/openapi.json`, generated on the first request for it.
+    pub(crate) openapi: OnceLock<Bytes>,
     pub(crate) suspension: SuspensionDetector,
     pub(crate) slow_log: SlowLog,
     pub(crate) tracer: Tracer,
     pub(crate) requests: Gate,
-    /// Those for mounted paths: they and the node's own take no room from each other.
-    pub(crate) mounted_requests: Gate,
+    pub(crate) service_requests: Gate,
     pub(crate) bodies: Gate,
     pub(crate) answers: Arc<Gate>,
     /// Looking takes a thread from those that may block, which are for others, too.
@@ -95,12 +96,11 @@ pub(crate) struct Front {
 }
 
 impl Front {
-    /// What serves `paths`, which are counted one by one.
     pub(crate) fn new(
         config: Config,
         service: Arc<dyn Service>,
         (authenticator, clock, tracer): (Arc<Authenticator>, Arc<dyn Clock>, Tracer),
-        paths: impl Iterator<Item = &'static str>,
+        traffic: Traffic,
     ) -> Self {
         let cluster = service.cluster();
         let streams_max = (config.connections_max * 3 / 4).max(1);
@@ -110,12 +110,13 @@ impl Front {
             shards: service.shards(),
             origins: Origins::new(config.allowed_hosts.clone(), &cluster),
             cluster: cluster.cluster,
-            traffic: Traffic::new(paths),
+            traffic,
+            openapi: OnceLock::new(),
             suspension: SuspensionDetector::new(Arc::clone(&clock)),
             slow_log: SlowLog::new(Duration::from_millis(config.slow_ms)),
             tracer,
             requests: Gate::new(config.requests_in_flight_max),
-            mounted_requests: Gate::new(config.requests_in_flight_max),
+            service_requests: Gate::new(config.requests_in_flight_max),
             bodies: Gate::new(config.body_bytes_in_flight_max),
             answers: Arc::new(Gate::new(ANSWER_BYTES_IN_FLIGHT_MAX)),
             looks: Arc::new(Semaphore::new(LOOKS_MAX)),

@@ -2,8 +2,8 @@
 
 use crate::http::config::Config;
 use crate::http::origin::{Origins, Stranger};
-use crate::http::problem::Problem;
 use crate::service::Service;
+use http_routes::Problem;
 use hyper::http::request::Parts;
 use std::fmt;
 use std::sync::Arc;

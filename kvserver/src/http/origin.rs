@@ -11,11 +11,11 @@
 //! Who is no browser says neither site nor origin. A request that passes costs one look at each of its headers and no
 //! allocation. What a proxy says of its caller (`X-Forwarded-Host` and the like) is not looked at: anybody can say it.
 
-use crate::http::problem::Problem;
 use crate::service::ClusterView;
+use http_routes::Problem;
 use hyper::header::{HOST, HeaderValue, ORIGIN};
 use hyper::http::request::Parts;
-use hyper::{Method, Version};
+use hyper::{Method, StatusCode, Version};
 use proto::PROGRAM_HEADER;
 use std::net::Ipv6Addr;
 use std::sync::{PoisonError, RwLock};
@@ -165,14 +165,16 @@ impl From<Stranger<'_>> for Problem {
     fn from(stranger: Stranger<'_>) -> Self {
         match stranger {
             Stranger::NoHost(why) => Self::bad_request(format!("header host {why}")),
-            Stranger::OtherHost(host) => Self::forbidden(
+            Stranger::OtherHost(host) => Self::with_code(
+                StatusCode::FORBIDDEN,
                 "host_not_allowed",
                 format!(
                     "this node does not know itself as {host}, and a web page may have led a browser here by that \
                      name; if it is one of the node's names, list it in {SETTING}"
                 ),
             ),
-            Stranger::OtherSite(origin) => Self::forbidden(
+            Stranger::OtherSite(origin) => Self::with_code(
+                StatusCode::FORBIDDEN,
                 "other_site",
                 format!(
                     "a web page of another site asks, as any could that somebody visits (origin {origin}); if it is \
@@ -265,7 +267,7 @@ mod tests {
     }
 
     fn refused(origins: &Origins, head: &Parts) -> Option<&'static str> {
-        origins.admit(head).err().map(|stranger| Problem::from(stranger).code)
+        origins.admit(head).err().map(|stranger| &*Problem::from(stranger).code.into_owned().leak())
     }
 
     /// A node answers to its addresses, to names that nobody can buy, to its cluster's, and to no other, whatever the port.

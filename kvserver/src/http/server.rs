@@ -1,20 +1,21 @@
 //! The listening socket: accepts, bounds the connections, and drains them at the end.
 
-use crate::api::ROUTES;
+use crate::api;
 use crate::http::config::{Config, ConfigError};
 use crate::http::connection::{self, stopped};
+use crate::http::exchange::{ConnectionState, Handler};
 use crate::http::front::Front;
-use crate::http::mounted;
 use crate::http::places::Places;
-use crate::http::problem::Problem;
-use crate::http::request_id::RequestId;
-use crate::http::route;
+use crate::http::problem::closing_response;
+use crate::http::service_handler;
 use crate::http::socket::{PARTING_TIMEOUT, part};
 use crate::http::suspension;
+use crate::http::traffic::Traffic;
 use crate::service::Service;
 use access::Authenticator;
 use axum::Router;
 use futures_util::future::BoxFuture;
+use http_routes::{Problem, RouteTable, ServiceRoute};
 use proto::{Code, Error};
 use raftstore::{Clock, Listener, Network, Stream, SystemClock, TcpNetwork};
 use std::io;
@@ -144,6 +145,23 @@ impl Server {
         service: Arc<dyn Service>,
         beside: Beside,
     ) -> Result<Self, BindError> {
+        Self::bind_with_services(network, address, config, service, (beside, Vec::new())).await
+    }
+
+    /// Listens as [`bind_beside`](Self::bind_beside) does, and serves the routes of services, too.
+    ///
+    /// # Errors
+    /// [`BindError`]; nothing is left behind then.
+    ///
+    /// # Panics
+    /// If two routes serve the same method and path.
+    pub async fn bind_with_services(
+        network: &dyn Network,
+        address: &str,
+        config: Config,
+        service: Arc<dyn Service>,
+        (beside, mut routes): (Beside, Vec<ServiceRoute>),
+    ) -> Result<Self, BindError> {
         let Beside { mounted, authenticator, clock, tracer } = beside;
         config.validate(&service.limits())?;
         let refused = |source: io::Error| match source.kind() {
@@ -154,9 +172,12 @@ impl Server {
         let unparsed = |error| refused(io::Error::new(io::ErrorKind::InvalidInput, error));
         let local = listener.local_address().parse().map_err(unparsed)?;
         let (stop, stopped) = watch::channel(false);
-        let paths = route::all(ROUTES).map(|(_, route)| route.path);
-        let front = Arc::new(Front::new(config, service, (authenticator, clock, tracer), paths));
-        let accepting = tokio::spawn(accept(listener, front, mounted.map(mounted::lay_out), stopped));
+        routes.extend(mounted.iter().flat_map(http_routes::from_router));
+        let routes = routes.into_iter().map(|route| route.map_handler(service_handler::of));
+        let routes = Arc::new(RouteTable::new(api::routes(), routes.collect()));
+        let front =
+            Arc::new(Front::new(config, service, (authenticator, clock, tracer), Traffic::new(&routes)));
+        let accepting = tokio::spawn(accept(listener, front, routes, stopped));
         tracing::info!("http listens on {local}");
         Ok(Self { address: local, stop, accepting })
     }
@@ -196,11 +217,11 @@ impl Drop for Server {
 async fn accept(
     mut listener: Box<dyn Listener>,
     front: Arc<Front>,
-    mounted: Option<Router>,
+    routes: Arc<RouteTable<Handler>>,
     mut stop: watch::Receiver<bool>,
 ) -> JoinSet<()> {
     let visit =
-        Visit { places: Places::new(front.config.connections_max), front, mounted, stop: stop.clone() };
+        Visit { places: Places::new(front.config.connections_max), front, routes, stop: stop.clone() };
     let rooms = Arc::new(Semaphore::new(WAITING_MAX.min(visit.front.config.connections_max)));
     let mut connections = JoinSet::new();
     let (mut refused, mut pace) = (false, interval(suspension::PACE));
@@ -253,20 +274,21 @@ async fn accept(
 struct Visit {
     places: Arc<Places>,
     front: Arc<Front>,
-    mounted: Option<Router>,
+    routes: Arc<RouteTable<Handler>>,
     stop: watch::Receiver<bool>,
 }
 
 impl Visit {
     /// Serves a connection once it has a place, or says that there is none.
     async fn receive(self, stream: Box<dyn Stream>, peer: Option<IpAddr>, room: OwnedSemaphorePermit) {
-        let Self { places, front, mounted, stop } = self;
+        let Self { places, front, routes, stop } = self;
         let Some(place) = places.take().await else {
             front.traffic.connection_refused();
             return refuse(stream, front.config.connections_max).await;
         };
         drop(room);
-        connection::serve((stream, peer), Arc::clone(&place.activity), front, ROUTES, mounted, stop).await;
+        let activity = Arc::clone(&place.activity);
+        connection::serve(stream, ConnectionState { front, routes, activity, peer }, stop).await;
     }
 }
 
@@ -277,7 +299,7 @@ async fn refuse(mut stream: Box<dyn Stream>, connections_max: usize) {
         let message =
             format!("connections have reached their limit of {connections_max}, and all of them are in use");
         let problem = Problem::from(Error::new(Code::Unavailable, message));
-        part(stream, &problem.into_message(RequestId::fresh())).await;
+        part(stream, &closing_response(&problem)).await;
     }
 }
 

@@ -1,30 +1,11 @@
-//! The request target: paths, percent-encoding and query parameters, read strictly.
+//! The request target: percent-encoding and query parameters, read strictly.
 //!
 //! A key is whatever bytes the encoding says, with nothing normalised: `.`, `..`, `//`, `%2F` and `%00` stay what
 //! they are. What is not a correct encoding is refused rather than guessed, because a guess would name another
 //! key.
 
-use crate::http::problem::Problem;
+use http_routes::Problem;
 use std::borrow::Cow;
-
-/// The name in braces that stands for all that follows, slashes included and be it nothing. Any other stands for one part
-/// of a path, which must not be empty.
-const REST: &str = "key";
-
-/// Whether `path` is as `pattern` says, which has names in braces; shows what stands in the path for each of them.
-pub(crate) fn follow<'p>(mut pattern: &str, mut path: &'p str, mut see: impl FnMut(&str, &'p str)) -> bool {
-    while let Some((before, behind)) = pattern.split_once('{') {
-        let Some(given) = path.strip_prefix(before) else { return false };
-        let (name, behind) = behind.split_once('}').expect("a brace in a pattern has its partner");
-        let end = if name == REST { given.len() } else { given.find('/').unwrap_or(given.len()) };
-        if end == 0 && name != REST {
-            return false;
-        }
-        see(name, &given[..end]);
-        (pattern, path) = (behind, &given[end..]);
-    }
-    pattern == path
-}
 
 /// What a `+` stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,24 +129,6 @@ mod tests {
     use super::*;
     use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
     use proptest::prelude::*;
-
-    /// A pattern's parts are found where they stand, and what is a part too much or too little does not follow it.
-    #[test]
-    fn patterns() {
-        let parts = |pattern, path| {
-            let mut parts = Vec::new();
-            follow(pattern, path, |name, given| parts.push((name.to_owned(), given))).then_some(parts)
-        };
-        let shard = "/v1/cluster/shards/{id}/move";
-        assert_eq!(parts(shard, "/v1/cluster/shards/17/move"), Some(vec![("id".into(), "17")]));
-        for path in ["/v1/cluster/shards//move", "/v1/cluster/shards/17", "/v1/cluster/shards/1/7/move", ""] {
-            assert_eq!(parts(shard, path), None, "{path}");
-        }
-        let both = |of, key| Some(vec![("of".into(), of), ("key".into(), key)]);
-        assert_eq!(parts("/{of}/kv/{key}", "/a/kv//b/../%2F"), both("a", "/b/../%2F"));
-        assert_eq!(parts("/{of}/kv/{key}", "/a/kv/"), both("a", ""));
-        assert_eq!((parts("/v1/kv", "/v1/kv"), parts("/v1/kv", "/v1/kv/")), (Some(vec![]), None));
-    }
 
     /// Nothing is normalised, and half an escape is refused at its place.
     #[test]

@@ -2,10 +2,9 @@
 //! adding up is added up when somebody reads the page.
 
 use crate::service::{MetricKind, MetricsText};
+use http_routes::{PathEntry, RouteTable};
 use hyper::{Method, StatusCode};
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 /// The methods that are told apart; all others count as `other`.
@@ -16,9 +15,6 @@ const STATUSES: [u16; 26] = [
     200, 201, 204, 304, 400, 403, 404, 405, 408, 409, 412, 413, 415, 422, 429, 500, 503, 504, 507, 101, 202,
     206, 302, 303, 307, 0,
 ];
-
-/// How many patterns of mounted paths are told apart.
-const PATTERNS_MAX: usize = 256;
 
 /// Upper bounds of the latency buckets, in microseconds.
 const BUCKETS_US: [u64; 16] = [
@@ -35,14 +31,29 @@ struct Histogram {
     sum_us: AtomicU64,
 }
 
-/// What is counted of one route.
+/// The counters of one path.
 #[derive(Debug, Default)]
 struct Counts {
+    label: String,
+    /// A service's path appears on the page with its first request.
+    is_service: bool,
+    /// The documented methods and statuses. The page shows them from zero on, so that a rate includes the first request.
+    documented: Vec<(Method, u16)>,
     requests: StatusCounts,
     latencies: Histogram,
 }
 
 impl Counts {
+    fn of<H>(entry: &PathEntry<H>) -> Self {
+        let mut documented = Vec::new();
+        for route in entry.routes.iter().filter(|_| !entry.is_service) {
+            for status in route.doc.iter().flat_map(|doc| doc.responses.keys()) {
+                documented.extend(route.methods.iter().map(|method| (method.clone(), *status)));
+            }
+        }
+        Self { label: entry.label.clone(), is_service: entry.is_service, documented, ..Self::default() }
+    }
+
     fn answered(&self, method: &Method, status: StatusCode, took: Duration) {
         let method = METHODS.iter().position(|name| *name == method.as_str()).unwrap_or(METHODS.len() - 1);
         let status = STATUSES.iter().position(|code| *code == status.as_u16()).unwrap_or(STATUSES.len() - 1);
@@ -58,12 +69,10 @@ impl Counts {
 const UNKNOWN: &str = "unknown";
 
 /// Everything that the front end counts.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Traffic {
-    /// By path, in the order of the routes; the last one is [`UNKNOWN`].
-    routes: Vec<(&'static str, Counts)>,
-    /// Those of mounted paths, by pattern; at most [`PATTERNS_MAX`], and one for all others.
-    mounted: RwLock<BTreeMap<String, Arc<Counts>>>,
+    /// In the order of the route table; the last one is [`UNKNOWN`].
+    paths: Vec<Counts>,
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
     connections: AtomicU64,
@@ -72,9 +81,6 @@ pub(crate) struct Traffic {
     slow: AtomicU64,
     untaken: AtomicU64,
 }
-
-/// An answer that the API's description tells of: its route's path, its method and its status.
-pub(crate) type ToldAnswer = (&'static str, &'static str, u16);
 
 /// What is held now, as the gates count it.
 #[derive(Clone, Copy, Debug)]
@@ -86,60 +92,33 @@ pub(crate) struct InFlight {
 }
 
 impl Traffic {
-    /// What counts each of `paths`.
-    pub(crate) fn new(paths: impl Iterator<Item = &'static str>) -> Self {
-        Self {
-            routes: paths.chain([UNKNOWN]).map(|path| (path, Counts::default())).collect(),
-            mounted: RwLock::default(),
-            received_bytes: AtomicU64::new(0),
-            sent_bytes: AtomicU64::new(0),
-            connections: AtomicU64::new(0),
-            refused: AtomicU64::new(0),
-            dismissed: AtomicU64::new(0),
-            slow: AtomicU64::new(0),
-            untaken: AtomicU64::new(0),
-        }
+    pub(crate) fn new<H>(routes: &RouteTable<H>) -> Self {
+        let unknown = Counts { label: UNKNOWN.to_owned(), ..Counts::default() };
+        Self { paths: routes.paths().iter().map(Counts::of).chain([unknown]).collect(), ..Self::default() }
     }
 
-    /// The path at a place among the routes; none is that of what is not served.
-    pub(crate) fn path(&self, place: Option<usize>) -> &'static str {
-        place.map_or(UNKNOWN, |place| self.routes[place].0)
+    /// The label of the path with this index in the route table, or of unknown paths.
+    pub(crate) fn label(&self, path: Option<usize>) -> &str {
+        &self.counts(path).label
     }
 
     /// Counts a request that was answered.
-    pub(crate) fn answered(&self, place: Option<usize>, method: &Method, status: StatusCode, took: Duration) {
-        let (_, counts) = &self.routes[place.unwrap_or(self.routes.len() - 1)];
-        counts.answered(method, status, took);
+    pub(crate) fn answered(&self, path: Option<usize>, method: &Method, status: StatusCode, took: Duration) {
+        self.counts(path).answered(method, status, took);
     }
 
-    /// Counts a request that was answered under a mounted path, by the path's pattern.
-    pub(crate) fn answered_mounted(
-        &self,
-        pattern: &str,
-        method: &Method,
-        status: StatusCode,
-        took: Duration,
-    ) {
-        let known = self.mounted().get(pattern).map(Arc::clone);
-        let counts = known.unwrap_or_else(|| {
-            let mut mounted = self.mounted.write().unwrap_or_else(PoisonError::into_inner);
-            let name = if mounted.len() < PATTERNS_MAX { pattern } else { "other" };
-            Arc::clone(mounted.entry(name.to_owned()).or_default())
-        });
-        counts.answered(method, status, took);
+    fn counts(&self, path: Option<usize>) -> &Counts {
+        &self.paths[path.unwrap_or(self.paths.len() - 1)]
     }
 
-    fn mounted(&self) -> RwLockReadGuard<'_, BTreeMap<String, Arc<Counts>>> {
-        self.mounted.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Shows what is counted of each route, by its path.
-    fn each(&self, mut see: impl FnMut(&str, &Counts)) {
-        for (path, counts) in &self.routes {
-            see(path, counts);
-        }
-        for (pattern, counts) in &*self.mounted() {
-            see(pattern, counts);
+    /// Calls `visit` with the label and the counters of each path that the page shows.
+    fn each(&self, mut visit: impl FnMut(&str, &Counts)) {
+        for counts in &self.paths {
+            if !counts.is_service
+                || counts.latencies.counts.iter().any(|count| count.load(Ordering::Relaxed) > 0)
+            {
+                visit(&counts.label, counts);
+            }
         }
     }
 
@@ -177,12 +156,11 @@ impl Traffic {
         OpenConnection(self)
     }
 
-    /// Writes everything down. Of the answers `told`, each a route, a method and a status, there is a count before the
-    /// first one, so that its growth is seen.
-    pub(crate) fn write(&self, into: &mut MetricsText, held: InFlight, told: &BTreeSet<ToldAnswer>) {
+    /// Writes all metrics of the front end.
+    pub(crate) fn write(&self, into: &mut MetricsText, held: InFlight) {
         use MetricKind::{Counter, Gauge};
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        self.write_requests(into, told);
+        self.write_requests(into);
         self.write_latencies(into);
         let singles = [
             ("flotilla_http_requests_in_flight", Gauge, "Requests worked on now.", held.requests as u64),
@@ -247,14 +225,15 @@ impl Traffic {
         }
     }
 
-    fn write_requests(&self, into: &mut MetricsText, told: &BTreeSet<ToldAnswer>) {
+    fn write_requests(&self, into: &mut MetricsText) {
         const NAME: &str = "flotilla_http_requests_total";
         into.family(NAME, MetricKind::Counter, "Requests answered, by route, method and status.");
         self.each(|path, counts| {
             for (method, statuses) in METHODS.iter().zip(&counts.requests) {
                 for (status, count) in STATUSES.iter().zip(statuses) {
                     let count = count.load(Ordering::Relaxed);
-                    if count > 0 || told.contains(&(path, method, *status)) {
+                    let is_this = |(known, code): &(Method, u16)| known == *method && code == status;
+                    if count > 0 || counts.documented.iter().any(is_this) {
                         let status = status.to_string();
                         let labels = [("route", path), ("method", method), ("status", status.as_str())];
                         into.sample(NAME, &labels, count);
@@ -296,17 +275,28 @@ fn seconds(us: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use http_routes::{Permission, ResponseDoc, Route, RouteDoc};
+
+    /// One path of the node, and two of a service.
+    fn traffic() -> Traffic {
+        let route = |method, path, status| {
+            let doc = RouteDoc::default().responses(&[ResponseDoc::new(status, "")]);
+            Route::new(&[method], path, Permission::Public, ()).doc(doc)
+        };
+        let node = vec![route(Method::GET, "/v1/kv/{**key}", 200), route(Method::PUT, "/v1/kv/{**key}", 201)];
+        let services = vec![route(Method::GET, "/v1/a/{room}", 200), route(Method::GET, "/v1/b", 200)];
+        Traffic::new(&RouteTable::new(node, services))
+    }
 
     /// A request is counted once under its labels, and its latency in every bucket that holds it.
     #[test]
     fn a_request_is_counted() {
-        let traffic = Traffic::new(["/v1/kv/{key}"].into_iter());
+        let traffic = traffic();
         traffic.answered(Some(0), &Method::PUT, StatusCode::CREATED, Duration::from_micros(700));
         traffic.answered(Some(0), &Method::PATCH, StatusCode::METHOD_NOT_ALLOWED, Duration::from_secs(100));
         let mut page = MetricsText::default();
         let held = InFlight { requests: 3, body_bytes: 9, answer_bytes: 70_000, streams: 2 };
-        let told = [("/v1/kv/{key}", "GET", 200), ("/v1/kv/{key}", "PUT", 201), ("/v1/kv", "GET", 200)];
-        traffic.write(&mut page, held, &told.into());
+        traffic.write(&mut page, held);
         let page = page.into_string();
         for line in [
             r#"flotilla_http_requests_total{route="/v1/kv/{key}",method="GET",status="200"} 0"#,
@@ -326,21 +316,13 @@ mod tests {
         }
     }
 
-    /// Mounted paths are counted by their patterns, of which there are a bounded number.
+    /// A service's path is counted under its pattern, and is shown once it has had a request.
     #[test]
-    fn patterns_are_bounded() {
-        let traffic = Traffic::new(["/v1/kv/{key}"].into_iter());
-        for number in 0..2 * PATTERNS_MAX {
-            let pattern = format!("/v1/rooms{number}/{{room}}");
-            traffic.answered_mounted(&pattern, &Method::GET, StatusCode::OK, Duration::ZERO);
-        }
-        assert_eq!(traffic.mounted().len(), PATTERNS_MAX + 1);
-        let mut others = 0;
-        traffic.each(|path, counts| {
-            if path == "other" {
-                others = counts.latencies.counts[0].load(Ordering::Relaxed);
-            }
-        });
-        assert_eq!(others, PATTERNS_MAX as u64);
+    fn unused_service_paths_are_hidden() {
+        let traffic = traffic();
+        traffic.answered(Some(1), &Method::GET, StatusCode::OK, Duration::ZERO);
+        let mut shown = Vec::new();
+        traffic.each(|path, _| shown.push(path.to_owned()));
+        assert_eq!(shown, ["/v1/kv/{key}", "/v1/a/{room}", UNKNOWN]);
     }
 }

@@ -1,0 +1,115 @@
+//! Calls a service's axum handler as the last step of the pipeline. The handler reads its body as a stream, and its response may
+//! be whole, a stream, or a switch to another protocol.
+
+use crate::audit::Writer;
+use crate::http::activity::Activity;
+use crate::http::answer_body::AnswerBody;
+use crate::http::exchange::{Asked, Handler};
+use crate::http::permit::Share;
+use crate::http::pipeline::{self, HandlerOutput, Limit};
+use crate::http::request_id::REQUEST_ID;
+use crate::stages::{self, Idle};
+use access::{Caller, StreamPermit};
+use axum::Router;
+use axum::body::{Body, HttpBody};
+use axum::extract::{DefaultBodyLimit, Request};
+use axum::response::Response;
+use futures_util::future::Either;
+use http_routes::Problem;
+use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use hyper::{Method, StatusCode};
+use proto::{Code, Error, Outcome};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+use tower_service::Service;
+
+/// The most bytes of a body that an extractor buffers, unless its route sets another limit.
+const BODY_BYTES_MAX: usize = 2 << 20;
+
+/// The table's handler for a service's route.
+pub(crate) fn of(router: Router) -> Handler {
+    Arc::new(move |mut exchange| {
+        exchange.request.extensions_mut().insert(router.clone());
+        Box::pin(pipeline::run(exchange, Limit::Services, call))
+    })
+}
+
+/// A service's response, with what it holds while it is sent.
+enum ServiceResponse {
+    Sized(Response, Option<Share>),
+    Stream(Response, StreamPermit),
+    Upgrade(Response, StreamPermit, Caller),
+}
+
+impl HandlerOutput for ServiceResponse {
+    fn into_response(self, connection: &Arc<Activity>) -> hyper::Response<AnswerBody> {
+        match self {
+            Self::Sized(response, share) => response.map(|body| AnswerBody::sized(body, share)),
+            Self::Stream(response, permit) => {
+                let content_type = response.headers().get(CONTENT_TYPE);
+                let is_events =
+                    content_type.is_some_and(|value| value.as_bytes().starts_with(b"text/event-stream"));
+                response.map(|body| AnswerBody::stream(body, connection, permit, is_events))
+            }
+            Self::Upgrade(response, permit, caller) => {
+                connection.switch(permit, caller);
+                response.map(|body| AnswerBody::sized(body, None))
+            }
+        }
+    }
+}
+
+async fn call(mut asked: Asked<'_>) -> Result<ServiceResponse, Problem> {
+    // A service may wait as long as it likes, as in a long poll: that is no slow request.
+    let _idle = Idle::begin();
+    let (front, caller) = (asked.front, asked.caller.clone());
+    let outcome = if asked.head.method.is_safe() { Outcome::None } else { Outcome::Unknown };
+    let mut response = front.as_long_as_known(&caller, outcome, call_router(&mut asked, outcome)).await?;
+    if let Some(problem) = response.extensions_mut().remove::<Problem>()
+        && asked.head.method != Method::HEAD
+    {
+        response.headers_mut().remove(CONTENT_LENGTH);
+        *response.body_mut() = problem.document(asked.id).into();
+    }
+    let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+    if let Some(bytes) = response.body().size_hint().exact().filter(|_| !is_upgrade) {
+        return Ok(ServiceResponse::Sized(response, front.answer_share(buffered(bytes), outcome)?));
+    }
+    let permit = front.stream_share(&caller, asked.source(), outcome)?;
+    Ok(match is_upgrade {
+        true => ServiceResponse::Upgrade(response, permit, caller),
+        false => ServiceResponse::Stream(response.map(|body| front.while_known(&caller, body)), permit),
+    })
+}
+
+/// `outcome` is that of a request whose response does not begin in time.
+async fn call_router(asked: &mut Asked<'_>, outcome: Outcome) -> Result<Response, Problem> {
+    let (front, mut head) = (asked.front, asked.head.clone());
+    let mut router: Router = head.extensions.remove().expect("the route's handler added its router");
+    let body = asked.body.stream(front.config.body_read_timeout());
+    let full = || Error::new(Code::Overloaded, "bytes of bodies in flight have reached their limit");
+    let _memory =
+        front.bodies.enter(buffered(body.size_hint().exact().unwrap_or(u64::MAX))).ok_or_else(full)?;
+    head.headers.insert(REQUEST_ID, asked.id.header());
+    head.extensions.insert(asked.caller.clone());
+    let mut request = Request::from_parts(head, Body::new(body));
+    DefaultBodyLimit::max(BODY_BYTES_MAX).apply(&mut request);
+    // The service records its own writer, and its requests to the cluster join this request's trace.
+    let responding = Writer::scope(None, router.call(request));
+    let responding = match stages::trace_context() {
+        Some(context) => Either::Left(traces::within(context, responding)),
+        None => Either::Right(responding),
+    };
+    let Ok(Ok(response)) = timeout(Duration::from_millis(front.config.timeout_ms_max), responding).await
+    else {
+        let message = "the service did not begin to answer in time".into();
+        return Err(Error { code: Code::Timeout, outcome, message }.into());
+    };
+    Ok(response)
+}
+
+/// How many bytes of a body of this length are in memory at once: a longer one passes in pieces.
+fn buffered(bytes: u64) -> usize {
+    usize::try_from(bytes).unwrap_or(usize::MAX).min(BODY_BYTES_MAX)
+}
