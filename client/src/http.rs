@@ -1,84 +1,53 @@
-//! The transport of the world: HTTP/1.1 through reqwest, with pooled connections. It follows no redirects and
-//! uses no proxies, retries nothing that may have been sent, and never reads more than a codec would accept.
+//! The HTTP/1.1 transport, over one of two connection pools. It follows no redirects, uses no proxies, retries nothing that may
+//! have been sent, and never reads more than a codec would accept.
 
-use crate::http_message::{IDLE_MAX, connect_failure, describe, read_body, request_headers, response_head};
-use crate::names::Names;
-use crate::transport::{Listening, Request, Response, Transport, TransportError};
-use crate::{Config, Credentials, Error};
+#[cfg(any(test, not(feature = "tls")))]
+pub(crate) mod hyper_pool;
+#[cfg(feature = "tls")]
+pub(crate) mod reqwest_pool;
+
+use crate::Misfit;
+use crate::transport::{
+    BATCH_CONTENT_TYPE, EPOCH_HEADER, FORWARDED_HEADER, Listening, REQUEST_ID_HEADER, Request, Response,
+    Transport, TransportError,
+};
+use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use futures_util::{StreamExt, TryStreamExt};
-use reqwest::Method;
-use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use traces::Context as TraceContext;
+use futures_util::{Stream, StreamExt, TryStreamExt};
+use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue, RETRY_AFTER};
+use std::error::Error;
+use std::fmt::Debug;
+use std::io;
+use std::iter::successors;
+use std::pin::pin;
+use std::str::FromStr;
+use std::time::Duration;
+use traces::{Context as TraceContext, TRACEPARENT, TRACESTATE};
 
-/// The [`Transport`] of a client that is given no other. A transport that carries some requests by a way of its own
-/// leaves the others to this one.
-#[derive(Clone, Debug)]
-pub struct Http {
-    client: reqwest::Client,
-    credentials: Credentials,
-}
+/// No answer may be longer: what [`proto::decode`] would refuse need not be read.
+const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-impl Http {
-    /// Takes the timeouts and the bound on connections from `config`; connects to no node yet.
-    ///
-    /// # Errors
-    /// [`Error::Config`] where the system refuses what HTTP needs.
-    pub fn new(config: &Config) -> Result<Self, Error> {
-        let credentials = config.credentials.clone();
-        let client = credentials
-            .http()
-            .connect_timeout(config.connect_timeout)
-            .dns_resolver(Names::default())
-            .pool_idle_timeout(IDLE_MAX)
-            .pool_max_idle_per_host(config.batches_per_node + 1)
-            .tcp_nodelay(true)
-            .build();
-        let refused = |error: reqwest::Error| Error::Config { field: "transport", reason: error.to_string() };
-        Ok(Self { client: client.map_err(refused)?, credentials })
-    }
+/// How long an unused connection is kept.
+const IDLE_MAX: Duration = Duration::from_secs(60);
 
-    /// A request to the node at `address`, for what the client has no call for: `path` begins with a slash.
-    pub fn request(&self, method: reqwest::Method, address: &str, path: &str) -> reqwest::RequestBuilder {
-        self.client.request(method, self.credentials.url(address, path))
-    }
+/// A piece of a response's body, or why the body broke off.
+type Chunk = Result<Bytes, TransportError>;
 
-    /// Why a request to `address` was not answered. Only of one that changes nothing may it turn out afterwards that the node
-    /// could not even read it: a connection that has carried others before may break off for any reason.
-    async fn failure(&self, address: &str, is_read: bool, error: reqwest::Error) -> TransportError {
-        if (is_read || error.is_connect())
-            && let Some(misfit) = self.credentials.misfit(&self.client, address, &error).await
-        {
-            return TransportError::Misfit(misfit);
-        }
-        failure(error)
-    }
-
-    async fn exchange(
+/// A pool of HTTP connections to nodes. Every pool is a [`Transport`].
+pub trait ConnectionPool: Debug + Send + Sync + 'static {
+    /// Sends a `POST` if there is a body, else a `GET`. Returns the head of the response and the chunks of its body.
+    fn open(
         &self,
-        request: Request<'_>,
-        trace: Option<TraceContext>,
-        on_chunk: &(dyn Fn() + Sync),
-    ) -> Result<Response, TransportError> {
-        let is_read = request.body.is_none();
-        let headers = request_headers(&request, trace.as_ref());
-        let to = |method| self.request(method, request.address, request.path).headers(headers);
-        let outgoing = match request.body {
-            Some(body) => to(Method::POST).body(body),
-            None => to(Method::GET),
-        };
-        let response = match outgoing.send().await {
-            Ok(response) => response,
-            Err(error) => return Err(self.failure(request.address, is_read, error).await),
-        };
-        let head = response_head(response.status().as_u16(), response.headers());
-        read_body(head, response.bytes_stream().map_err(failure), on_chunk).await
-    }
+        address: &str,
+        path: &str,
+        headers: HeaderMap,
+        body: Option<Bytes>,
+    ) -> impl Future<Output = Result<(Response, impl Stream<Item = Chunk> + Send + 'static), TransportError>> + Send;
 }
 
-impl Transport for Http {
+impl<P: ConnectionPool> Transport for P {
     fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Response, TransportError>> {
-        Box::pin(self.exchange(request, None, &|| {}))
+        Box::pin(exchange(self, request, None, &|| {}))
     }
 
     fn send_traced<'a>(
@@ -86,7 +55,7 @@ impl Transport for Http {
         request: Request<'a>,
         trace: TraceContext,
     ) -> BoxFuture<'a, Result<Response, TransportError>> {
-        Box::pin(self.exchange(request, Some(trace), &|| {}))
+        Box::pin(exchange(self, request, Some(trace), &|| {}))
     }
 
     fn long_poll<'a>(
@@ -94,7 +63,7 @@ impl Transport for Http {
         request: Request<'a>,
         on_keep_alive: &'a (dyn Fn() + Sync),
     ) -> BoxFuture<'a, Result<Response, TransportError>> {
-        Box::pin(self.exchange(request, None, on_keep_alive))
+        Box::pin(exchange(self, request, None, on_keep_alive))
     }
 
     fn listen<'a>(
@@ -102,31 +71,83 @@ impl Transport for Http {
         address: &'a str,
         path: &'a str,
     ) -> BoxFuture<'a, Result<Listening, TransportError>> {
-        let asked = self.request(Method::GET, address, path).send();
         Box::pin(async move {
-            let answer = asked.await.map_err(failure)?;
-            let status = answer.status().as_u16();
-            let pieces = answer.bytes_stream().map(|piece| piece.map_err(failure));
-            Ok((status, pieces.boxed()))
+            let (head, chunks) = self.open(address, path, HeaderMap::new(), None).await?;
+            Ok((head.status, chunks.boxed()))
         })
     }
 }
 
-impl Resolve for Names {
-    fn resolve(&self, name: Name) -> Resolving {
-        let finding = self.clone().find(name.as_str().to_owned());
-        Box::pin(async move { Ok(Box::new(finding.await?.into_iter()) as Addrs) })
+/// Sends a request and reads its whole response.
+async fn exchange(
+    pool: &impl ConnectionPool,
+    request: Request<'_>,
+    trace: Option<TraceContext>,
+    on_chunk: &(dyn Fn() + Sync),
+) -> Result<Response, TransportError> {
+    let headers = request_headers(&request, trace.as_ref());
+    let (head, chunks) = pool.open(request.address, request.path, headers, request.body).await?;
+    let (mut chunks, mut body) = (pin!(chunks), BytesMut::new());
+    while let Some(chunk) = chunks.try_next().await? {
+        on_chunk();
+        if body.len() + chunk.len() > ANSWER_BYTES_MAX {
+            return Err(TransportError::TooLarge { bytes_max: ANSWER_BYTES_MAX });
+        }
+        body.extend_from_slice(&chunk);
+    }
+    match Misfit::of_response(head.status, &body) {
+        Some(misfit) => Err(TransportError::Misfit(misfit)),
+        None => Ok(Response { body: body.freeze(), ..head }),
     }
 }
 
-/// Only a failure to connect, or a request that could not even be built, is certain not to have been sent.
-fn failure(error: reqwest::Error) -> TransportError {
-    let error = error.without_url();
-    if error.is_connect() {
-        connect_failure(&error)
-    } else if error.is_builder() {
-        TransportError::NotSent(describe(&error))
-    } else {
-        TransportError::NoAnswer(describe(&error))
+/// The headers of one request, without the credentials.
+fn request_headers(request: &Request<'_>, trace: Option<&TraceContext>) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    if request.body.is_some() {
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(BATCH_CONTENT_TYPE));
     }
+    let id = (REQUEST_ID_HEADER, format!("{:032x}", request.request_id));
+    let trace = trace.map(|trace| [(TRACEPARENT, trace.to_string()), (TRACESTATE, trace.state.to_string())]);
+    for (name, text) in
+        [id].into_iter().chain(trace.into_iter().flatten()).filter(|(_, text)| !text.is_empty())
+    {
+        headers.insert(name, HeaderValue::try_from(text).expect("ids and trace contexts are plain ASCII"));
+    }
+    headers
+}
+
+/// A response without its body.
+fn response_head(status: u16, headers: &HeaderMap) -> Response {
+    Response {
+        status,
+        retry_after: number(headers, RETRY_AFTER.as_str()).map(Duration::from_secs),
+        epoch: number(headers, EPOCH_HEADER),
+        forwarded: number(headers, FORWARDED_HEADER).unwrap_or(0),
+        body: Bytes::new(),
+    }
+}
+
+/// A header's number, where it holds one.
+fn number<T: FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
+    headers.get(name).and_then(|value| value.to_str().ok()?.parse().ok())
+}
+
+/// A failure to connect: the request was not sent. Only the innermost cause says more than that.
+fn connect_failure(error: &(dyn Error + 'static)) -> TransportError {
+    let why = format!("cannot connect: {}", causes(error).last().unwrap_or(error));
+    let mut io_errors = causes(error).filter_map(|cause| cause.downcast_ref::<io::Error>());
+    match io_errors.any(|cause| cause.kind() == io::ErrorKind::ConnectionRefused) {
+        true => TransportError::Refused(why),
+        false => TransportError::NotSent(why),
+    }
+}
+
+/// An error and all its causes in one line.
+fn describe(error: &(dyn Error + 'static)) -> String {
+    causes(error).map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}
+
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    successors(Some(error), |&error| error.source())
 }

@@ -90,17 +90,13 @@ mod fault;
 mod fence;
 mod following;
 mod health;
-#[cfg(feature = "tls")]
 mod http;
-mod http_message;
 mod lane;
 mod lease;
 mod message;
 mod misfit;
 mod names;
 mod operation;
-#[cfg(any(test, not(feature = "tls")))]
-mod plain_http;
 mod post;
 mod principal;
 mod random;
@@ -128,13 +124,13 @@ pub use credentials::Credentials;
 pub use draft::{Draft, DraftScan, KeyValue, NumberedKey};
 pub use error::Error;
 pub use fence::Fence;
+#[cfg(not(feature = "tls"))]
+pub use http::hyper_pool::Http;
 #[cfg(feature = "tls")]
-pub use http::Http;
+pub use http::reqwest_pool::Http;
 pub use lease::{Lease, LeaseTtl};
 pub use misfit::Misfit;
 pub use operation::{Deleted, Operation, Record, Reply, Value, Written};
-#[cfg(not(feature = "tls"))]
-pub use plain_http::Http;
 pub use principal::Principal;
 pub use proto::{
     Code, Consistency, Expect, GroupId, LeaseId, Limits, NodeId, Outcome, Revision, SCANNED_KEYS_MAX,

@@ -1,16 +1,15 @@
-//! The transport of a build without the feature `tls`: HTTP/1.1 on hyper's connection pool. It exists because reqwest's URL parser
-//! alone needs about 30 crates. It follows no redirects, uses no proxies, and retries nothing that may have been sent.
+//! The connection pool of a build without the feature `tls`: hyper's. It exists because reqwest's URL parser alone needs about
+//! 30 crates.
 
-use crate::http_message::{IDLE_MAX, connect_failure, describe, read_body, request_headers, response_head};
+use super::{Chunk, ConnectionPool, IDLE_MAX, connect_failure, describe, response_head};
 use crate::names::Names;
-use crate::transport::{Listening, Request, Response, Transport, TransportError};
+use crate::transport::{Response, TransportError};
 use crate::{Config, Credentials, Error};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use futures_util::{Stream, StreamExt, TryStreamExt};
+use futures_util::{Stream, TryStreamExt};
 use http_body_util::{BodyDataStream, Full};
 use hyper::Method;
-use hyper::body::Incoming;
 use hyper::header::HeaderMap;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -18,9 +17,8 @@ use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use std::net::SocketAddr;
 use std::task::{Context, Poll};
-use traces::Context as TraceContext;
 
-/// The [`Transport`] of a client that is given no other.
+/// The [`Transport`](crate::Transport) of a client that is given no other.
 #[derive(Clone, Debug)]
 pub struct Http {
     client: Client<HttpConnector<Resolver>, Full<Bytes>>,
@@ -62,80 +60,37 @@ impl Http {
             .build(connector);
         Ok(Self { client, credentials: config.credentials.clone() })
     }
+}
 
-    /// Sends a `POST` if there is a body, else a `GET`, and waits for the head of the response.
+impl ConnectionPool for Http {
     async fn open(
         &self,
-        url: String,
+        address: &str,
+        path: &str,
         headers: HeaderMap,
         body: Option<Bytes>,
-    ) -> Result<hyper::Response<Incoming>, TransportError> {
+    ) -> Result<(Response, impl Stream<Item = Chunk> + Send + 'static), TransportError> {
+        let url = self.credentials.url(address, path);
         let method = if body.is_some() { Method::POST } else { Method::GET };
         let request =
             hyper::Request::builder().method(method).uri(url).body(Full::new(body.unwrap_or_default()));
         let mut request = request.map_err(|error| TransportError::NotSent(describe(&error)))?;
         *request.headers_mut() = headers;
         request.headers_mut().extend(self.credentials.headers());
-        self.client.request(request).await.map_err(|error| match error.is_connect() {
+        let response = self.client.request(request).await.map_err(|error| match error.is_connect() {
             true => connect_failure(&error),
             false => TransportError::NoAnswer(describe(&error)),
-        })
-    }
-
-    async fn exchange(
-        &self,
-        request: Request<'_>,
-        trace: Option<TraceContext>,
-        on_chunk: &(dyn Fn() + Sync),
-    ) -> Result<Response, TransportError> {
-        let url = self.credentials.url(request.address, request.path);
-        let response = self.open(url, request_headers(&request, trace.as_ref()), request.body).await?;
+        })?;
         let head = response_head(response.status().as_u16(), response.headers());
-        read_body(head, chunks(response), on_chunk).await
+        let chunks = BodyDataStream::new(response.into_body());
+        Ok((head, chunks.map_err(|error| TransportError::NoAnswer(describe(&error)))))
     }
-}
-
-impl Transport for Http {
-    fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Response, TransportError>> {
-        Box::pin(self.exchange(request, None, &|| {}))
-    }
-
-    fn send_traced<'a>(
-        &'a self,
-        request: Request<'a>,
-        trace: TraceContext,
-    ) -> BoxFuture<'a, Result<Response, TransportError>> {
-        Box::pin(self.exchange(request, Some(trace), &|| {}))
-    }
-
-    fn long_poll<'a>(
-        &'a self,
-        request: Request<'a>,
-        on_keep_alive: &'a (dyn Fn() + Sync),
-    ) -> BoxFuture<'a, Result<Response, TransportError>> {
-        Box::pin(self.exchange(request, None, on_keep_alive))
-    }
-
-    fn listen<'a>(
-        &'a self,
-        address: &'a str,
-        path: &'a str,
-    ) -> BoxFuture<'a, Result<Listening, TransportError>> {
-        Box::pin(async move {
-            let response = self.open(self.credentials.url(address, path), HeaderMap::new(), None).await?;
-            Ok((response.status().as_u16(), chunks(response).boxed()))
-        })
-    }
-}
-
-fn chunks(response: hyper::Response<Incoming>) -> impl Stream<Item = Result<Bytes, TransportError>> {
-    BodyDataStream::new(response.into_body()).map_err(|error| TransportError::NoAnswer(describe(&error)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transport::{EPOCH_HEADER, REQUEST_ID_HEADER};
+    use crate::transport::{EPOCH_HEADER, REQUEST_ID_HEADER, Request, Transport};
     use axum::Router;
     use axum::routing::{get, post};
     use std::time::Duration;

@@ -1,0 +1,96 @@
+//! The connection pool of a build with the feature `tls`: reqwest's.
+
+use super::{Chunk, ConnectionPool, IDLE_MAX, connect_failure, describe, response_head};
+use crate::names::Names;
+use crate::transport::{Response, TransportError};
+use crate::{Config, Credentials, Error};
+use bytes::Bytes;
+use futures_util::{Stream, TryStreamExt};
+use reqwest::Method;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use reqwest::header::HeaderMap;
+
+/// The [`Transport`](crate::Transport) of a client that is given no other. A transport that carries some requests by a way of its own
+/// leaves the others to this one.
+#[derive(Clone, Debug)]
+pub struct Http {
+    client: reqwest::Client,
+    credentials: Credentials,
+}
+
+impl Http {
+    /// Takes the timeouts and the bound on connections from `config`; connects to no node yet.
+    ///
+    /// # Errors
+    /// [`Error::Config`] where the system refuses what HTTP needs.
+    pub fn new(config: &Config) -> Result<Self, Error> {
+        let credentials = config.credentials.clone();
+        let client = credentials
+            .http()
+            .connect_timeout(config.connect_timeout)
+            .dns_resolver(Names::default())
+            .pool_idle_timeout(IDLE_MAX)
+            .pool_max_idle_per_host(config.batches_per_node + 1)
+            .tcp_nodelay(true)
+            .build();
+        let refused = |error: reqwest::Error| Error::Config { field: "transport", reason: error.to_string() };
+        Ok(Self { client: client.map_err(refused)?, credentials })
+    }
+
+    /// A request to the node at `address`, for what the client has no call for: `path` begins with a slash.
+    pub fn request(&self, method: reqwest::Method, address: &str, path: &str) -> reqwest::RequestBuilder {
+        self.client.request(method, self.credentials.url(address, path))
+    }
+
+    /// Why a request to `address` was not answered. Only of one that changes nothing may it turn out afterwards that the node
+    /// could not even read it: a connection that has carried others before may break off for any reason.
+    async fn failure(&self, address: &str, is_read: bool, error: reqwest::Error) -> TransportError {
+        if (is_read || error.is_connect())
+            && let Some(misfit) = self.credentials.misfit(&self.client, address, &error).await
+        {
+            return TransportError::Misfit(misfit);
+        }
+        failure(error)
+    }
+}
+
+impl ConnectionPool for Http {
+    async fn open(
+        &self,
+        address: &str,
+        path: &str,
+        headers: HeaderMap,
+        body: Option<Bytes>,
+    ) -> Result<(Response, impl Stream<Item = Chunk> + Send + 'static), TransportError> {
+        let is_read = body.is_none();
+        let request = match body {
+            Some(body) => self.request(Method::POST, address, path).body(body),
+            None => self.request(Method::GET, address, path),
+        };
+        let response = match request.headers(headers).send().await {
+            Ok(response) => response,
+            Err(error) => return Err(self.failure(address, is_read, error).await),
+        };
+        let head = response_head(response.status().as_u16(), response.headers());
+        Ok((head, response.bytes_stream().map_err(failure)))
+    }
+}
+
+impl Resolve for Names {
+    fn resolve(&self, name: Name) -> Resolving {
+        let finding = self.clone().find(name.as_str().to_owned());
+        Box::pin(async move { Ok(Box::new(finding.await?.into_iter()) as Addrs) })
+    }
+}
+
+/// Only a failure to connect, or a request that could not even be built, is certain not to have been sent.
+fn failure(error: reqwest::Error) -> TransportError {
+    let error = error.without_url();
+    if error.is_connect() {
+        connect_failure(&error)
+    } else if error.is_builder() {
+        TransportError::NotSent(describe(&error))
+    } else {
+        TransportError::NoAnswer(describe(&error))
+    }
+}
