@@ -1,13 +1,12 @@
 //! Collects a client's settings in any order, then connects.
 
-use crate::cluster::Cluster;
 use crate::directory::Directory;
 use crate::health::FailureDetector;
 use crate::lane::Shared;
 use crate::random::Random;
 use crate::seeds::IntoSeeds;
-use crate::transport::Transport;
-use crate::{Client, Config, Credentials, Error, Http};
+use crate::transport::{LocalTransport, Transport};
+use crate::{Client, Cluster, Config, Credentials, Error, Http};
 use proto::Consistency;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -27,6 +26,7 @@ pub struct Builder {
     token: Option<Secret>,
     authority: Option<PathBuf>,
     transport: Option<Arc<dyn Transport>>,
+    local: Option<Arc<dyn LocalTransport>>,
 }
 
 /// Text that `Debug` does not show.
@@ -105,6 +105,12 @@ impl Builder {
         Self { transport: Some(transport), ..self }
     }
 
+    /// Makes the client a part of a node, which it reaches through `local`.
+    #[must_use]
+    pub fn local_transport(self, local: Arc<dyn LocalTransport>) -> Self {
+        Self { local: Some(local), ..self }
+    }
+
     /// Connects: asks the seeds for the cluster until one answers, within the deadline of one call; once, where all
     /// refuse the connection and [`Config::awaits_seeds`] is false.
     ///
@@ -154,7 +160,7 @@ impl Builder {
         let random = Random::new(config.seed);
         let (limits, epoch) = (Mutex::default(), AtomicU64::default());
         let detector = FailureDetector::new(transport.clone(), &config);
-        Ok(Arc::new(Shared { config, limits, epoch, transport, random, detector }))
+        Ok(Arc::new(Shared { config, limits, epoch, transport, local: self.local, random, detector }))
     }
 }
 

@@ -11,15 +11,17 @@
 //! A write that is unsettled is never sent under another stamp.
 
 use crate::directory::{Aim, Directory, Tried};
-use crate::fault::Fault;
-use crate::following::{Following, Mark, Seen};
+use crate::fault::{Cause, Fault};
+use crate::following::{Following, Mark};
 use crate::lane::{Attempt, Carried, Lane, Shared};
-use crate::operation::{Answered, Kind, Operation};
+use crate::operation::{Answered, Operation};
+use crate::principal::Principal;
 use crate::session::{SessionTable, Ticket};
 use crate::space::Space;
 use crate::{Error, Reply, TimeSource};
 use bytes::Bytes;
-use proto::{Code, Consistency, Outcome, ShardId, keys_of_shards, shard_of};
+use proto::{Code, Consistency, Outcome, ShardId, WriteToken, keys_of_shards, shard_of};
+use std::sync::atomic::AtomicU8;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -45,7 +47,7 @@ pub(crate) struct Core {
 
 /// What holds for a call, beside its operation.
 #[derive(Clone, Debug)]
-pub(crate) struct Terms {
+pub(crate) struct CallOptions {
     /// Where its keys are.
     pub(crate) space: Space,
     /// For reads.
@@ -58,6 +60,18 @@ pub(crate) struct Terms {
     pub(crate) trace: Option<TraceContext>,
     /// Where the cluster time comes from, if not from a request to a node.
     pub(crate) time_source: Option<Arc<dyn TimeSource>>,
+}
+
+impl CallOptions {
+    /// When a call that begins now must have ended.
+    pub(crate) fn until(&self) -> Instant {
+        Instant::now() + self.deadline
+    }
+
+    /// The trace that a call is a part of: the client's, or else that of the calling task.
+    pub(crate) fn trace(&self) -> Option<TraceContext> {
+        self.trace.clone().or_else(traces::current)
+    }
 }
 
 impl Core {
@@ -79,16 +93,16 @@ impl Core {
     }
 
     /// Carries `operation` out, whatever it takes within the time that it has.
-    pub(crate) async fn call(&self, operation: Operation, terms: &Terms) -> Result<Answered, Error> {
-        let deadline = terms.until();
-        terms.space.check()?;
+    pub(crate) async fn call(&self, operation: Operation, options: &CallOptions) -> Result<Answered, Error> {
+        let deadline = options.until();
+        options.space.checked_name()?;
         self.check(&operation, deadline).await?;
-        let writes = terms.following.as_deref().filter(|_| !operation.wire().is_read());
+        let writes = options.following.as_deref().filter(|_| !operation.wire().is_read());
         let writes = writes.and_then(|following| {
             let shard = self.shard_of(operation.wire().key()?);
             Some((following, shard, following.mark(shard)))
         });
-        let mut call = Call::new(self, operation, terms, deadline);
+        let mut call = Call::new(self, operation, options, deadline);
         let answered = match tokio::time::timeout_at(deadline, call.run()).await {
             Ok(result) => result?,
             Err(_) => return Err(call.give_up()),
@@ -104,13 +118,15 @@ impl Core {
     }
 
     /// How fresh the answer to a read must be, and what it must have seen.
-    fn freshness(&self, operation: &Operation, terms: &Terms) -> (Consistency, Option<Seen>) {
-        let Some(following) = &terms.following else { return (terms.consistency, None) };
-        let Kind::Get { key } = &operation.0 else { return (Consistency::Linearizable, None) };
+    fn freshness(&self, operation: &Operation, options: &CallOptions) -> (Consistency, Option<WriteToken>) {
+        let Some(following) = &options.following else { return (options.consistency, None) };
+        let proto::Operation::Get { key } = operation.wire() else {
+            return (Consistency::Linearizable, None);
+        };
         let (shard, any) = (self.shard_of(key), Consistency::Stale { lag_ms_max: None });
         match following.mark(shard) {
             None => (any, None),
-            Some(Mark::Revision(revision)) => (any, Some((shard, revision))),
+            Some(Mark::Revision(revision)) => (any, Some(WriteToken { shard, revision })),
             Some(Mark::Transaction(_)) => (Consistency::Linearizable, None),
         }
     }
@@ -126,9 +142,9 @@ impl Core {
     }
 
     /// [`call`](Self::call), with the reply as batches give it.
-    pub(crate) async fn reply(&self, operation: Operation, terms: &Terms) -> Result<Reply, Error> {
-        let is_get = matches!(operation.0, Kind::Get { .. });
-        match self.call(operation, terms).await {
+    pub(crate) async fn reply(&self, operation: Operation, options: &CallOptions) -> Result<Reply, Error> {
+        let is_get = matches!(operation.wire(), proto::Operation::Get { .. });
+        match self.call(operation, options).await {
             Ok(Answered::Value(value)) => Ok(Reply::Value(Some(value))),
             Ok(Answered::Written(written)) => Ok(Reply::Written(written)),
             Ok(Answered::Deleted(deleted)) => Ok(Reply::Deleted(deleted)),
@@ -151,11 +167,11 @@ enum Turn {
 struct Call<'c> {
     core: &'c Core,
     operation: Operation,
-    terms: &'c Terms,
+    options: &'c CallOptions,
     deadline: Instant,
     /// How fresh the answer to a read must be, and what it must have seen.
     consistency: Consistency,
-    seen: Option<Seen>,
+    seen: Option<WriteToken>,
     /// Where this call's choices among equals begin.
     spin: usize,
     tried: Tried,
@@ -168,12 +184,12 @@ struct Call<'c> {
 }
 
 impl<'c> Call<'c> {
-    fn new(core: &'c Core, operation: Operation, terms: &'c Terms, deadline: Instant) -> Self {
-        let (consistency, seen) = core.freshness(&operation, terms);
+    fn new(core: &'c Core, operation: Operation, options: &'c CallOptions, deadline: Instant) -> Self {
+        let (consistency, seen) = core.freshness(&operation, options);
         Self {
             core,
             operation,
-            terms,
+            options,
             deadline,
             consistency,
             seen,
@@ -250,7 +266,7 @@ impl<'c> Call<'c> {
                 ticket.inspect(|ticket| ticket.confirm());
                 return Turn::Ended(Err(answer_of(fault)));
             }
-            if fault.is_unserved {
+            if fault.cause == Cause::UnknownPath {
                 // A node of a later build may know of it.
                 self.tried.add(&lane);
                 self.tried.include_silent();
@@ -300,7 +316,7 @@ impl<'c> Call<'c> {
 
     /// How fresh the answer to a read must be, and what it must have seen. Once a replica was too far behind, the leader's own word is
     /// asked for.
-    fn freshness(&self) -> (Consistency, Option<Seen>) {
+    fn freshness(&self) -> (Consistency, Option<WriteToken>) {
         let too_stale = self.last.as_ref().is_some_and(|fault| fault.code == Code::TooStale);
         if too_stale { (Consistency::Linearizable, None) } else { (self.consistency, self.seen) }
     }
@@ -308,11 +324,18 @@ impl<'c> Call<'c> {
     async fn attempt(&mut self, lane: &Arc<Lane>, ticket: Option<&Ticket>) -> Result<Carried, Fault> {
         self.attempts += 1;
         let (consistency, seen) = self.freshness();
-        let consistency = (!self.is_write()).then_some(consistency);
-        let stamp = ticket.map(Ticket::stamp);
-        let (operation, space) = (self.operation.clone(), self.terms.space.clone());
-        let attempt = Attempt::new(operation, space, stamp, consistency, self.deadline);
-        let attempt = Arc::new(attempt.after(seen).part_of(self.terms.trace()));
+        let space = &self.options.space;
+        let attempt = Arc::new(Attempt {
+            operation: self.operation.clone(),
+            space: space.clone(),
+            stamp: ticket.map(Ticket::stamp),
+            consistency: (!self.is_write()).then_some(consistency),
+            seen,
+            trace: self.options.trace(),
+            principal: ticket.and_then(|_| Principal::current()).filter(|of| of.is_audited_in(space.name())),
+            deadline: self.deadline,
+            state: AtomicU8::default(),
+        });
         self.current = Some(attempt.clone());
         let verdict = lane.submit(attempt.clone()).await;
         self.current = None;
@@ -324,8 +347,7 @@ impl<'c> Call<'c> {
     }
 
     async fn pause(&self, retry_after: Option<Duration>) {
-        let Shared { config, random, .. } = &*self.core.shared;
-        let wait = random.backoff(self.attempts, config.backoff_min, config.backoff_max);
+        let wait = self.core.shared.backoff(self.attempts);
         tokio::time::sleep(wait.max(retry_after.unwrap_or_default())).await;
     }
 
@@ -344,13 +366,8 @@ impl<'c> Call<'c> {
     }
 
     fn failure(&self) -> Error {
-        let attempts = self.attempts;
         let last = self.last.as_ref().map_or_else(|| "deadline passed".to_owned(), Fault::describe);
-        if self.unsettled {
-            Error::Indeterminate { attempts, last }
-        } else {
-            Error::Unavailable { attempts, last }
-        }
+        Error::unanswered(self.attempts, last, self.unsettled)
     }
 }
 

@@ -6,21 +6,17 @@
 //! node knows a later map, or when it was found wrong, by one task at a time: seldom where that brings
 //! nothing new, and not by all clients of a cluster at once.
 
-use crate::cluster::{Cluster, Group, address};
+use crate::Error;
 use crate::credentials::NO_TLS;
-use crate::fault::Fault;
-use crate::health::Wait;
-use crate::lane::{Lane, Shared};
+use crate::fault::{Cause, Fault};
+use crate::lane::{Lane, Shared, Timing};
 use crate::sync::lock;
-use crate::transport::{Response, TransportError};
-use crate::{Error, Misfit};
-use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use proto::{Code, GroupId, NodeId, SHARDS_MAX};
+use proto::request::{Cluster, Group, Operation, Request};
+use proto::{Code, DEFAULT_SPACE, GroupId, NodeId, SHARDS_MAX, bare_address};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::atomic::Ordering as Atomic;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -34,8 +30,6 @@ const NODE_PACE: Duration = Duration::from_millis(100);
 
 /// After how long without an answer from any seed it is said in the log what is waited for.
 const NOTICE: Duration = Duration::from_secs(1);
-
-const CLUSTER_PATH: &str = "/v1/cluster";
 
 /// Views are not fetched more often than this beside calls. Twice as long after each view that brought
 /// nothing new, up to the age at which a view is fetched in any case.
@@ -135,7 +129,7 @@ struct Peer {
 #[derive(Clone, Copy, Debug, Default)]
 struct Leader {
     node: Option<NodeId>,
-    /// Of the view that named it; views of lower terms are not believed. Hints carry no term and leave it.
+    /// Of the view that named it; views of lower options are not believed. Hints carry no term and leave it.
     term: u64,
 }
 
@@ -145,37 +139,36 @@ impl Directory {
         let seeds = seeds(&shared)?;
         let began = Instant::now();
         let deadline = began + shared.config.deadline;
-        let (mut attempts, mut last) = (0, vec![Silence::Lasting; seeds.len()]);
+        let mut faults: SeedFaults<'_> = seeds.iter().map(|seed| (seed.address(), None)).collect();
+        let (mut attempts, mut has_warned) = (0, false);
         let search = async {
-            let mut told = false;
             loop {
-                if let Some(cluster) = ask_all(&seeds, &shared, &mut attempts, &mut last).await {
-                    return Ok(cluster);
+                let mut unasked = seeds.iter().cloned().inspect(|_| attempts += 1);
+                let accept = |lane: &Lane, fetched: Result<Cluster, Fault>| {
+                    let slot = faults.iter_mut().find(|(address, _)| *address == lane.address())?;
+                    fetched.map_err(|fault| slot.1 = Some(fault)).ok()
+                };
+                if let Some(cluster) = fetch_hedged(&shared, || unasked.next(), accept).await {
+                    return Some(cluster);
                 }
-                let denied = last.iter().find_map(|why| match why {
-                    Silence::Denied(error) => Some(error.clone()),
-                    _ => None,
-                });
-                if denied.is_some() {
-                    return Err(denied);
+                if denial(&faults).is_some() || (!shared.config.awaits_seeds && is_permanent(&faults)) {
+                    return None;
                 }
-                let Shared { config, random, .. } = &*shared;
-                if !config.awaits_seeds && is_for_good(&last) {
-                    return Err(None);
-                }
-                if !told && began.elapsed() >= NOTICE {
+                if !has_warned && began.elapsed() >= NOTICE {
                     let left = deadline.saturating_duration_since(Instant::now()).as_secs();
-                    let why = by_reason(&seeds, &last);
-                    tracing::warn!("no node has answered yet, goes on asking for {left} s: {why}");
-                    told = true;
+                    tracing::warn!(
+                        "no node has answered yet, goes on asking for {left} s: {}",
+                        by_reason(&faults)
+                    );
+                    has_warned = true;
                 }
-                tokio::time::sleep(random.backoff(attempts, config.backoff_min, config.backoff_max)).await;
+                tokio::time::sleep(shared.backoff(attempts)).await;
             }
         };
         match tokio::time::timeout_at(deadline, search).await {
-            Ok(Ok(cluster)) => Ok(Self::new(shared, seeds, cluster)),
-            Ok(Err(Some(denied))) => Err(denied),
-            Ok(Err(None)) | Err(_) => Err(unanswered(attempts, &seeds, &last)),
+            Ok(Some(cluster)) => Ok(Self::new(shared, seeds, cluster)),
+            Ok(None) => Err(denial(&faults).unwrap_or_else(|| connect_error(attempts, &faults))),
+            Err(_) => Err(connect_error(attempts, &faults)),
         }
     }
 
@@ -292,15 +285,12 @@ impl Directory {
         lock(&self.view).leader_lane(group).is_some_and(|leader| Arc::ptr_eq(leader, lane))
     }
 
-    /// What the node at `address` says at `path`. Other addresses than those of the cluster's nodes are not asked: the
-    /// caller may have them from a stranger.
-    pub(crate) async fn look(self: &Arc<Self>, address: &str, path: &str) -> Result<Bytes, Error> {
-        check_path(path)?;
-        let lane = self.lane_at(address).await?;
-        body_of(lane.get(path, self.shared.answer_timeout(), None).await).map_err(Fault::into_error)
+    /// The lane to the node that the client is a part of.
+    pub(crate) fn local_lane(&self) -> Option<&Arc<Lane>> {
+        self.seeds.iter().find(|seed| seed.is_local())
     }
 
-    /// The lane to the node at `address`, which must be one of the cluster's.
+    /// The lane to the node at `address`, which must be one of the cluster's: the caller may have the address from a stranger.
     pub(crate) async fn lane_at(self: &Arc<Self>, address: &str) -> Result<Arc<Lane>, Error> {
         let known = || {
             lock(&self.view)
@@ -317,50 +307,6 @@ impl Directory {
         known().ok_or_else(|| {
             Error::rejected(Code::BadRequest, format!("no node is at this address: {address}"))
         })
-    }
-
-    /// What a node answers to a `GET` of `path`, within `patience`: one after the other is asked until one does.
-    pub(crate) async fn look_anywhere(&self, path: &str, patience: Duration) -> Result<Bytes, Error> {
-        check_path(path)?;
-        self.get_anywhere(path, patience, false).await
-    }
-
-    /// As [`look_anywhere`](Self::look_anywhere), for a request that a node may hold until `timeout` while it sends keep-alives.
-    pub(crate) async fn long_poll_anywhere(&self, path: &str, timeout: Duration) -> Result<Bytes, Error> {
-        self.get_anywhere(path, timeout, true).await
-    }
-
-    async fn get_anywhere(&self, path: &str, timeout: Duration, is_long_poll: bool) -> Result<Bytes, Error> {
-        let (spin, mut tried) = (self.shared.random.spin(), Tried::default());
-        let (mut attempts, mut last) = (0, "no node is known".to_owned());
-        let (mut unserved, mut failed) = (None, false);
-        while self.has_untried(&tried) {
-            let lane = lock(&self.view).pick(Aim::Any, &tried, spin);
-            tried.add(&lane);
-            attempts += 1;
-            let keep_alive_at = &Mutex::default();
-            let wait = match is_long_poll {
-                true => Wait::LongPoll { keep_alive_at },
-                false => Wait::Reply { at_least: Duration::ZERO },
-            };
-            match body_of(lane.get(path, timeout, Some(wait)).await) {
-                Ok(seen) => return Ok(seen),
-                // Another node may be of another build, or have other services.
-                Err(fault) if fault.is_unserved => {
-                    tried.include_silent();
-                    unserved = Some(fault);
-                }
-                Err(fault) if fault.retryable => {
-                    last = format!("{}: {}", lane.address(), fault.describe());
-                    failed = true;
-                }
-                Err(fault) => return Err(fault.into_error()),
-            }
-        }
-        match unserved {
-            Some(fault) if !failed => Err(fault.into_error()),
-            _ => Err(Error::Unavailable { attempts, last }),
-        }
     }
 
     /// Fetches the view once, from the first node that gives one.
@@ -419,37 +365,34 @@ impl Directory {
         let spin = self.shared.random.spin();
         let (mut tried, mut attempts, mut last) = (Tried::default(), 0, String::new());
         let mut older: Option<Cluster> = None;
-        let mut asking = FuturesUnordered::new();
-        loop {
-            if self.has_untried(&tried) {
+        let next = || {
+            self.has_untried(&tried).then(|| {
                 let lane = first.take().unwrap_or_else(|| lock(&self.view).pick(Aim::Any, &tried, spin));
                 tried.add(&lane);
                 attempts += 1;
-                asking.push(async move { (fetch(&lane, &self.shared).await, lane) });
-            }
-            let answered = match self.has_untried(&tried) {
-                true => tokio::time::timeout(NODE_PACE, asking.next()).await,
-                false => Ok(asking.next().await),
-            };
-            let Ok(answered) = answered else { continue };
-            let Some((fetched, lane)) = answered else { break };
+                lane
+            })
+        };
+        let accept = |lane: &Lane, fetched: Result<Cluster, Fault>| {
             match fetched.and_then(|cluster| self.of_ours(cluster)) {
-                Ok(cluster) if cluster.epoch >= self.cluster().epoch => return Ok(self.adopt(cluster)),
+                Ok(cluster) if cluster.epoch >= self.cluster().epoch => return Some(cluster),
                 Ok(cluster) if older.as_ref().is_some_and(|older| older.epoch >= cluster.epoch) => {}
                 Ok(cluster) => older = Some(cluster),
-                Err(why) => last = format!("{}: {why}", lane.address()),
+                Err(fault) => last = format!("{}: {}", lane.address(), reason(&fault)),
             }
-        }
-        older.map(|cluster| self.adopt(cluster)).ok_or(Error::Unavailable { attempts, last })
+            None
+        };
+        let cluster = fetch_hedged(&self.shared, next, accept).await.or(older);
+        cluster.map(|cluster| self.adopt(cluster)).ok_or(Error::Unavailable { attempts, last })
     }
 
     /// A fetched view, unless it is of another cluster.
-    fn of_ours(&self, cluster: Cluster) -> Result<Cluster, Silence> {
+    fn of_ours(&self, cluster: Cluster) -> Result<Cluster, Fault> {
         let ours = self.cluster();
         if (&cluster.name, cluster.shards) != (&ours.name, ours.shards) {
             tracing::warn!(ours = %ours.name, theirs = %cluster.name, "node belongs to another cluster");
             let why = format!("node belongs to another cluster: {} of {}", cluster.name, cluster.shards);
-            return Err(Silence::Failed(why));
+            return Err(Fault::malformed(why));
         }
         Ok(cluster)
     }
@@ -581,71 +524,58 @@ impl View {
     }
 }
 
-/// Why a node has not described the cluster.
-#[derive(Clone, Debug)]
-enum Silence {
-    /// Its answer is waited for.
-    Lasting,
-    /// The address refuses connections.
-    Refused(String),
-    Misfit(Misfit),
-    Failed(String),
-    /// The caller may not ask: it will not be told either when it asks again.
-    Denied(Error),
+/// Each seed's address, and why it has not described the cluster; `None` while its first answer is awaited.
+type SeedFaults<'a> = Vec<(&'a str, Option<Fault>)>;
+
+fn known_faults<'a>(faults: &'a SeedFaults<'_>) -> impl Iterator<Item = &'a Fault> {
+    faults.iter().filter_map(|(_, fault)| fault.as_ref())
 }
 
-impl fmt::Display for Silence {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Lasting => f.write_str("no answer yet"),
-            Self::Refused(why) | Self::Failed(why) => f.write_str(why),
-            Self::Misfit(misfit) => write!(f, "{misfit}"),
-            Self::Denied(error) => write!(f, "{error}"),
-        }
-    }
+/// The error if a seed has refused the client's token: asking again will not help.
+fn denial(faults: &SeedFaults<'_>) -> Option<Error> {
+    let fault =
+        known_faults(faults).find(|fault| matches!(fault.code, Code::Unauthorized | Code::Forbidden))?;
+    Some(Error::rejected(fault.code.clone(), &fault.message))
 }
 
-impl From<TransportError> for Silence {
-    fn from(error: TransportError) -> Self {
-        let why = error.to_string();
-        match error {
-            TransportError::Refused(_) => Self::Refused(why),
-            TransportError::Misfit(misfit) => Self::Misfit(misfit),
-            TransportError::NotSent(_) | TransportError::NoAnswer(_) | TransportError::TooLarge { .. } => {
-                Self::Failed(why)
-            }
-        }
-    }
+/// Whether the seeds will hardly answer in a moment.
+fn is_permanent(faults: &SeedFaults<'_>) -> bool {
+    known_faults(faults).all(|fault| fault.cause == Cause::ConnectionRefused)
+        || wrong_setting(faults).is_some()
 }
 
-/// Whether nodes that were silent so will hardly answer in a moment.
-fn is_for_good(reasons: &[Silence]) -> bool {
-    reasons.iter().all(|why| matches!(why, Silence::Refused(_)))
-        || reasons.iter().any(|why| matches!(why, Silence::Misfit(_)))
+fn wrong_setting(faults: &SeedFaults<'_>) -> Option<&'static str> {
+    known_faults(faults)
+        .find_map(|fault| if let Cause::Tls(setting) = fault.cause { Some(setting) } else { None })
 }
 
-/// What a caller hears of `lanes` that were silent for these reasons: which setting is wrong, where one is.
-fn unanswered(attempts: u32, lanes: &[Arc<Lane>], reasons: &[Silence]) -> Error {
-    let last = by_reason(lanes, reasons);
-    let wrong = reasons.iter().find_map(|why| match why {
-        Silence::Misfit(misfit) => Some(misfit.setting()),
-        _ => None,
-    });
-    match wrong {
+/// The error when no seed has described the cluster. It names the wrong setting, if there is one.
+fn connect_error(attempts: u32, faults: &SeedFaults<'_>) -> Error {
+    let last = by_reason(faults);
+    match wrong_setting(faults) {
         Some(field) if cfg!(feature = "tls") => Error::Config { field, reason: last },
         Some(field) => Error::Config { field, reason: format!("{last}; {NO_TLS}") },
         None => Error::Unavailable { attempts, last },
     }
 }
 
-/// `lanes` with the reason why each failed, those of one reason together: `a:1, b:1: refused; c:1: timed out`.
-fn by_reason(lanes: &[Arc<Lane>], reasons: &[Silence]) -> String {
+/// The seeds, grouped by the reason why they failed: `a:1, b:1: refused; c:1: timed out`.
+fn by_reason(faults: &SeedFaults<'_>) -> String {
     let mut addresses: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for (lane, reason) in lanes.iter().zip(reasons) {
-        addresses.entry(reason.to_string()).or_default().push(lane.address());
+    for (address, fault) in faults {
+        addresses.entry(fault.as_ref().map_or("no answer yet".to_owned(), reason)).or_default().push(address);
     }
     let parts = addresses.iter().map(|(reason, addresses)| format!("{}: {reason}", addresses.join(", ")));
     parts.collect::<Vec<_>>().join("; ")
+}
+
+/// A fault for people, with its code only if a node has sent that.
+fn reason(fault: &Fault) -> String {
+    if fault.is_answer() && fault.cause != Cause::Malformed {
+        fault.describe()
+    } else {
+        fault.message.clone()
+    }
 }
 
 /// A lane for each address that the configuration names.
@@ -658,7 +588,7 @@ fn seeds(shared: &Arc<Shared>) -> Result<Vec<Arc<Lane>>, Error> {
             let advice = if cfg!(feature = "tls") { advice } else { NO_TLS };
             return Err(refused(format!("{seed} needs TLS; {advice}")));
         }
-        let address = address(seed).map_err(refused)?;
+        let address = bare_address(seed).map_err(refused)?;
         if !seeds.iter().any(|lane| lane.address() == address) {
             seeds.push(Arc::new(Lane::new(address, shared.clone())));
         }
@@ -666,58 +596,33 @@ fn seeds(shared: &Arc<Shared>) -> Result<Vec<Arc<Lane>>, Error> {
     Ok(seeds)
 }
 
-/// Asks one of `lanes` after the other, the next as soon as one has failed or has taken [`NODE_PACE`], and takes the
-/// first view that comes. Where none does, each has left its reason in `last`.
-async fn ask_all(
-    lanes: &[Arc<Lane>],
+/// Fetches the view from the lanes that `next` yields, each as soon as another has answered or [`NODE_PACE`] has passed. Returns the
+/// first view that `accept` takes.
+async fn fetch_hedged(
     shared: &Shared,
-    attempts: &mut u32,
-    last: &mut [Silence],
+    mut next: impl FnMut() -> Option<Arc<Lane>>,
+    mut accept: impl FnMut(&Lane, Result<Cluster, Fault>) -> Option<Cluster>,
 ) -> Option<Cluster> {
-    let mut asking = FuturesUnordered::new();
-    let mut unasked = lanes.iter().enumerate();
+    let mut pending = FuturesUnordered::new();
     loop {
-        if let Some((index, lane)) = unasked.next() {
-            *attempts += 1;
-            asking.push(async move { (index, fetch(lane, shared).await) });
-        }
-        let answered = match unasked.len() {
-            0 => Ok(asking.next().await),
-            _ => tokio::time::timeout(NODE_PACE, asking.next()).await,
-        };
-        match answered {
-            Ok(Some((_, Ok(cluster)))) => return Some(cluster),
-            Ok(Some((index, Err(why)))) => last[index] = why,
-            Ok(None) => return None,
-            Err(_) => {}
-        }
-    }
-}
-
-/// Refuses a path that could change the host of a URL.
-fn check_path(path: &str) -> Result<(), Error> {
-    match path.starts_with('/') {
-        true => Ok(()),
-        false => Err(Error::rejected(Code::BadRequest, format!("path must start with a slash: {path}"))),
-    }
-}
-
-/// The body of a node's answer to a `GET`, unless it is a refusal.
-fn body_of(response: Result<Response, TransportError>) -> Result<Bytes, Fault> {
-    let response = response?;
-    if response.status == 200 { Ok(response.body) } else { Err(Fault::of_refusal(&response)) }
-}
-
-async fn fetch(lane: &Lane, shared: &Shared) -> Result<Cluster, Silence> {
-    let response = lane.get(CLUSTER_PATH, shared.answer_timeout(), None).await?;
-    if response.status != 200 {
-        let fault = Fault::of_refusal(&response);
-        return Err(match fault.code {
-            Code::Unauthorized | Code::Forbidden => {
-                Silence::Denied(Error::rejected(fault.code, fault.message))
+        let answer = match next() {
+            Some(lane) => {
+                pending.push(async move { (fetch(&lane, shared).await, lane) });
+                let Ok(answer) = tokio::time::timeout(NODE_PACE, pending.next()).await else { continue };
+                answer
             }
-            _ => Silence::Failed(fault.describe()),
-        });
+            None => pending.next().await,
+        };
+        let (fetched, lane) = answer?;
+        if let Some(cluster) = accept(&lane, fetched) {
+            return Some(cluster);
+        }
     }
-    Cluster::parse(&response.body).map_err(Silence::Failed)
+}
+
+async fn fetch(lane: &Lane, shared: &Shared) -> Result<Cluster, Fault> {
+    let timing = Timing::new(shared.answer_timeout(), Duration::ZERO, None);
+    let request =
+        Request::new(DEFAULT_SPACE, timing.deadline, shared.random.request_id(), Operation::Cluster);
+    lane.send(request, timing, || {}).await?.try_into().map_err(Fault::malformed)
 }

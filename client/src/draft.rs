@@ -6,20 +6,17 @@ mod scan;
 mod sequence;
 mod state;
 
-pub(crate) use commit::{OnError, run};
 pub use scan::{DraftScan, KeyValue};
 pub use sequence::NumberedKey;
 
-use crate::Error;
-use crate::call::{Core, Terms};
 use crate::fence::Fence;
-use crate::operation::{Operation, Reply, Value, owned};
-use crate::space::Space;
+use crate::operation::{Value, owned};
 use crate::sync::lock;
 use crate::transaction::{Key, stay_for};
+use crate::{Client, Error};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use proto::{Consistency, Expect, LeaseId, Stay};
+use proto::{Expect, LeaseId, Stay};
 use state::{BufferedWrite, DraftState, Precondition};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -28,22 +25,15 @@ use std::time::Duration;
 /// take effect at the commit. Clones are the same draft.
 #[derive(Clone, Debug)]
 pub struct Draft {
-    core: Arc<Core>,
-    terms: Terms,
+    client: Client,
     state: Arc<Mutex<DraftState>>,
 }
 
 impl Draft {
-    fn new(core: &Arc<Core>, terms: &Terms) -> Self {
-        let terms = Terms { consistency: Consistency::Linearizable, ..terms.clone() };
-        Self { core: core.clone(), terms, state: Arc::default() }
-    }
-
     /// The same draft with its keys in the space of that name.
     #[must_use]
     pub fn space(&self, name: impl AsRef<str>) -> Self {
-        let terms = Terms { space: Space::named(name.as_ref()), ..self.terms.clone() };
-        Self { terms, ..self.clone() }
+        Self { client: self.client.space(name), state: self.state.clone() }
     }
 
     /// The value of `key` as this transaction sees it: what it has written itself, or what is there; always the same.
@@ -107,24 +97,16 @@ impl Draft {
     }
 
     fn key(&self, key: impl AsRef<[u8]>) -> Key {
-        Key(self.terms.space.clone(), owned(key))
+        Key { space: self.client.options.space.clone(), key: owned(key) }
     }
 
     fn write(&self, key: impl AsRef<[u8]>, write: BufferedWrite) {
         lock(&self.state).writes.insert(self.key(key), write);
     }
 
-    /// The terms of a linearizable read in `space`.
-    fn read_terms(&self, space: &Space) -> Terms {
-        Terms { space: space.clone(), following: None, ..self.terms.clone() }
-    }
-
     /// Reads a key from the cluster, without making it part of the transaction.
-    async fn fetch(&self, Key(space, key): &Key) -> Result<Option<Value>, Error> {
-        match self.core.reply(Operation::get(key), &self.read_terms(space)).await? {
-            Reply::Value(found) => Ok(found),
-            other => unreachable!("an answer of another kind is a fault of its attempt: {other:?}"),
-        }
+    async fn fetch(&self, Key { space, key }: &Key) -> Result<Option<Value>, Error> {
+        self.client.linearizable_in(space.clone()).get(key).await
     }
 
     /// Adds a key to the read set. Of two concurrent reads of one key, the first answer counts.

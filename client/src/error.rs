@@ -73,6 +73,25 @@ impl Error {
     pub(crate) fn rejected(code: Code, message: impl Into<String>) -> Self {
         Self::Rejected { code, message: message.into() }
     }
+
+    /// No attempt got an answer; `is_unsettled` says that one may have taken effect.
+    pub(crate) fn unanswered(attempts: u32, last: String, is_unsettled: bool) -> Self {
+        if is_unsettled {
+            Self::Indeterminate { attempts, last }
+        } else {
+            Self::Unavailable { attempts, last }
+        }
+    }
+
+    /// The only attempt failed without effect.
+    pub(crate) fn unavailable(last: impl Into<String>) -> Self {
+        Self::Unavailable { attempts: 1, last: last.into() }
+    }
+
+    /// A reply that cannot be read says nothing of the request's outcome.
+    pub(crate) fn malformed_reply(why: impl std::fmt::Display) -> Self {
+        Self::Indeterminate { attempts: 1, last: format!("answer is none: {why}") }
+    }
 }
 
 impl proto::IntoError for Error {

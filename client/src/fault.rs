@@ -1,4 +1,4 @@
-//! Why one attempt failed. Everything that can go wrong between a batch and its answers becomes a [`Fault`]
+//! Why one attempt failed. Everything that can go wrong between a request and its reply becomes a [`Fault`]
 //! here, and each fault says whether the operation may have taken effect. Where no answer rules it out, it
 //! may.
 
@@ -27,12 +27,30 @@ pub(crate) struct Fault {
     pub(crate) message: String,
     /// Nothing came back, or nothing that a healthy node would say: other nodes are better asked first.
     pub(crate) node_failed: bool,
-    /// The node knows nothing of what was asked: another one may, of a later build or with more services.
-    pub(crate) is_unserved: bool,
-    /// The batch or its answer was too large: fewer operations at once may pass.
-    pub(crate) oversize: bool,
+    pub(crate) cause: Cause,
     /// Known once a batch carried the attempt.
     pub(crate) request_id: Option<u128>,
+}
+
+/// The kinds of failure that callers treat differently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// The node answered with an error that none of the next three describes.
+    Refusal,
+    /// The node does not serve the path. One with a later build or more services may.
+    UnknownPath,
+    /// The node serves the path, and what it names does not exist.
+    NotFound,
+    /// The batch or its answer was too large: fewer operations at once may pass.
+    Oversize,
+    /// The response cannot be decoded.
+    Malformed,
+    /// No response came.
+    NoResponse,
+    /// The address refuses connections.
+    ConnectionRefused,
+    /// The client and the node disagree about TLS, and this setting must change.
+    Tls(&'static str),
 }
 
 /// The body of a refusal, `application/problem+json`.
@@ -42,11 +60,12 @@ struct Problem {
     #[serde(default)]
     detail: String,
     retryable: bool,
-    outcome: ProblemOutcome,
+    #[serde(with = "ProblemOutcome")]
+    outcome: Outcome,
 }
 
 #[derive(Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(remote = "Outcome", rename_all = "lowercase")]
 enum ProblemOutcome {
     None,
     Unknown,
@@ -71,57 +90,69 @@ impl Fault {
             retry_after: None,
             message,
             node_failed: true,
-            is_unserved: false,
-            oversize: false,
+            cause: Cause::NoResponse,
             request_id: None,
         }
     }
 
-    /// The node answered this operation with an error.
+    /// A response with status 200 cannot be decoded.
+    pub(crate) fn malformed(why: impl ToString) -> Self {
+        Self { cause: Cause::Malformed, ..Self::no_answer(why.to_string()) }
+    }
+
+    /// The node answered this item of a batch with an error.
     pub(crate) fn of_answer(error: proto::Error) -> Self {
-        Self {
-            retryable: error.retryable(),
-            code: error.code,
-            outcome: error.outcome,
-            retry_after: None,
-            message: error.message,
-            node_failed: false,
-            is_unserved: false,
-            oversize: false,
-            request_id: None,
-        }
+        let (retryable, fault) = (error.retryable(), Self::transport(error.outcome, error.message));
+        Self { retryable, code: error.code, node_failed: false, cause: Cause::Refusal, ..fault }
     }
 
-    /// The node refused the whole batch. A refusal that does not explain itself (a proxy's, say) is taken to have
+    /// The node refused a whole request. A refusal that does not explain itself (a proxy's, say) is taken to have
     /// had no effect only where its status says that the request was not even looked at.
     pub(crate) fn of_refusal(response: &Response) -> Self {
         let fault = match serde_json::from_slice::<Problem>(&response.body) {
-            Ok(problem) => Self {
-                code: code_named(&problem.code, problem.retryable),
-                outcome: match problem.outcome {
-                    ProblemOutcome::None => Outcome::None,
-                    ProblemOutcome::Unknown => Outcome::Unknown,
-                },
-                retryable: problem.retryable,
-                message: format!("status {}: {}", response.status, problem.detail),
-                is_unserved: problem.code == UNKNOWN_PATH,
-                ..Self::no_answer("")
-            },
+            Ok(problem) => Self::of_problem(response.status, problem),
             Err(_) => {
                 let message = format!("unexplained status {}", response.status);
-                match response.status {
+                let fault = match response.status {
                     429 => Self { code: Code::Overloaded, ..Self::not_sent(message) },
                     413 => Self { code: Code::BatchTooLarge, retryable: false, ..Self::not_sent(message) },
                     400..=407 | 409..=424 | 426..=499 => {
                         Self { code: Code::BadRequest, retryable: false, ..Self::not_sent(message) }
                     }
                     _ => Self::no_answer(message),
-                }
+                };
+                fault.refused_with(response.status)
             }
         };
-        let retry_after = response.retry_after.map(|wait| wait.min(RETRY_AFTER_MAX));
-        let node_failed = !matches!(fault.code, Code::Overloaded | Code::TooStale) && fault.retryable;
-        Self { retry_after, node_failed, oversize: response.status == 413, ..fault }
+        Self { retry_after: response.retry_after.map(|wait| wait.min(RETRY_AFTER_MAX)), ..fault }
+    }
+
+    /// The client's own node refused a whole request. The caller sees the same as over HTTP.
+    pub(crate) fn of_local_refusal(error: proto::Error) -> Self {
+        let (code, retryable) = (error.code.to_string(), error.retryable());
+        let problem = Problem { code, detail: error.message, retryable, outcome: error.outcome };
+        Self::of_problem(error.code.http_status(), problem)
+    }
+
+    fn of_problem(status: u16, Problem { code, detail, retryable, outcome }: Problem) -> Self {
+        let fault = Self::transport(outcome, format!("status {status}: {detail}"));
+        let fault = Self { code: code_named(&code, retryable), retryable, ..fault }.refused_with(status);
+        Self { cause: if code == UNKNOWN_PATH { Cause::UnknownPath } else { fault.cause }, ..fault }
+    }
+
+    fn refused_with(self, status: u16) -> Self {
+        let cause = match status {
+            404 if self.code == Code::BadRequest => Cause::NotFound,
+            413 => Cause::Oversize,
+            _ => Cause::Refusal,
+        };
+        let node_failed = !matches!(self.code, Code::Overloaded | Code::TooStale) && self.retryable;
+        Self { cause, node_failed, ..self }
+    }
+
+    /// Whether the node responded at all.
+    pub(crate) fn is_answer(&self) -> bool {
+        !matches!(self.cause, Cause::NoResponse | Cause::ConnectionRefused | Cause::Tls(_))
     }
 
     /// Whether the answer can only be the replicated machine's own word on this very write, so that it holds
@@ -133,8 +164,8 @@ impl Fault {
     /// What a caller hears of the only attempt.
     pub(crate) fn into_error(self) -> Error {
         match self.retryable {
-            true => Error::Unavailable { attempts: 1, last: self.describe() },
-            false if self.is_unserved => {
+            true => Error::unavailable(self.describe()),
+            false if self.cause == Cause::UnknownPath => {
                 Error::rejected(Code::NotFound, format!("no node does this: {}", self.message))
             }
             false => Error::rejected(self.code, self.message),
@@ -154,12 +185,14 @@ impl From<TransportError> for Fault {
     fn from(error: TransportError) -> Self {
         let message = error.to_string();
         match error {
-            TransportError::NotSent(_) | TransportError::Refused(_) | TransportError::Misfit(_) => {
-                Self::not_sent(message)
+            TransportError::NotSent(_) => Self::not_sent(message),
+            TransportError::Refused(_) => Self { cause: Cause::ConnectionRefused, ..Self::not_sent(message) },
+            TransportError::Misfit(misfit) => {
+                Self { cause: Cause::Tls(misfit.setting()), ..Self::not_sent(message) }
             }
             TransportError::NoAnswer(_) => Self::no_answer(message),
             TransportError::TooLarge { .. } => {
-                Self { node_failed: false, oversize: true, ..Self::no_answer(message) }
+                Self { node_failed: false, cause: Cause::Oversize, ..Self::no_answer(message) }
             }
         }
     }

@@ -1,7 +1,9 @@
 //! A lock's fencing token as a condition of a transaction.
 
 use crate::Error;
+use crate::operation::owned;
 use crate::space::Space;
+use proto::request::KeyPlace;
 use proto::{Code, Expect, Revision, Version};
 
 /// One holder's turn at a lock, from [`Held::fence`](crate::Held::fence) or [`Lock::fence`](crate::Lock::fence). A transaction that is
@@ -16,9 +18,10 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// What must hold of the holder's key.
-    pub(crate) fn expect(&self) -> Expect {
-        Expect::Exactly { version: Version(1), revision: Revision(self.token) }
+    /// The holder's key, and what must hold of it.
+    pub(crate) fn condition(&self) -> (KeyPlace<Space>, Expect) {
+        let key = KeyPlace { space: self.space.clone(), key: owned(&self.key) };
+        (key, Expect::Exactly { version: Version(1), revision: Revision(self.token) })
     }
 
     pub(crate) fn lost(&self) -> Error {

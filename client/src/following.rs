@@ -6,10 +6,10 @@
 
 use crate::Error;
 use crate::sync::lock;
+use crate::wire::token_list;
 use proto::{Code, Revision, ShardId, WriteToken};
-use std::borrow::Cow;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::sync::Mutex;
 
 /// What a replica must have, to answer.
@@ -20,9 +20,6 @@ pub(crate) enum Mark {
     /// A transaction, the so-manieth of this client.
     Transaction(u64),
 }
-
-/// A shard's revision that a read is to see.
-pub(crate) type Seen = (ShardId, Revision);
 
 /// See the [module](self).
 #[derive(Debug, Default)]
@@ -70,42 +67,28 @@ impl Following {
 
     /// The tokens of all writes; `None` where there is none for one of them.
     pub(crate) fn tokens(&self) -> Option<String> {
-        let told = |(&shard, &mark): (&ShardId, &Mark)| match mark {
-            Mark::Revision(revision) => Some((shard, revision)),
+        let token = |(&shard, &mark): (&ShardId, &Mark)| match mark {
+            Mark::Revision(revision) => Some(WriteToken { shard, revision }),
             Mark::Transaction(_) => None,
         };
-        let seen = lock(&self.0).marks.iter().map(told).collect::<Option<Vec<Seen>>>()?;
-        Some(written(&seen))
+        let seen = lock(&self.0).marks.iter().map(token).collect::<Option<Vec<_>>>()?;
+        Some(token_list(&seen))
     }
 }
 
-fn raise(marks: &mut BTreeMap<ShardId, Mark>, (shard, revision): Seen) {
+fn raise(marks: &mut BTreeMap<ShardId, Mark>, (shard, revision): (ShardId, Revision)) {
     let mark = marks.entry(shard).or_insert(Mark::Revision(revision));
     if matches!(mark, Mark::Revision(known) if *known < revision) {
         *mark = Mark::Revision(revision);
     }
 }
 
-fn written(seen: &[Seen]) -> String {
-    let mut text = String::new();
-    for &(shard, revision) in seen {
-        let comma = if text.is_empty() { "" } else { "," };
-        write!(text, "{comma}{}", WriteToken { shard, revision }).expect("text can be written to a string");
-    }
-    text
-}
-
-/// Where a batch goes whose reads are to see all of `seen`.
-pub(crate) fn path(batches: Cow<'static, str>, seen: impl Iterator<Item = Seen>) -> Cow<'static, str> {
-    let mut latest = BTreeMap::new();
-    for (shard, revision) in seen {
-        let known = latest.entry(shard).or_insert(revision);
-        *known = revision.max(*known);
-    }
-    match latest.is_empty() {
-        true => batches,
-        false => format!("{batches}?token={}", written(&latest.into_iter().collect::<Vec<_>>())).into(),
-    }
+/// The latest of `tokens` for each shard, in the order of the shards.
+pub(crate) fn latest_of_each_shard(tokens: impl Iterator<Item = WriteToken>) -> Vec<WriteToken> {
+    let mut tokens: Vec<_> = tokens.collect();
+    tokens.sort_unstable_by_key(|token| (token.shard, Reverse(token.revision)));
+    tokens.dedup_by_key(|token| token.shard);
+    tokens
 }
 
 #[cfg(test)]
@@ -118,7 +101,7 @@ mod tests {
         Some(Mark::Revision(Revision(number)))
     }
 
-    /// The latest write of each shard counts, whichever is told first, and goes into the path once.
+    /// The latest write of each shard counts, whichever is told first, and is sent once.
     #[test]
     fn the_latest_write_counts() {
         let following = Following::new("7-12, 3-5,7-9,").unwrap();
@@ -126,9 +109,9 @@ mod tests {
         following.wrote(SHARD, Revision(20), None);
         following.wrote(SHARD, Revision(15), None);
         assert_eq!(following.tokens().unwrap(), "3-5,7-20");
-        let seen = [(SHARD, Revision(2)), (ShardId(3), Revision(5)), (SHARD, Revision(1))];
-        assert_eq!(path("/v1/batch".into(), seen.into_iter()), "/v1/batch?token=3-5,7-2");
-        assert_eq!(path("/v1/batch".into(), std::iter::empty()), "/v1/batch");
+        let seen = ["7-2", "3-5", "7-1"].map(|token| token.parse().unwrap());
+        assert_eq!(token_list(&latest_of_each_shard(seen.into_iter())), "3-5,7-2");
+        assert_eq!(latest_of_each_shard(std::iter::empty()), []);
     }
 
     /// After a transaction only a write that began later says how far a replica must have come.

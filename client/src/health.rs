@@ -70,14 +70,19 @@ struct State {
 }
 
 /// What a request waits for, which decides what counts as a sign of life.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Wait<'a> {
+#[derive(Clone, Debug)]
+pub(crate) enum Wait {
     /// A reply that is due at once. Any response of the node counts; the request is not abandoned before `at_least`.
     Reply { at_least: Duration },
     /// The next event of a stream. Any response of the node counts.
     Event,
     /// A long poll. Only its own keep-alives count; until the first one, as with a node that sends none, a ready probe does.
-    LongPoll { keep_alive_at: &'a Mutex<Option<Instant>> },
+    LongPoll { keep_alive_at: Arc<Mutex<Option<Instant>>> },
+}
+
+impl Wait {
+    /// A reply that may be abandoned as soon as its node is silent.
+    pub(crate) const REPLY: Self = Self::Reply { at_least: Duration::ZERO };
 }
 
 impl FailureDetector {
@@ -104,10 +109,18 @@ impl FailureDetector {
 }
 
 impl NodeHealth {
-    /// Records a response or a keep-alive.
+    /// Records a response.
     pub(crate) fn record_answer(&self) {
         let mut state = lock(&self.state);
         (state.answered_at, state.is_unreachable) = (Some(Instant::now()), false);
+    }
+
+    /// Records a keep-alive of a long poll.
+    pub(crate) fn record_keep_alive(&self, wait: Option<&Wait>) {
+        self.record_answer();
+        if let Some(Wait::LongPoll { keep_alive_at }) = wait {
+            *lock(keep_alive_at) = Some(Instant::now());
+        }
     }
 
     /// Records that a request from `began` got no response. A deadline may have ended it before the detector could.
@@ -138,10 +151,25 @@ impl NodeHealth {
         self.state().answered_at.is_none_or(|at| at.elapsed() > recent) && !self.others().is_empty()
     }
 
+    /// `answer`, unless the node turns out to be silent first.
+    pub(crate) async fn unless_silent<T, E: From<TransportError>>(
+        self: &Arc<Self>,
+        answer: impl Future<Output = Result<T, E>>,
+        began: Instant,
+        wait: Option<&Wait>,
+    ) -> Result<T, E> {
+        let Some(wait) = wait else { return answer.await };
+        tokio::select! {
+            biased;
+            answer = answer => answer,
+            error = self.silence(began, wait) => Err(error.into()),
+        }
+    }
+
     /// Resolves once the node has turned out to be silent; a request that has waited since `began` runs beside this.
-    pub(crate) async fn silence(self: &Arc<Self>, began: Instant, wait: Wait<'_>) -> TransportError {
+    pub(crate) async fn silence(self: &Arc<Self>, began: Instant, wait: &Wait) -> TransportError {
         let (quiet_max, at_least) = match wait {
-            Wait::Reply { at_least } => (self.detector.step, at_least),
+            Wait::Reply { at_least } => (self.detector.step, *at_least),
             Wait::Event | Wait::LongPoll { .. } => (KEEP_ALIVE_INTERVAL + self.detector.step, Duration::ZERO),
         };
         loop {
@@ -159,7 +187,7 @@ impl NodeHealth {
     }
 
     /// Probes until the node gives a sign after `since` (false), or has given none by `earliest` while another node has (true).
-    async fn stays_quiet(self: &Arc<Self>, wait: Wait<'_>, since: Instant, earliest: Instant) -> bool {
+    async fn stays_quiet(self: &Arc<Self>, wait: &Wait, since: Instant, earliest: Instant) -> bool {
         let (probed_at, step) = (Instant::now(), self.detector.step);
         let mut verdict_at = None;
         while self.last_sign(wait) <= Some(since) {
@@ -179,7 +207,7 @@ impl NodeHealth {
         false
     }
 
-    fn last_sign(&self, wait: Wait<'_>) -> Option<Instant> {
+    fn last_sign(&self, wait: &Wait) -> Option<Instant> {
         match wait {
             Wait::LongPoll { keep_alive_at } => lock(keep_alive_at).or_else(|| self.state().last_sign(wait)),
             Wait::Reply { .. } | Wait::Event => self.state().last_sign(wait),
@@ -188,7 +216,7 @@ impl NodeHealth {
 
     /// Whether another node could serve the request, by a probe that began no earlier than `since`. A late answer to an older
     /// request would not show that this node is the slower one.
-    fn has_witness(&self, wait: Wait<'_>, since: Instant) -> bool {
+    fn has_witness(&self, wait: &Wait, since: Instant) -> bool {
         let mut others = self.others().into_iter().map(|other| other.state());
         others.any(|other| other.answered_probe_began.min(other.last_sign(wait)) >= Some(since))
     }
@@ -242,7 +270,7 @@ impl NodeHealth {
 }
 
 impl State {
-    fn last_sign(&self, wait: Wait<'_>) -> Option<Instant> {
+    fn last_sign(&self, wait: &Wait) -> Option<Instant> {
         match wait {
             Wait::Reply { .. } | Wait::Event => self.answered_at,
             Wait::LongPoll { .. } => self.ready_at,

@@ -10,20 +10,23 @@
 //! The queue is bounded by `in_flight_max`: a call has at most one live attempt and holds a permit for it;
 //! withdrawn ones are swept out before the queue would grow beyond that.
 
-use crate::fault::Fault;
-use crate::following::{self, Seen};
-use crate::health::{FailureDetector, NodeHealth, Wait};
-use crate::operation::{Answered, Kind, Operation};
+mod send;
+
+pub(crate) use send::Timing;
+
+use crate::fault::{Cause, Fault};
+use crate::following::latest_of_each_shard;
+use crate::health::{FailureDetector, NodeHealth};
+use crate::operation::{Answered, Operation};
 use crate::principal::Principal;
 use crate::random::Random;
 use crate::space::Space;
 use crate::sync::lock;
-use crate::transport::{Request, Response, Transport, TransportError};
+use crate::transport::{LocalTransport, Transport};
 use crate::{Config, Error};
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use proto::{Answer, BatchReply, BatchRequest, Code, Consistency, Item, Limits, Stamp};
-use std::borrow::Cow;
+use proto::request::{self, BatchAnswer, Request};
+use proto::{Answer, BatchReply, BatchRequest, Code, Consistency, Item, Limits, Stamp, WriteToken};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -70,6 +73,8 @@ pub(crate) struct Shared {
     /// The latest version of the map that a node was heard to know.
     pub(crate) epoch: AtomicU64,
     pub(crate) transport: Arc<dyn Transport>,
+    /// The way to the node that the client is a part of.
+    pub(crate) local: Option<Arc<dyn LocalTransport>>,
     pub(crate) random: Random,
     pub(crate) detector: Arc<FailureDetector>,
 }
@@ -85,13 +90,14 @@ pub(crate) struct Attempt {
     /// For reads.
     pub(crate) consistency: Option<Consistency>,
     /// What a replica must have come to, to answer.
-    pub(crate) seen: Option<Seen>,
+    pub(crate) seen: Option<WriteToken>,
     /// What it is a part of.
-    trace: Option<TraceContext>,
+    pub(crate) trace: Option<TraceContext>,
     /// For writes to an audited space. A batch has one for all its attempts.
-    principal: Option<Principal>,
+    pub(crate) principal: Option<Principal>,
     pub(crate) deadline: Instant,
-    state: AtomicU8,
+    /// Starts as `WAITING`, which is the default.
+    pub(crate) state: AtomicU8,
 }
 
 const WAITING: u8 = 0;
@@ -99,28 +105,6 @@ const TAKEN: u8 = 1;
 const WITHDRAWN: u8 = 2;
 
 impl Attempt {
-    pub(crate) fn new(
-        operation: Operation,
-        space: Space,
-        stamp: Option<Stamp>,
-        consistency: Option<Consistency>,
-        deadline: Instant,
-    ) -> Self {
-        let state = AtomicU8::new(WAITING);
-        let principal = stamp.and_then(|_| Principal::current()).filter(|of| of.is_audited_in(space.name()));
-        Self { operation, space, stamp, consistency, seen: None, trace: None, principal, deadline, state }
-    }
-
-    /// The same, for a replica that has `seen` so much.
-    pub(crate) fn after(self, seen: Option<Seen>) -> Self {
-        Self { seen, ..self }
-    }
-
-    /// The same, as a part of `trace`.
-    pub(crate) fn part_of(self, trace: Option<TraceContext>) -> Self {
-        Self { trace, ..self }
-    }
-
     /// Claims it for a batch; false where its caller has withdrawn it.
     fn take(&self) -> bool {
         self.state.compare_exchange(WAITING, TAKEN, Ordering::AcqRel, Ordering::Acquire).is_ok()
@@ -207,7 +191,7 @@ impl Lane {
 
     /// Whether the client is a part of this node.
     pub(crate) fn is_local(&self) -> bool {
-        self.shared.transport.local_address() == Some(&self.address)
+        self.shared.local.as_ref().is_some_and(|local| local.address() == self.address)
     }
 
     /// Whether the node failed so lately that others are better asked first.
@@ -238,106 +222,6 @@ impl Lane {
         state.drivers += 1;
         state.gathering += 1;
         Some(Driver { lane: self.clone(), stage: Stage::Gathering })
-    }
-
-    /// Asks outside the gathering, without a body. With `wait`, the request is abandoned once the node is silent.
-    pub(crate) async fn get(
-        &self,
-        path: &str,
-        timeout: Duration,
-        wait: Option<Wait<'_>>,
-    ) -> Result<Response, TransportError> {
-        let response = self.exchange(self.request(path, None, timeout), None, wait, || {}).await?;
-        self.note(true);
-        Ok(response)
-    }
-
-    /// Sends one message of its own, outside the gathering. It is abandoned once the node is silent, but not before `at_least`.
-    pub(crate) async fn post(
-        &self,
-        (path, body): (&str, Bytes),
-        timeout: Duration,
-        at_least: Duration,
-        trace: Option<TraceContext>,
-    ) -> Result<Response, TransportError> {
-        let wait = self.wait_for_post(&body, at_least);
-        let response = self.exchange(self.request(path, Some(body), timeout), trace, wait, || {}).await?;
-        self.note(true);
-        Ok(response)
-    }
-
-    /// The client's own node is never abandoned: it cannot be silent while the client runs.
-    fn wait_for_post(&self, body: &[u8], at_least: Duration) -> Option<Wait<'static>> {
-        (!self.is_local()).then(|| Wait::Reply { at_least: at_least + transfer_time(body.len()) })
-    }
-
-    fn request<'a>(&'a self, path: &'a str, body: Option<Bytes>, timeout: Duration) -> Request<'a> {
-        Request { address: &self.address, path, body, request_id: self.shared.random.request_id(), timeout }
-    }
-
-    /// `when_slow` is called once if the answer takes longer than [`HOLDS_UP_MAX`]. An exchange that does not take so
-    /// long, as nearly all, takes one timer: each wakes the thread that waits for the next.
-    async fn exchange(
-        &self,
-        request: Request<'_>,
-        trace: Option<TraceContext>,
-        wait: Option<Wait<'_>>,
-        when_slow: impl FnOnce(),
-    ) -> Result<Response, TransportError> {
-        let (began, timeout, transport) = (Instant::now(), request.timeout, &self.shared.transport);
-        let is_sign_of_life = request.body.is_none() || transport.local_address().is_none();
-        let on_keep_alive = || {
-            self.health.record_answer();
-            if let Some(Wait::LongPoll { keep_alive_at }) = wait {
-                *lock(keep_alive_at) = Some(Instant::now());
-            }
-        };
-        let mut answer = match (trace, wait) {
-            (_, Some(Wait::LongPoll { .. })) => transport.long_poll(request, &on_keep_alive),
-            (Some(trace), _) => transport.send_traced(request, trace),
-            (None, _) => transport.send(request),
-        };
-        let mut result = tokio::time::timeout_at(began + timeout.min(HOLDS_UP_MAX), &mut answer).await;
-        if result.is_err() && timeout > HOLDS_UP_MAX {
-            when_slow();
-            result = tokio::time::timeout_at(began + timeout, self.unless_silent(answer, began, wait)).await;
-        }
-        let result = match result {
-            Ok(result) => result,
-            Err(_) => Err(TransportError::NoAnswer(format!("timed out after {timeout:?}"))),
-        };
-        match &result {
-            Ok(response) => {
-                self.shared.epoch.fetch_max(response.epoch.unwrap_or(0), Ordering::Relaxed);
-                if is_sign_of_life {
-                    self.health.record_answer();
-                }
-            }
-            Err(error) => {
-                tracing::debug!(address = %self.address, %error, "node did not answer");
-                let has_answered = matches!(error, TransportError::TooLarge { .. });
-                self.note(has_answered);
-                if !has_answered && !self.is_local() {
-                    self.health.record_failure(began);
-                }
-            }
-        }
-        result
-    }
-
-    /// `answer`, unless the node turns out to be silent first.
-    pub(crate) async fn unless_silent<T>(
-        &self,
-        answer: BoxFuture<'_, Result<T, TransportError>>,
-        began: Instant,
-        wait: Option<Wait<'_>>,
-    ) -> Result<T, TransportError> {
-        let Some(wait) = wait else { return answer.await };
-        tokio::select! {
-            biased;
-            answer = answer => answer,
-            error = self.health.silence(began, wait) => Err(error),
-        }
     }
 
     /// Remembers whether the node is one to turn to; where it is not, others are asked first for a while. Once for
@@ -372,25 +256,27 @@ impl Lane {
         batch.items
     }
 
-    /// `when_slow` as of [`exchange`](Self::exchange).
+    /// Sends a batch and answers its attempts. `when_slow` as in [`send`](Self::send).
     async fn carry(&self, batch: Vec<Waiting>, when_slow: impl FnOnce()) {
-        let request_id = self.shared.random.request_id();
-        let timeout = self.time_for(&batch);
-        let body = encode(&batch, request_id, timeout);
-        let path = batch.first().map_or_else(Cow::default, |waiting| waiting.attempt.space.batch_path());
-        let path = following::path(path, batch.iter().filter_map(|waiting| waiting.attempt.seen));
-        let wait = self.wait_for_post(&body, Duration::ZERO);
-        let (address, body, timeout) = (&self.address, Some(body), timeout + ANSWER_GRACE);
-        let request = Request { address, path: &path, body, request_id, timeout };
-        let principal = batch.first().and_then(|waiting| waiting.attempt.principal.clone());
-        match Principal::scope(principal, self.exchange(request, trace_of(&batch), wait, when_slow)).await {
-            Ok(response) if response.status == 200 => self.answer(batch, &response, request_id),
-            Ok(response) => {
-                let fault = Fault::of_refusal(&response);
-                self.note(fault.code != Code::Timeout);
+        let (request_id, time) = (self.shared.random.request_id(), self.time_for(&batch));
+        let message = encode(&batch, request_id, time);
+        let after = latest_of_each_shard(batch.iter().filter_map(|waiting| waiting.attempt.seen));
+        let timing = Timing::new(time, ANSWER_GRACE, self.wait_for_reply(Duration::ZERO));
+        let Attempt { space, principal, .. } = &*batch[0].attempt;
+        let operation = request::Operation::Batch { message, after };
+        let request = Request {
+            trace: trace_of(&batch),
+            ..Request::new(space.name(), timing.deadline, request_id, operation)
+        };
+        let reply = Principal::scope(principal.clone(), self.send(request, timing, when_slow)).await;
+        match reply.and_then(|reply| reply.try_into().map_err(Fault::malformed)) {
+            Ok(answer) => self.answer(batch, &answer, request_id),
+            Err(fault) => {
+                if fault.is_answer() {
+                    self.note(fault.code != Code::Timeout);
+                }
                 self.refuse(batch, fault, request_id);
             }
-            Err(error) => self.refuse(batch, error.into(), request_id),
         }
     }
 
@@ -404,9 +290,10 @@ impl Lane {
         left.unwrap_or_default().min(max).max(Duration::from_millis(1))
     }
 
-    fn answer(&self, batch: Vec<Waiting>, response: &Response, request_id: u128) {
-        let forwarded = response.forwarded > 0;
-        let answers = match proto::decode::<BatchReply<'_>>(&response.body) {
+    fn answer(&self, batch: Vec<Waiting>, answer: &BatchAnswer, request_id: u128) {
+        self.shared.epoch.fetch_max(answer.epoch.map_or(0, |epoch| epoch.0), Ordering::Relaxed);
+        let forwarded = answer.forwarded > 0;
+        let answers = match proto::decode::<BatchReply<'_>>(&answer.reply) {
             Ok(reply) if reply.answers.len() == batch.len() => reply.answers,
             Ok(reply) => {
                 let message =
@@ -436,7 +323,7 @@ impl Lane {
         let message = format!("{}: {}", self.address, fault.message);
         let mut fault = Fault { request_id: Some(request_id), message, ..fault };
         // A node refuses a whole batch for one forbidden key. Smaller batches bring the refusal to the call that named it.
-        if (fault.oversize || fault.code == Code::Forbidden) && batch.len() > 1 {
+        if (fault.cause == Cause::Oversize || fault.code == Code::Forbidden) && batch.len() > 1 {
             lock(&self.state).items_max = (batch.len() / 2).max(1);
             fault.retryable = true;
         }
@@ -640,6 +527,11 @@ impl Shared {
         self.config.attempt_timeout + ANSWER_GRACE
     }
 
+    /// The pause after so many attempts.
+    pub(crate) fn backoff(&self, attempts: u32) -> Duration {
+        self.random.backoff(attempts, self.config.backoff_min, self.config.backoff_max)
+    }
+
     pub(crate) fn limits(&self) -> Limits {
         *lock(&self.limits)
     }
@@ -647,7 +539,9 @@ impl Shared {
     /// Refuses what the cluster would not take, as far as is known. Limits bind what adds: they may have been
     /// higher once, and what was written then is still read, deleted and listed past.
     pub(crate) fn check(&self, operation: &Operation) -> Result<(), Error> {
-        let (Kind::Put { key, value, .. } | Kind::Append { key, value, .. }) = &operation.0 else {
+        let (proto::Operation::Put { key, value, .. } | proto::Operation::Append { key, value, .. }) =
+            operation.wire()
+        else {
             return Ok(());
         };
         let (limits, key, value) = (self.limits(), key.len(), value.len());

@@ -1,16 +1,15 @@
 //! Leases: claims that end by themselves unless they are kept alive, and take the keys with them that are attached to them.
 
-use crate::Error;
-use crate::call::{Core, Terms};
-use crate::fault::Fault;
-use crate::operation::{Answered, Kind, Operation};
-use crate::post::{Twice, senseless};
+use crate::failover::Retry;
+use crate::fault::Cause;
+use crate::lane::Timing;
+use crate::operation::{self, Answered, Kind, owned};
 use crate::space::Space;
+use crate::{Client, Error};
 use bytes::Bytes;
-use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
-use proto::{Consistency, LeaseId};
+use proto::request::{LeaseAsk, LeaseView, Operation, Request, item};
+use proto::{DEFAULT_SPACE, LeaseId, LeaseWord};
 use serde::Deserialize;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -21,9 +20,8 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(50);
 /// A lease: granted by [`Client::lease`](crate::Client::lease).
 #[derive(Debug)]
 pub struct Lease {
-    core: Arc<Core>,
-    /// Without the trace of its grant: a lease may outlive that by far.
-    terms: Terms,
+    /// In the default space, and without the trace of the grant: a lease may outlive that by far.
+    client: Client,
     id: LeaseId,
     ttl: Duration,
     until: Instant,
@@ -39,40 +37,70 @@ pub struct LeaseTtl {
     pub left_ms: u64,
 }
 
-/// What a node answers.
-#[derive(Deserialize)]
-struct Answer {
-    lease: u64,
-    ttl_ms: u64,
-}
-
-impl Lease {
-    pub(crate) async fn grant(
-        core: Arc<Core>,
-        terms: Terms,
-        near: Option<&[u8]>,
-        ttl: Duration,
-    ) -> Result<Self, Error> {
-        let near = near.map(|near| format!("&near={}", percent_encode(near, NON_ALPHANUMERIC)));
-        let path = format!("/v1/leases?ttl={}{}", ttl.as_millis(), near.unwrap_or_default());
-        let began = Instant::now();
-        // One that is granted and not heard of ends by itself.
-        let twice = Twice::Harmless(core.shared.config.attempt_timeout);
-        let Answer { lease, ttl_ms } = ask(&core, &terms, &path, terms.until(), twice).await?;
-        let ttl = Duration::from_millis(ttl_ms);
-        let terms = Terms { trace: None, ..terms };
-        Ok(Self { core, terms, id: LeaseId(lease), ttl, until: began + ttl })
+impl Client {
+    /// A lease that ends after `ttl` unless it is kept alive. Keys can be attached to it, see
+    /// [`Transaction::put_leased`], and writes can demand it.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] or [`Error::Rejected`].
+    pub async fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
+        self.grant_lease(None, ttl).await
     }
 
-    /// The lease of that number, which is kept alive with this.
-    pub(crate) async fn resume(core: Arc<Core>, terms: Terms, id: LeaseId) -> Result<Self, Error> {
-        let (ttl, until) = (Duration::ZERO, terms.until());
-        let mut lease = Self { core, terms, id, ttl, until };
+    /// The same in the shard of `key`: writes of it that have to do with the lease cost no more than others.
+    ///
+    /// # Errors
+    /// As [`lease`](Self::lease).
+    pub async fn lease_near(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<Lease, Error> {
+        self.grant_lease(Some(owned(key)), ttl).await
+    }
+
+    /// The lease of that number, which another program may have been granted. It is kept alive with this.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] where it has ended; [`Error::Unavailable`] or [`Error::Rejected`].
+    pub async fn resume_lease(&self, lease: LeaseId) -> Result<Lease, Error> {
+        let client = self.linearizable_in(Space::default());
+        let mut lease = Lease { client, id: lease, ttl: Duration::ZERO, until: self.options.until() };
         lease.keep_alive().await?;
-        lease.terms.trace = None;
+        lease.client.options.trace = None;
         Ok(lease)
     }
 
+    /// How long a lease still lasts, by way of the node at `address`; `None` where it has ended or never was.
+    ///
+    /// # Errors
+    /// As [`look`](Self::look).
+    pub async fn lease_ttl(&self, address: &str, lease: LeaseId) -> Result<Option<LeaseTtl>, Error> {
+        let lane = self.core.directory.lane_at(address).await?;
+        let timing = Timing::new(self.options.deadline, Duration::ZERO, None);
+        let (request_id, operation) =
+            (self.core.shared.random.request_id(), Operation::Lease(LeaseAsk::Look(lease)));
+        match lane
+            .send(Request::new(DEFAULT_SPACE, timing.deadline, request_id, operation), timing, || {})
+            .await
+        {
+            Ok(reply) => {
+                let LeaseView { ttl_ms, left_ms, .. } = reply.try_into().map_err(Error::malformed_reply)?;
+                Ok(Some(LeaseTtl { ttl_ms, left_ms }))
+            }
+            Err(fault) if fault.cause == Cause::NotFound => Ok(None),
+            Err(fault) => Err(fault.into_error()),
+        }
+    }
+
+    async fn grant_lease(&self, near: Option<Bytes>, ttl: Duration) -> Result<Lease, Error> {
+        let (mut client, began) = (self.linearizable_in(Space::default()), Instant::now());
+        let grant = LeaseAsk::Grant { ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX), near };
+        // A lease whose grant is never answered ends by itself.
+        let LeaseView { lease, ttl_ms, .. } = client.send(Operation::Lease(grant), Retry::Harmless).await?;
+        let ttl = Duration::from_millis(ttl_ms);
+        client.options.trace = None;
+        Ok(Lease { client, id: lease, ttl, until: began + ttl })
+    }
+}
+
+impl Lease {
     /// Its number, which is never given again. Of two leases near one key, the later has the higher number.
     pub fn id(&self) -> LeaseId {
         self.id
@@ -93,32 +121,32 @@ impl Lease {
     /// # Errors
     /// [`Error::NotFound`] where it has ended; any other says that it goes on until [`until`](Self::until).
     pub async fn keep_alive(&mut self) -> Result<(), Error> {
-        let began = Instant::now();
-        let deadline = self.terms.until().min(self.until);
+        let (client, began) = (&self.client, Instant::now());
+        let deadline = client.options.until().min(self.until);
         let left = self.until.saturating_duration_since(began);
         // An attempt may have been given less than the least.
-        let patience = (left / ATTEMPT).max(ATTEMPT_MIN).min(self.core.shared.config.attempt_timeout);
-        self.ttl = match self.keep_alive_beside_others(patience.min(self.terms.deadline)).await {
+        let timeout = (left / ATTEMPT).max(ATTEMPT_MIN).min(client.core.shared.config.attempt_timeout);
+        self.ttl = match self.renew_in_batch(timeout).await {
             Ok(ttl) => ttl,
             Err(error) if error == Error::NotFound || Instant::now() >= deadline => return Err(error),
-            // Any node that answers will do: it finds out whom to ask, and why it cannot.
+            // Any node that answers will do: it finds the leader, or says why it cannot.
             Err(_) => {
-                let kept = self.say("keepalive", deadline, Twice::Harmless(patience)).await?;
-                Duration::from_millis(kept.ttl_ms)
+                let renew = Operation::Lease(LeaseAsk::KeepAlive(self.id));
+                let reply = client.send_until(renew, Retry::HarmlessWithin(timeout), deadline).await?;
+                Duration::from_millis(LeaseView::try_from(reply).map_err(Error::malformed_reply)?.ttl_ms)
             }
         };
         self.until = began + self.ttl;
         Ok(())
     }
 
-    /// Has the leader of its shard keep it alive, in one message with whatever else that is asked.
-    async fn keep_alive_beside_others(&self, patience: Duration) -> Result<Duration, Error> {
-        let key = self.core.key_of(self.id.shard()).ok_or(Error::NotFound)?;
-        let operation = Operation(Kind::KeepAlive { key, lease: self.id });
-        let (consistency, following) = (Consistency::Linearizable, None);
-        let terms = self.terms.clone();
-        let terms = Terms { space: Space::default(), consistency, following, deadline: patience, ..terms };
-        match self.core.call(operation, &terms).await? {
+    /// Renews the lease at the leader of its shard, as an item of a batch.
+    async fn renew_in_batch(&self, timeout: Duration) -> Result<Duration, Error> {
+        let Client { core, mut options } = self.client.clone();
+        options.deadline = options.deadline.min(timeout);
+        let key = core.key_of(self.id.shard()).ok_or(Error::NotFound)?;
+        let renew = item::Operation::Lease { key, word: LeaseWord::KeepAlive(self.id) };
+        match core.call(operation::Operation(Kind::Item(renew)), &options).await? {
             Answered::Kept(ttl) => Ok(ttl),
             other => unreachable!("a lease is answered with how long it lasts, not {other:?}"),
         }
@@ -130,47 +158,9 @@ impl Lease {
     /// [`Error::Indeterminate`] where a node may have ended it, [`Error::Unavailable`] where none has heard:
     /// it ends by itself. One that has ended already is no error.
     pub async fn revoke(self) -> Result<(), Error> {
-        let twice = Twice::Idempotent(self.core.shared.config.attempt_timeout);
-        match self.say("revoke", self.terms.until(), twice).await {
-            Ok(_) | Err(Error::NotFound) => Ok(()),
+        match self.client.send(Operation::Lease(LeaseAsk::Revoke(self.id)), Retry::Idempotent).await {
+            Ok(LeaseView { .. }) | Err(Error::NotFound) => Ok(()),
             Err(error) => Err(error),
         }
     }
-
-    async fn say(&self, word: &str, deadline: Instant, twice: Twice) -> Result<Answer, Error> {
-        ask(&self.core, &self.terms, &format!("/v1/leases/{}/{word}?", self.id), deadline, twice).await
-    }
-}
-
-/// See [`Client::lease_ttl`](crate::Client::lease_ttl).
-pub(crate) async fn ttl(
-    core: &Core,
-    address: &str,
-    lease: LeaseId,
-    timeout: Duration,
-) -> Result<Option<LeaseTtl>, Error> {
-    let path = format!("/v1/leases/{lease}?timeout={}", timeout.as_millis().max(1));
-    let lane = core.directory.lane_at(address).await?;
-    let response = lane.get(&path, timeout, None).await.map_err(|error| Fault::from(error).into_error())?;
-    if response.status == 200 {
-        return serde_json::from_slice(&response.body).map_err(senseless);
-    }
-    match Fault::of_refusal(&response) {
-        fault if response.status == 404 && !fault.is_unserved => Ok(None),
-        fault => Err(fault.into_error()),
-    }
-}
-
-/// Asks for something that may be said twice; `path` takes a further parameter.
-async fn ask(
-    core: &Core,
-    terms: &Terms,
-    path: &str,
-    deadline: Instant,
-    twice: Twice,
-) -> Result<Answer, Error> {
-    let message =
-        |time: Duration| (format!("{path}&timeout={}", time.as_millis().max(1)).into(), Bytes::new());
-    let answer = core.post_anywhere(message, deadline, twice, terms.trace()).await?;
-    serde_json::from_slice(&answer).map_err(senseless)
 }

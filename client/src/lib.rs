@@ -29,6 +29,11 @@
 //! are as many or it takes long: a lone call leaves at once, and a crowd shares few messages. Whatever waits
 //! behind a batch that gets no answer is handed back unsent and goes to another node.
 //!
+//! ## One request path
+//! Every method builds a [`proto::request::Request`] and reads its reply. A lane sends it: as it is to the [`LocalTransport`] of a
+//! client within a node, otherwise to the [`Transport`] in the HTTP form that `wire.rs` defines. Items of batches are retried under
+//! their stamps (`call.rs`), everything else by its retry policy (`failover.rs`). A new operation needs its method and its form.
+//!
 //! ## Nodes that hang
 //! A request that waits for 250 ms without a sign of life from its node has the node probed. If the node ignores the probe for
 //! 750 ms while another node answers, the request moves on, and all calls avoid that node until a probe finds it ready. Watches
@@ -80,27 +85,27 @@ mod builder;
 mod call;
 mod client;
 mod clock;
-mod cluster;
 mod config;
 mod credentials;
 mod directory;
 mod draft;
 mod error;
+mod failover;
 mod fault;
 mod fence;
 mod following;
 mod health;
 mod http;
 mod lane;
+mod last_change;
 mod lease;
-mod message;
 mod misfit;
 mod names;
 mod operation;
-mod post;
 mod principal;
 mod random;
 pub mod recipes;
+mod routes;
 mod scan;
 mod seeds;
 mod sequence;
@@ -114,11 +119,11 @@ mod topics;
 mod transaction;
 mod transport;
 mod watch;
+mod wire;
 
 pub use builder::Builder;
 pub use bytes::Bytes;
 pub use client::Client;
-pub use cluster::{Cluster, Group, Node};
 pub use config::{ATTEMPT_TIMEOUT_MAX, Config, DEADLINE_MAX};
 pub use credentials::Credentials;
 pub use draft::{Draft, DraftScan, KeyValue, NumberedKey};
@@ -130,8 +135,10 @@ pub use http::hyper_pool::Http;
 pub use http::reqwest_pool::Http;
 pub use lease::{Lease, LeaseTtl};
 pub use misfit::Misfit;
-pub use operation::{Deleted, Operation, Record, Reply, Value, Written};
+pub use operation::{Deleted, Operation, Reply, Value, Written};
 pub use principal::Principal;
+pub use proto::request::item::Record;
+pub use proto::request::{Cluster, Group, LastChange, Node};
 pub use proto::{
     Code, Consistency, Expect, GroupId, LeaseId, Limits, NodeId, Outcome, Revision, SCANNED_KEYS_MAX,
     ShardId, Version,
@@ -146,7 +153,7 @@ pub use topics::{Delivery, Message, Published, Subscription};
 pub use traces::{Context as TraceContext, NoContext};
 pub use transaction::{Transacted, Transaction};
 pub use transport::{
-    BATCH_CONTENT_TYPE, EPOCH_HEADER, FORWARDED_HEADER, Listening, REQUEST_ID_HEADER, Request, Response,
-    Transport, TransportError,
+    BATCH_CONTENT_TYPE, EPOCH_HEADER, FORWARDED_HEADER, Listening, LocalTransport, REQUEST_ID_HEADER,
+    Request, Response, Transport, TransportError,
 };
 pub use watch::{Change, ChangeKind, Changes, Watch, Watched};

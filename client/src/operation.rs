@@ -1,7 +1,8 @@
 //! What can be asked through [`Client::batch`](crate::Client::batch), and every call's answer, as owned values.
 
 use bytes::Bytes;
-use proto::{Expect, LeaseId, LeaseWord, Revision, Version};
+use proto::request::item::{Operation as Item, Record};
+use proto::{Expect, Revision, Version};
 use std::time::Duration;
 
 /// What an operation costs in a batch beside its keys and values: stamp, tags and lengths, rounded up.
@@ -11,61 +12,43 @@ const OVERHEAD_BYTES: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation(pub(crate) Kind);
 
-/// The `key` of `KeepAlive` is any of the lease's shard.
+/// The items that nodes build too, and the one that only clients send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    Get { key: Bytes },
-    Put { key: Bytes, value: Bytes, expect: Expect },
-    Append { key: Bytes, value: Bytes, expect: Expect },
-    Delete { key: Bytes, expect: Expect },
-    Scan { prefix: Bytes, start: Bytes, after: Option<Bytes>, limit: u32, bytes_max: u32 },
+    Item(Item),
     Last { prefix: Bytes, before: Option<Bytes>, limit: u32, bytes_max: u32 },
-    KeepAlive { key: Bytes, lease: LeaseId },
 }
 
 impl Operation {
     /// Reads a value.
     pub fn get(key: impl AsRef<[u8]>) -> Self {
-        Self(Kind::Get { key: owned(key) })
+        Self(Kind::Item(Item::Get { key: owned(key) }))
     }
 
     /// Replaces a value, or creates it, where `expect` holds.
     pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, expect: Expect) -> Self {
-        Self(Kind::Put { key: owned(key), value: owned(value), expect })
+        Self(Kind::Item(Item::Put { key: owned(key), value: owned(value), expect }))
     }
 
     /// Adds to the end of a value where `expect` holds; an absent key counts as empty.
     pub fn append(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, expect: Expect) -> Self {
-        Self(Kind::Append { key: owned(key), value: owned(value), expect })
+        Self(Kind::Item(Item::Append { key: owned(key), value: owned(value), expect }))
     }
 
     /// Removes a key where `expect` holds.
     pub fn delete(key: impl AsRef<[u8]>, expect: Expect) -> Self {
-        Self(Kind::Delete { key: owned(key), expect })
+        Self(Kind::Item(Item::Delete { key: owned(key), expect }))
     }
 
     pub(crate) fn wire(&self) -> proto::Operation<'_> {
         match &self.0 {
-            Kind::Get { key } => proto::Operation::Get { key },
-            Kind::Put { key, value, expect } => proto::Operation::Put { key, value, expect: *expect },
-            Kind::Append { key, value, expect } => proto::Operation::Append { key, value, expect: *expect },
-            Kind::Delete { key, expect } => proto::Operation::Delete { key, expect: *expect },
-            Kind::Scan { prefix, start, after, limit, bytes_max } => proto::Operation::Scan {
-                prefix,
-                after: after.as_deref(),
-                start,
-                limit: *limit,
-                bytes_max: *bytes_max,
-            },
+            Kind::Item(item) => item.wire(),
             Kind::Last { prefix, before, limit, bytes_max } => proto::Operation::Last {
                 prefix,
                 before: before.as_deref(),
                 limit: *limit,
                 bytes_max: *bytes_max,
             },
-            Kind::KeepAlive { key, lease } => {
-                proto::Operation::Lease { key, word: LeaseWord::KeepAlive(*lease) }
-            }
         }
     }
 
@@ -73,7 +56,7 @@ impl Operation {
     /// fill a batch.
     pub(crate) fn weight(&self) -> usize {
         let page = match self.0 {
-            Kind::Scan { bytes_max, .. } | Kind::Last { bytes_max, .. } => bytes_max as usize,
+            Kind::Item(Item::Scan { bytes_max, .. }) | Kind::Last { bytes_max, .. } => bytes_max as usize,
             _ => 0,
         };
         OVERHEAD_BYTES + page + self.wire().payload_bytes()
@@ -123,19 +106,6 @@ pub struct Deleted {
     pub revision: Revision,
 }
 
-/// A key with its value and counters, as a scan finds it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
-    /// The key.
-    pub key: Bytes,
-    /// The value.
-    pub value: Bytes,
-    /// The key's version.
-    pub version: Version,
-    /// The shard's revision at the key's last change.
-    pub revision: Revision,
-}
-
 /// What an operation of a batch answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
@@ -168,28 +138,24 @@ impl Answered {
 
     /// The reply, copied out of the message that it came in; `None` where it does not answer `operation`.
     pub(crate) fn of(operation: &Operation, reply: proto::Reply<'_>) -> Option<Self> {
-        Some(match (&operation.0, reply) {
-            (Kind::Get { .. }, proto::Reply::Value { value, version, revision }) => {
+        use proto::Operation::{Append, Delete, Get, Last, Lease, Put, Scan};
+        Some(match (operation.wire(), reply) {
+            (Get { .. }, proto::Reply::Value { value, version, revision }) => {
                 Self::Value(Value { bytes: owned(value), version, revision })
             }
-            (Kind::Put { .. } | Kind::Append { .. }, proto::Reply::Written { version, revision, length }) => {
+            (Put { .. } | Append { .. }, proto::Reply::Written { version, revision, length }) => {
                 Self::Written(Written { version, revision, length })
             }
-            (Kind::Delete { .. }, proto::Reply::Deleted { revision }) => Self::Deleted(Deleted { revision }),
-            (Kind::Scan { .. } | Kind::Last { .. }, proto::Reply::Page { records, more }) => {
-                Self::Page { records: records.iter().map(Record::of).collect(), more }
+            (Delete { .. }, proto::Reply::Deleted { revision }) => Self::Deleted(Deleted { revision }),
+            (Scan { .. } | Last { .. }, proto::Reply::Page { records, more }) => {
+                Self::Page { records: records.into_iter().map(owned_record).collect(), more }
             }
-            (Kind::KeepAlive { .. }, proto::Reply::Lease { ttl_ms, .. }) => {
-                Self::Kept(Duration::from_millis(ttl_ms))
-            }
+            (Lease { .. }, proto::Reply::Lease { ttl_ms, .. }) => Self::Kept(Duration::from_millis(ttl_ms)),
             _ => return None,
         })
     }
 }
 
-impl Record {
-    fn of(record: &proto::Record<'_>) -> Self {
-        let proto::Record { key, value, version, revision } = *record;
-        Self { key: owned(key), value: owned(value), version, revision }
-    }
+fn owned_record(proto::Record { key, value, version, revision }: proto::Record<'_>) -> Record {
+    Record { key: owned(key), value: owned(value), version, revision }
 }

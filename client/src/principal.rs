@@ -1,6 +1,6 @@
 //! The caller for whom a service inside a node writes, so that the node's write audit can name that caller.
 //!
-//! It only reaches a [`Transport`](crate::Transport) in the same process. HTTP never sends it: a program cannot write under
+//! It only reaches a [`LocalTransport`](crate::LocalTransport). HTTP never sends it: a program cannot write under
 //! another name than its token's.
 
 use std::sync::Arc;

@@ -1,14 +1,13 @@
 //! Listing keys in order, page by page. Each page is a read of its own: keys that others change between two
 //! pages may be seen in either state, but no key is seen twice and none that stays is missed.
 
-use crate::Error;
-use crate::call::{Core, Terms};
-use crate::operation::{Answered, Kind, Operation, Record, owned};
+use crate::operation::{Answered, Kind, Operation, owned};
+use crate::{Client, Error};
 use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::stream::try_unfold;
 use proto::Code;
-use std::sync::Arc;
+use proto::request::item::{self, Record};
 
 /// The most records of a page unless told otherwise.
 pub const PAGE_RECORDS: u32 = 1000;
@@ -59,40 +58,51 @@ pub struct Page {
     pub cursor: Option<Bytes>,
 }
 
-/// One page backwards from the end of what starts with `prefix`, or from before `before`.
-pub(crate) async fn last(
-    core: &Core,
-    terms: &Terms,
-    prefix: Bytes,
-    before: Option<Bytes>,
-    limit: u32,
-) -> Result<Page, Error> {
-    let batch_bytes_max = u32::try_from(core.shared.limits().batch_bytes_max).unwrap_or(u32::MAX);
-    let bytes_max = PAGE_BYTES.min(batch_bytes_max);
-    let operation = Operation(Kind::Last { prefix, before, limit, bytes_max });
-    match core.call(operation, terms).await? {
-        Answered::Page { records, more } => {
-            let cursor = records.last().filter(|_| more).map(|record| record.key.clone());
-            Ok(Page { records, cursor })
-        }
-        _ => unreachable!("an answer of another kind is a fault of its attempt"),
+impl Client {
+    /// Lists the keys of `range` in byte order, page by page.
+    pub fn scan(&self, range: Range) -> Scan {
+        Scan { client: self.clone(), range, ended: false }
+    }
+
+    /// The last keys that start with `prefix`, before `before` where that is given, the very last first; at most `limit` of them.
+    /// All of them must be in one shard: its name in braces stands in the prefix, as in `{room}/`.
+    ///
+    /// # Errors
+    /// As any read.
+    pub async fn last(
+        &self,
+        prefix: impl AsRef<[u8]>,
+        before: Option<&[u8]>,
+        limit: u32,
+    ) -> Result<Page, Error> {
+        let bytes_max = self.page_bytes_max(PAGE_BYTES);
+        self.read_page(Kind::Last { prefix: owned(prefix), before: before.map(owned), limit, bytes_max })
+            .await
+    }
+
+    /// No page is larger than a batch.
+    fn page_bytes_max(&self, wanted: u32) -> u32 {
+        wanted.min(u32::try_from(self.core.shared.limits().batch_bytes_max).unwrap_or(u32::MAX))
+    }
+
+    async fn read_page(&self, kind: Kind) -> Result<Page, Error> {
+        let Answered::Page { records, more } = self.core.call(Operation(kind), &self.options).await? else {
+            unreachable!("an answer of another kind is a fault of its attempt")
+        };
+        let cursor = records.last().filter(|_| more).map(|record| record.key.clone());
+        Ok(Page { records, cursor })
     }
 }
 
 /// A listing under way: made by [`Client::scan`](crate::Client::scan). A failed page can be asked for again.
 #[derive(Debug)]
 pub struct Scan {
-    core: Arc<Core>,
-    terms: Terms,
+    client: Client,
     range: Range,
     ended: bool,
 }
 
 impl Scan {
-    pub(crate) fn new(core: Arc<Core>, terms: Terms, range: Range) -> Self {
-        Self { core, terms, range, ended: false }
-    }
-
     /// The next page; `None` after the last one.
     ///
     /// # Errors
@@ -101,28 +111,19 @@ impl Scan {
         if self.ended {
             return Ok(None);
         }
-        let (records, more) = self.read().await?;
-        let cursor = records.last().filter(|_| more).map(|record| record.key.clone());
-        self.ended = cursor.is_none();
-        self.range.after.clone_from(&cursor);
-        Ok(Some(Page { records, cursor }))
-    }
-
-    async fn read(&self) -> Result<(Vec<Record>, bool), Error> {
-        let Range { prefix, start, after, page_records, page_bytes } = self.range.clone();
-        if page_records == 0 {
+        let Range { prefix, start, after, page_records: limit, page_bytes } = self.range.clone();
+        if limit == 0 {
             return Err(Error::rejected(Code::BadRequest, "page_records must be at least 1: 0"));
         }
-        let batch_bytes_max = self.core.shared.limits().batch_bytes_max;
-        let bytes_max = page_bytes.min(u32::try_from(batch_bytes_max).unwrap_or(u32::MAX));
-        let operation = Operation(Kind::Scan { prefix, start, after, limit: page_records, bytes_max });
-        match self.core.call(operation, &self.terms).await? {
-            Answered::Page { records, more } if self.is_in_order(&records) => Ok((records, more)),
-            Answered::Page { .. } => {
-                Err(Error::Unavailable { attempts: 1, last: "page is out of order".to_owned() })
-            }
-            _ => unreachable!("an answer of another kind is a fault of its attempt"),
+        let bytes_max = self.client.page_bytes_max(page_bytes);
+        let scan = item::Operation::Scan { prefix, start, after, limit, bytes_max };
+        let page = self.client.read_page(Kind::Item(scan)).await?;
+        if !self.is_in_order(&page.records) {
+            return Err(Error::unavailable("page is out of order"));
         }
+        self.ended = page.cursor.is_none();
+        self.range.after.clone_from(&page.cursor);
+        Ok(Some(page))
     }
 
     /// A page that does not go on strictly after the last one would make the scan loop or lose keys.

@@ -1,16 +1,11 @@
 //! Values under the next number of a sequence, and which number that is at least.
 
-use crate::Error;
-use crate::call::{Core, Terms};
-use crate::post::{Twice, senseless};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use crate::failover::Retry;
+use crate::operation::owned;
+use crate::{Client, Error};
 use bytes::Bytes;
-use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use proto::Revision;
-use serde::Deserialize;
-use serde_json::json;
-use std::time::Duration;
+use proto::request::{KeyNumbered, LeaseTerms, Operation};
 
 /// What was written under a number.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,50 +18,33 @@ pub struct Numbered {
     pub revision: Revision,
 }
 
-/// What a node answers.
-#[derive(Deserialize)]
-struct Answer {
-    key: String,
-    #[serde(default)]
-    b64: bool,
-    number: u64,
-    revision: u64,
-}
-
-pub(crate) async fn put_next(
-    core: &Core,
-    terms: &Terms,
-    prefix: &[u8],
-    value: Bytes,
-) -> Result<Numbered, Error> {
-    terms.space.check()?;
-    let path = format!("{}{}", terms.space.sequence_path(), percent_encode(prefix, NON_ALPHANUMERIC));
-    let message =
-        |time: Duration| (format!("{path}?timeout={}", time.as_millis().max(1)).into(), value.clone());
-    let answer = core.post_anywhere(message, terms.until(), Twice::Harmful, terms.trace()).await?;
-    let Answer { key, b64, number, revision } = serde_json::from_slice(&answer).map_err(senseless)?;
-    let key = if b64 { STANDARD.decode(key).map_err(senseless)? } else { key.into_bytes() };
-    if let Some(following) = &terms.following {
-        following.transacted([core.shard_of(&key)]);
+impl Client {
+    /// Writes `value` under `prefix` and the next number, as `jobs/0000000042`. Numbers come in the order of the writes,
+    /// without a gap.
+    ///
+    /// # Errors
+    /// As [`put`](Self::put).
+    pub async fn put_next(
+        &self,
+        prefix: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<Numbered, Error> {
+        let operation =
+            Operation::PutNext { prefix: owned(prefix), value: owned(value), terms: LeaseTerms::default() };
+        let KeyNumbered { key, number, revision, .. } = self.send(operation, Retry::Never).await?;
+        if let Some(following) = &self.options.following {
+            following.transacted([self.core.shard_of(&key)]);
+        }
+        Ok(Numbered { key, number, revision })
     }
-    Ok(Numbered { key: key.into(), number, revision: Revision(revision) })
-}
 
-/// How far a node says that a sequence is.
-#[derive(Deserialize)]
-struct Raised {
-    last: u64,
-}
-
-pub(crate) async fn raise(core: &Core, terms: &Terms, prefix: &[u8], last: u64) -> Result<u64, Error> {
-    terms.space.check()?;
-    let path = terms.space.sequence_path();
-    let path = path.trim_end_matches('/');
-    let body = Bytes::from(json!({"prefix": STANDARD.encode(prefix), "b64": true, "last": last}).to_string());
-    let message =
-        |time: Duration| (format!("{path}?timeout={}", time.as_millis().max(1)).into(), body.clone());
-    let twice = Twice::Idempotent(core.shared.config.attempt_timeout);
-    let answer = core.post_anywhere(message, terms.until(), twice, terms.trace()).await?;
-    let Raised { last } = serde_json::from_slice(&answer).map_err(senseless)?;
-    Ok(last)
+    /// Has the next number under `prefix` be above `last`, from 1 to 9,999,999,999, unless it is so already; the last number from
+    /// then on.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`], with the code `not_found` where no node's build knows of this;
+    /// [`Error::Indeterminate`] where it may have happened; [`Error::Unavailable`].
+    pub async fn raise_sequence(&self, prefix: impl AsRef<[u8]>, last: u64) -> Result<u64, Error> {
+        self.send(Operation::RaiseSequence { prefix: owned(prefix), last }, Retry::Idempotent).await
+    }
 }

@@ -1,20 +1,19 @@
 //! Topics: what is published comes to all who have subscribed, at whichever node. Some are live, others kept by the cluster; a
 //! subscription goes on at another node where its own does not answer any more.
 
-use crate::call::{Core, Terms};
-use crate::fault::Fault;
+use crate::failover::Retry;
+use crate::fault::{Cause, Fault};
 use crate::health::{NodeHealth, Wait};
 use crate::lane::Lane;
 use crate::operation::owned;
-use crate::post::{Twice, senseless};
 use crate::transport::{Response, TransportError};
+use crate::wire::escaped;
 use crate::{Client, Error, Node};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use std::fmt::{self, Write};
 use std::sync::Arc;
@@ -65,9 +64,9 @@ pub enum Delivery {
     Lost(u64),
 }
 
-/// What a node tells.
+/// An event of a subscription's stream.
 #[derive(Debug, Deserialize)]
-struct Told {
+struct EventJson {
     topic: Option<String>,
     data: Option<String>,
     b64: Option<String>,
@@ -79,8 +78,7 @@ struct Told {
 
 /// A subscription: made by [`Client::subscribe`].
 pub struct Subscription {
-    core: Arc<Core>,
-    terms: Terms,
+    client: Client,
     topic: String,
     group: Option<String>,
     name: Option<String>,
@@ -107,11 +105,7 @@ impl fmt::Debug for Subscription {
 fn until_silent(pieces: Pieces, health: Arc<NodeHealth>) -> Pieces {
     let (began, node) = (Instant::now(), health.clone());
     let pieces = pieces.inspect_ok(move |_| node.record_answer());
-    pieces.take_until(async move { health.silence(began, Wait::Event).await }).boxed()
-}
-
-fn encoded(text: &str) -> impl fmt::Display + '_ {
-    utf8_percent_encode(text, NON_ALPHANUMERIC)
+    pieces.take_until(async move { health.silence(began, &Wait::Event).await }).boxed()
 }
 
 impl Client {
@@ -126,20 +120,16 @@ impl Client {
         payload: impl AsRef<[u8]>,
         stamp: Option<&str>,
     ) -> Result<Published, Error> {
-        let (core, terms) = self.parts();
-        let stamp = stamp.map(|stamp| format!("?stamp={}", encoded(stamp))).unwrap_or_default();
-        let (path, payload) = (format!("/v1/pubsub/topics/{}{stamp}", encoded(topic)), owned(payload));
-        let message = |_| (path.clone().into(), payload.clone());
-        let answer = core.post_anywhere(message, terms.until(), Twice::Harmful, terms.trace()).await?;
-        serde_json::from_slice(&answer).map_err(senseless)
+        let stamp = stamp.map(|stamp| format!("?stamp={}", escaped(stamp))).unwrap_or_default();
+        let path = format!("/v1/pubsub/topics/{}{stamp}", escaped(topic));
+        let answer = self.send_http(&path, Some(owned(payload)), Retry::Never).await?;
+        serde_json::from_slice(&answer).map_err(Error::malformed_reply)
     }
 
     /// Subscribes to a topic, or to all that a pattern means: `orders.*`, `orders.>`.
     pub fn subscribe(&self, topic: &str) -> Subscription {
-        let (core, terms) = self.parts();
         Subscription {
-            core: core.clone(),
-            terms: terms.clone(),
+            client: self.clone(),
             topic: topic.to_owned(),
             group: None,
             name: None,
@@ -217,17 +207,17 @@ impl Subscription {
         loop {
             self.begin().await?;
             match self.event().await {
-                Ok(Some(Told { lost: Some(count), .. })) => return Ok(Delivery::Lost(count)),
-                Ok(Some(Told { topic: Some(topic), data, b64, reply, number, .. })) => {
+                Ok(Some(EventJson { lost: Some(count), .. })) => return Ok(Delivery::Lost(count)),
+                Ok(Some(EventJson { topic: Some(topic), data, b64, reply, number, .. })) => {
                     let payload = match (data, b64) {
                         (Some(text), _) => text.into(),
-                        (None, Some(b64)) => STANDARD.decode(b64).map_err(senseless)?.into(),
+                        (None, Some(b64)) => STANDARD.decode(b64).map_err(Error::malformed_reply)?.into(),
                         (None, None) => Bytes::new(),
                     };
                     let lost = std::mem::take(&mut self.lost);
                     return Ok(Delivery::Message(Message { topic, payload, reply, number, lost }));
                 }
-                Ok(Some(Told { ended: None, .. })) => {}
+                Ok(Some(EventJson { ended: None, .. })) => {}
                 Ok(_) | Err(_) => self.stream = None,
             }
         }
@@ -239,19 +229,14 @@ impl Subscription {
     /// [`Error::Indeterminate`] where the cluster may know it; [`Error::Unavailable`] or [`Error::Rejected`].
     pub async fn done(&self, message: &Message) -> Result<(), Error> {
         let path = format!("/v1/pubsub/acks{}&number={}", self.query(), message.number.unwrap_or_default());
-        let post = |_| (path.clone().into(), Bytes::new());
-        let patience = self.core.shared.config.attempt_timeout;
-        self.core
-            .post_anywhere(post, self.terms.until(), Twice::Idempotent(patience), self.terms.trace())
-            .await
-            .map(drop)
+        self.client.send_http(&path, Some(Bytes::new()), Retry::Idempotent).await.map(drop)
     }
 
     fn query(&self) -> String {
-        let mut query = format!("?topic={}", encoded(&self.topic));
+        let mut query = format!("?topic={}", escaped(&self.topic));
         for (name, value) in [("group", &self.group), ("as", &self.name)] {
             if let Some(value) = value {
-                write!(query, "&{name}={}", encoded(value)).expect("text can be written to a string");
+                write!(query, "&{name}={}", escaped(value)).expect("text can be written to a string");
             }
         }
         query
@@ -259,7 +244,7 @@ impl Subscription {
 
     /// The node whose turn it is. Silent nodes are passed over, unless no other may serve topics.
     async fn next_lane(&mut self, nodes: &[Node]) -> Option<Arc<Lane>> {
-        let directory = &self.core.directory;
+        let directory = &self.client.core.directory;
         for node in nodes.iter().cycle().skip(self.turn % nodes.len().max(1)).take(nodes.len()) {
             self.turn += 1;
             // The node may have left the cluster meanwhile.
@@ -273,24 +258,22 @@ impl Subscription {
     }
 
     async fn connect(&mut self) -> Result<(), Error> {
-        let nodes = self.core.directory.cluster().nodes.clone();
-        let unavailable = |last: String| Error::Unavailable { attempts: 1, last };
-        let lane = self.next_lane(&nodes).await.ok_or_else(|| unavailable("no node responds".to_owned()))?;
+        let nodes = self.client.core.directory.cluster().nodes.clone();
+        let lane = self.next_lane(&nodes).await.ok_or_else(|| Error::unavailable("no node responds"))?;
         let from = self.from.map(|from| format!("&from={from}")).unwrap_or_default();
         let prefetch = self.prefetch.map(|count| format!("&prefetch={count}")).unwrap_or_default();
         let path = format!("/v1/pubsub/events{}{from}{prefetch}", self.query());
-        let listening = self.core.shared.transport.listen(lane.address(), &path);
-        let listening =
-            lane.unless_silent(listening, Instant::now(), Some(Wait::Reply { at_least: Duration::ZERO }));
-        let (status, pieces) = listening.await.map_err(|error| unavailable(error.to_string()))?;
+        let listening = self.client.core.shared.transport.listen(lane.address(), &path);
+        let listening = lane.health.unless_silent(listening, Instant::now(), Some(&Wait::REPLY));
+        let (status, pieces) = listening.await.map_err(|error| Error::unavailable(error.to_string()))?;
         let mut pieces = until_silent(pieces, lane.health.clone());
         if status != 200 {
             let body = pieces.next().await.and_then(Result::ok).unwrap_or_default();
             let fault = Fault::of_refusal(&Response { status, body, ..Response::default() });
-            self.unserved = if fault.is_unserved { self.unserved + 1 } else { 0 };
+            self.unserved = if fault.cause == Cause::UnknownPath { self.unserved + 1 } else { 0 };
             // Another node may have more services, or a later build.
-            return Err(match fault.is_unserved && self.unserved < nodes.len() {
-                true => unavailable(fault.describe()),
+            return Err(match fault.cause == Cause::UnknownPath && self.unserved < nodes.len() {
+                true => Error::unavailable(fault.describe()),
                 false => fault.into_error(),
             });
         }
@@ -299,11 +282,11 @@ impl Subscription {
         self.stream = Some(pieces);
         // The first event says that nothing is missed from then on.
         let ready = self.event().await.map(drop);
-        ready.inspect_err(|_| self.stream = None).map_err(|error| unavailable(error.to_string()))
+        ready.inspect_err(|_| self.stream = None).map_err(|error| Error::unavailable(error.to_string()))
     }
 
     /// The next event of the stream; `None` where it says nothing that is known.
-    async fn event(&mut self) -> Result<Option<Told>, TransportError> {
+    async fn event(&mut self) -> Result<Option<EventJson>, TransportError> {
         let broken = |why: &str| TransportError::NoAnswer(why.to_owned());
         loop {
             if let Some(end) = self.arrived.windows(2).position(|two| two == b"\n\n") {

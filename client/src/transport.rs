@@ -5,6 +5,7 @@ use crate::Misfit;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use proto::request;
 use std::fmt;
 use std::time::Duration;
 use traces::Context as TraceContext;
@@ -102,12 +103,6 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
         self.send(request)
     }
 
-    /// The address of the node that this transport is a part of. The client asks that node first where any node will do, and
-    /// allows for it to answer a `POST` in place of the node that was addressed.
-    fn local_address(&self) -> Option<&str> {
-        None
-    }
-
     /// Asks the node at `address` for something that goes on as long as somebody listens: the status of its answer, and the pieces of
     /// the body as they arrive. A transport that has no such thing says so.
     fn listen<'a>(
@@ -122,3 +117,17 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
 
 /// An answer that goes on: its status, and its pieces.
 pub type Listening = (u16, BoxStream<'static, Result<Bytes, TransportError>>);
+
+/// Carries requests to the node that the client is a part of, without HTTP. The client sends it all batches and transactions, and
+/// tries it first for other operations; if the node cannot serve those, they go to other nodes by the [`Transport`].
+pub trait LocalTransport: fmt::Debug + Send + Sync + 'static {
+    /// The node's address, which is one of the client's seeds.
+    fn address(&self) -> &str;
+
+    /// Executes a request. During a long poll it calls `on_keep_alive` each second, as long as the node is up to date.
+    fn send<'a>(
+        &'a self,
+        request: request::Request<'a>,
+        on_keep_alive: &'a (dyn Fn() + Sync),
+    ) -> BoxFuture<'a, Result<request::Reply, proto::Error>>;
+}

@@ -1,33 +1,24 @@
 //! Changes of keys as they happen. A watch asks any node for what came after its token, and waits there for the next change:
 //! it outlives nodes and connections, misses nothing and tells nothing twice. It leaves a node whose keep-alives stop.
 
-use crate::Error;
-use crate::call::{Core, Terms};
+use crate::failover::Retry;
 use crate::operation::owned;
 use crate::sync::lock;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use crate::{Client, Error};
 use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use futures_util::stream::try_unfold;
-use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use proto::request::{self, KeyChange, Operation, WatchRequest, Watched as Keys};
 use proto::{Code, Revision, ShardId, Version};
 use serde::Deserialize;
 use std::fmt;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
 /// How long a node may have nothing to tell before it, or another, is asked anew.
 const WAIT: Duration = Duration::from_secs(20);
-
-/// How much longer its answer may take.
-const WAIT_GRACE: Duration = Duration::from_secs(10);
-
-/// The pause before nodes are asked again, none of which answered.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Which keys to hear of, and how much.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,16 +27,10 @@ pub struct Watched {
     values: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Keys {
-    One(Bytes),
-    Prefix(Bytes),
-}
-
 impl Watched {
     /// One key.
     pub fn key(key: impl AsRef<[u8]>) -> Self {
-        Self { keys: Keys::One(owned(key)), values: false }
+        Self { keys: Keys::Key(owned(key)), values: false }
     }
 
     /// All keys that start with `prefix`; all there are, where it is empty.
@@ -101,8 +86,7 @@ pub struct Changes {
 /// A watch: made by [`Client::watch`](crate::Client::watch).
 #[derive(Debug)]
 pub struct Watch {
-    core: Arc<Core>,
-    terms: Terms,
+    client: Client,
     watched: Watched,
     token: String,
     in_flight: Option<InflightPoll>,
@@ -110,7 +94,7 @@ pub struct Watch {
 
 /// A request for what follows the watch's token. It outlives a dropped call of `next`, so that a caller with a short timeout
 /// neither repeats the request nor restarts the wait for a keep-alive. The mutex only keeps [`Watch`] `Sync`.
-struct InflightPoll(Mutex<BoxFuture<'static, Result<Bytes, Error>>>);
+struct InflightPoll(Mutex<BoxFuture<'static, Result<request::Changes, Error>>>);
 
 impl fmt::Debug for InflightPoll {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -118,38 +102,39 @@ impl fmt::Debug for InflightPoll {
     }
 }
 
-/// What a node answers.
-#[derive(Deserialize)]
-struct Answer {
-    changes: Vec<Told>,
-    #[serde(default)]
-    compacted: bool,
-    token: String,
-}
-
-#[derive(Deserialize)]
-struct Told {
-    r#type: ChangeKind,
-    key: String,
-    shard: u32,
-    revision: u64,
-    version: Option<u64>,
-    value: Option<String>,
-    #[serde(default)]
-    b64: bool,
-}
-
-impl Watch {
-    pub(crate) async fn begin(core: Arc<Core>, terms: Terms, watched: Watched) -> Result<Self, Error> {
-        let mut watch = Self::resumed(core, terms, watched, String::new());
-        watch.ask(Duration::ZERO).await?;
+impl Client {
+    /// Begins to watch keys: whatever changes them once this has returned is told.
+    ///
+    /// ```no_run
+    /// # async fn example(client: flotilla_client::Client) -> Result<(), flotilla_client::Error> {
+    /// use flotilla_client::Watched;
+    /// let mut watch = client.watch(Watched::prefix("jobs/").with_values()).await?;
+    /// loop {
+    ///     for change in watch.next().await?.changes {
+    ///         println!("{:?}: {:?}", change.key, change.value);
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] or [`Error::Rejected`].
+    pub async fn watch(&self, watched: Watched) -> Result<Watch, Error> {
+        if matches!(&watched.keys, Keys::Key(key) if key.is_empty()) {
+            return Err(Error::rejected(Code::BadRequest, "a key has at least one byte"));
+        }
+        let mut watch = self.watch_from(watched, "");
+        watch.long_poll(Duration::ZERO).await?;
         Ok(watch)
     }
 
-    pub(crate) fn resumed(core: Arc<Core>, terms: Terms, watched: Watched, token: String) -> Self {
-        Self { core, terms, watched, token, in_flight: None }
+    /// Goes on from where an earlier watch of the same keys stood, see [`Watch::token`].
+    pub fn watch_from(&self, watched: Watched, token: impl Into<String>) -> Watch {
+        Watch { client: self.clone(), watched, token: token.into(), in_flight: None }
     }
+}
 
+impl Watch {
     /// Where the watch stands: [`Client::watch_from`](crate::Client::watch_from) goes on from here, whenever and wherever.
     pub fn token(&self) -> &str {
         &self.token
@@ -162,9 +147,9 @@ impl Watch {
     /// [`Error::Rejected`] where it may not.
     pub async fn next(&mut self) -> Result<Changes, Error> {
         loop {
-            let told = self.ask(WAIT).await?;
-            if told.compacted || !told.changes.is_empty() {
-                return Ok(told);
+            let changes = self.long_poll(WAIT).await?;
+            if changes.compacted || !changes.changes.is_empty() {
+                return Ok(changes);
             }
         }
     }
@@ -172,92 +157,36 @@ impl Watch {
     /// What [`next`](Self::next) tells, as a stream, up to the first error.
     pub fn stream(self) -> impl Stream<Item = Result<Changes, Error>> + Send {
         try_unfold(self, |mut watch| async move {
-            let told = watch.next().await?;
-            Ok(Some((told, watch)))
+            let changes = watch.next().await?;
+            Ok(Some((changes, watch)))
         })
     }
 
-    async fn ask(&mut self, wait: Duration) -> Result<Changes, Error> {
-        self.terms.space.check()?;
-        let poll = self.in_flight.take().unwrap_or_else(|| {
-            let poll = long_poll(self.core.clone(), self.path(wait), wait, self.terms.deadline);
+    async fn long_poll(&mut self, wait: Duration) -> Result<Changes, Error> {
+        let Watched { keys, values } = &self.watched;
+        let InflightPoll(poll) = self.in_flight.get_or_insert_with(|| {
+            let token = (!self.token.is_empty()).then(|| owned(&self.token));
+            let request = WatchRequest { watched: keys.clone(), values: *values, token, wait: Some(wait) };
+            let client = self.client.clone();
+            let poll = async move { client.send(Operation::Watch(request), Retry::LongPoll(wait)).await };
             InflightPoll(Mutex::new(Box::pin(poll)))
         });
-        let InflightPoll(poll) = self.in_flight.insert(poll);
-        let answer = poll_fn(|context| lock(poll).as_mut().poll(context)).await;
+        let reply = poll_fn(|context| lock(poll).as_mut().poll(context)).await;
         self.in_flight = None;
-        self.take(&answer?)
-    }
-
-    fn path(&self, wait: Duration) -> String {
-        let escaped = |bytes: &[u8]| percent_encode(bytes, NON_ALPHANUMERIC).to_string();
-        let keys = match &self.watched.keys {
-            Keys::One(key) => format!("key={}", escaped(key)),
-            Keys::Prefix(prefix) => format!("prefix={}", escaped(prefix)),
-        };
-        let (values, wait, token) = (self.watched.values, wait.as_millis(), escaped(self.token.as_bytes()));
-        format!("{}?{keys}&values={values}&wait={wait}&from={token}", self.terms.space.watch_path())
-    }
-
-    fn take(&mut self, answer: &[u8]) -> Result<Changes, Error> {
-        let senseless =
-            |why: String| Error::Unavailable { attempts: 1, last: format!("answer is none: {why}") };
-        let answer: Answer = serde_json::from_slice(answer).map_err(|error| senseless(error.to_string()))?;
-        let changes: Result<Vec<Change>, base64::DecodeError> =
-            answer.changes.into_iter().map(Change::try_from).collect();
-        let changes = changes.map_err(|error| senseless(error.to_string()))?;
-        self.token = answer.token;
-        Ok(Changes { changes, compacted: answer.compacted })
-    }
-}
-
-/// Asks node after node until one answers, or until none has for `deadline`.
-async fn long_poll(
-    core: Arc<Core>,
-    path: String,
-    wait: Duration,
-    deadline: Duration,
-) -> Result<Bytes, Error> {
-    let mut failed_at = None;
-    loop {
-        let error = match core.directory.long_poll_anywhere(&path, wait + WAIT_GRACE).await {
-            Ok(answer) => return Ok(answer),
-            Err(error) => error,
-        };
-        let failing = failed_at.get_or_insert_with(Instant::now).elapsed();
-        if !error.retryable() || failing >= deadline {
-            return Err(error);
-        }
-        sleep(RETRY_PAUSE).await;
-    }
-}
-
-impl TryFrom<Told> for Change {
-    type Error = base64::DecodeError;
-
-    fn try_from(told: Told) -> Result<Self, Self::Error> {
-        let bytes = |text: String| -> Result<Bytes, Self::Error> {
-            if told.b64 { Ok(STANDARD.decode(text)?.into()) } else { Ok(text.into()) }
-        };
-        Ok(Self {
-            kind: told.r#type,
-            key: bytes(told.key)?,
-            shard: ShardId(told.shard),
-            revision: Revision(told.revision),
-            version: told.version.map(Version),
-            value: told.value.map(bytes).transpose()?,
+        let request::Changes { changes, compacted, token } = reply?;
+        self.token = token;
+        Ok(Changes {
+            changes: changes.iter().map(|change| Change::new(change, *values)).collect(),
+            compacted,
         })
     }
 }
 
-impl Watched {
-    /// Refuses a key that no cluster can have.
-    pub(crate) fn check(&self) -> Result<(), Error> {
-        match &self.keys {
-            Keys::One(key) if key.is_empty() => {
-                Err(Error::rejected(Code::BadRequest, "a key has at least one byte"))
-            }
-            _ => Ok(()),
-        }
+impl Change {
+    /// A node shares a change among its watchers, so it may have a value that this one did not ask for.
+    fn new(change: &KeyChange, with_value: bool) -> Self {
+        let KeyChange { shard, revision, key, deleted, version, value } = change.clone();
+        let kind = if deleted { ChangeKind::Delete } else { ChangeKind::Put };
+        Self { kind, key, shard, revision, version, value: value.filter(|_| with_value) }
     }
 }

@@ -1,13 +1,13 @@
 //! The place of the [catalog](service_catalog)'s services in a node.
 
-mod inside;
+mod in_process;
 
 pub(crate) use service_catalog::all;
 
 use crate::error::Error;
 use crate::exporting::Destination;
 use client::Credentials;
-use inside::Inside;
+use in_process::InProcessTransport;
 use kvserver::{Mount, NodeConfig};
 use service_host::{
     Access, ClockSkew, Environment, LogTail, NodeContext, Playground, Service, Services, Settings,
@@ -74,11 +74,8 @@ pub(crate) fn mount(
     let (tell, told) = oneshot::channel();
     let mount = move |service: Arc<dyn kvserver::Service>| {
         let guard = Arc::new(kvserver::Guard::new(&http_config, service.clone()));
-        let of_node = |founds| {
-            let inside = (service.clone(), tracer.clone());
-            Inside::client(node, inside, Arc::new(http.clone()), client.clone(), founds)
-        };
-        let (client, founder) = (of_node(false), of_node(true));
+        let (local, remote) = ((service.clone(), tracer.clone()), (Arc::new(http.clone()) as _, client));
+        let [client, founder] = InProcessTransport::clients(node, local, remote, http_config.connections_max);
         let context = NodeContext { node, client, founder, log, playground, http: http.clone(), access, tls };
         let wanted = configured(proxy_allow).into_iter().map(|service| {
             let settings = settings.remove(service.name()).unwrap_or_else(|| service.settings());

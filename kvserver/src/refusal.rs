@@ -62,13 +62,14 @@ pub(crate) fn check_bounds(operation: &request::Operation) -> Result<(), Error> 
             in_range("ttl", *ttl_ms, LEASE_TTL_MS_MAX)?;
             near.iter().try_for_each(|near| check_key_length(near, KEY_BYTES_MAX))
         }
-        request::Operation::RaiseSequence { last, .. } => in_range("last", *last, SEQUENCE_NUMBER_MAX),
         request::Operation::PutNext { prefix: key, .. }
+        | request::Operation::RaiseSequence { prefix: key, .. }
         | request::Operation::Watch(WatchRequest { watched: Watched::Key(key), .. })
             if key.is_empty() =>
         {
             Err(Error::new(Code::BadRequest, "key is empty"))
         }
+        request::Operation::RaiseSequence { last, .. } => in_range("last", *last, SEQUENCE_NUMBER_MAX),
         request::Operation::Watch(WatchRequest {
             watched: Watched::Key(key) | Watched::Prefix(key), ..
         }) => check_key_length(key, KEY_BYTES_MAX),

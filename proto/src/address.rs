@@ -13,6 +13,17 @@ pub fn split_address(address: &str) -> Option<(&str, u16)> {
     (is_name && !is_bare).then_some((host, port))
 }
 
+/// `host:port` from `host:port` or `http://host:port`, also with `https`, with or without a slash at the end.
+///
+/// # Errors
+/// A message for the user if `text` has another form.
+pub fn bare_address(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let bare = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")).unwrap_or(text);
+    let bare = bare.strip_suffix('/').unwrap_or(bare);
+    split_address(bare).map(|_| bare.to_owned()).ok_or_else(|| format!("expected host:port: {text}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -43,6 +54,16 @@ mod tests {
             "h?:1",
         ] {
             assert_eq!(split_address(bad), None, "{bad}");
+        }
+    }
+
+    /// Seeds may be given as addresses or as plain HTTP URLs, nothing else.
+    #[test]
+    fn addresses() {
+        assert_eq!(bare_address("http://127.0.0.1:7101/").as_deref(), Ok("127.0.0.1:7101"));
+        assert_eq!(bare_address("[::1]:7101").as_deref(), Ok("[::1]:7101"));
+        for bad in ["", "localhost", ":80", "h:port", "http://h:1/path", "u@h:1"] {
+            assert!(bare_address(bad).is_err(), "{bad}");
         }
     }
 }

@@ -38,7 +38,7 @@ pub mod trace;
 mod transaction;
 
 pub use access::{Access, Caller, Right, permit};
-pub use address::split_address;
+pub use address::{bare_address, split_address};
 pub use batch::{BatchReply, BatchRequest, Consistency, Item};
 pub use codec::{DecodeError, VERSION, decode, decode_part, encode, encode_into};
 pub use controller::{

@@ -8,11 +8,13 @@
 //! A new operation is a variant of [`Operation`] with its arm in [`Request::for_each_need`]; the compiler then asks for its effect in
 //! the node and its encoding in the client. These values never go on the wire as they are, so they need no cluster level.
 
+mod cluster;
 pub mod item;
 mod need;
 mod transaction;
 mod watch;
 
+pub use cluster::{Cluster, Group, Node};
 pub use item::{Answers, BatchAnswer, IdempotencyKey, Items, LeaseView};
 pub use need::{KeyAccess, LeaseClaim, Need};
 pub use transaction::{
@@ -103,6 +105,8 @@ pub enum Operation {
         /// The key.
         key: Bytes,
     },
+    /// Describes the nodes, groups and shards, as far as the node knows them: [`Reply::Cluster`].
+    Cluster,
     /// Looks up the id of the request's space: [`Reply::Space`].
     ResolveSpace,
     /// Passes an encoded message of `flotilla backup` to the replica that it names: [`Reply::Backup`].
@@ -145,6 +149,7 @@ impl<'a> Request<'a> {
             Operation::Watch(WatchRequest { watched: Watched::Prefix(of), .. }) => check(prefix(of).read()),
             Operation::Watch(WatchRequest { watched: Watched::Key(of), .. })
             | Operation::LastChange { key: of } => check(key(of).read()),
+            Operation::Cluster => Ok(()),
             Operation::Backup(_) => check(Need::Backup),
             Operation::LeaseKeys { .. } | Operation::ResolveSpace => check(Need::Internal),
         }
@@ -198,6 +203,8 @@ replies! {
     Watch(Box<dyn Watch>),
     /// The record of a key's last change.
     LastChange(LastChange),
+    /// The node's view of the cluster.
+    Cluster(Cluster),
     /// The id of a space.
     Space(SpaceId),
     /// The encoded answer of a replica to `flotilla backup`.

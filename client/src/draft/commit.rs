@@ -1,48 +1,79 @@
 //! Runs a closure on one draft after another until a commit meets no conflict.
 
 use super::Draft;
-use super::state::{DraftState, Precondition, ScannedRange};
-use crate::call::{Core, Terms};
+use super::state::{DraftState, Precondition};
 use crate::sync::lock;
-use crate::transaction::{ActionKind, Key, Transaction};
-use crate::{Error, Value};
+use crate::transaction::Key;
+use crate::{Client, Error, Value};
 use futures_util::future::try_join_all;
-use proto::{SequenceClaim, SequencePosition, TransactionExtension};
-use std::collections::BTreeMap;
+use proto::request::{KeyAction, KeyTest, NumberClaim, ScannedRange, Transaction, TransactionReliance};
 use std::sync::Arc;
 use tokio::time::Instant;
 
 /// What happens when the closure returns an error. Nothing is written either way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OnError {
+enum OnError {
     /// The caller gets it at once.
     Return,
     /// The caller gets it if the closure's reads were a consistent snapshot. Otherwise the closure runs again.
     ValidateReads,
 }
 
-/// What one commit sends, copied out of the draft.
-struct CommitRequest {
-    transaction: Transaction,
-    ranges: Vec<ScannedRange>,
-    sequences: BTreeMap<Key, SequencePosition>,
-    preconditions: Vec<Precondition>,
+impl Client {
+    /// Runs `work` as one serializable transaction. If it returns `Ok`, all that it wrote to its [`Draft`] takes effect at one
+    /// moment. If it returns `Err`, nothing does.
+    ///
+    /// `work` runs again if another client changed what it read, so it must have no other effects. That holds for an `Err`, too: the
+    /// caller never gets an error that rests on inconsistent reads.
+    ///
+    /// ```no_run
+    /// # async fn example(client: flotilla_client::Client) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    /// client.try_transact(async |t| {
+    ///     t.put("orders/7", "ticket");
+    ///     if t.get("tickets/7").await?.is_none() {
+    ///         return Err("sold out".into());
+    ///     }
+    ///     t.delete("tickets/7");
+    ///     Ok(())
+    /// }).await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Those of `work`; those of the draft's conditions; [`Error::Unavailable`] where conflicts last until the deadline; and those of
+    /// [`Transaction::commit`].
+    pub async fn try_transact<T, E, W, F>(&self, work: W) -> Result<T, E>
+    where
+        W: FnMut(Draft) -> F,
+        F: Future<Output = Result<T, E>>,
+        E: From<Error>,
+    {
+        run(self, OnError::ValidateReads, work).await
+    }
+
+    /// Like [`try_transact`](Self::try_transact) with [`Error`] as the error type, but returns an error of `work` without validating its
+    /// reads. Any `Ok` commits, also `Ok(Err(…))`: use `try_transact` to abort with an error of your own.
+    ///
+    /// # Errors
+    /// As [`try_transact`](Self::try_transact).
+    pub async fn transact<T, W, F>(&self, work: W) -> Result<T, Error>
+    where
+        W: Fn(Draft) -> F,
+        F: Future<Output = Result<T, Error>>,
+    {
+        run(self, OnError::Return, work).await
+    }
 }
 
-pub(crate) async fn run<T, E, F>(
-    core: &Arc<Core>,
-    terms: &Terms,
-    on_error: OnError,
-    mut work: impl FnMut(Draft) -> F,
-) -> Result<T, E>
+async fn run<T, E, F>(client: &Client, on_error: OnError, mut work: impl FnMut(Draft) -> F) -> Result<T, E>
 where
     F: Future<Output = Result<T, E>>,
     E: From<Error>,
 {
-    let deadline = terms.until();
+    let deadline = client.options.until();
     let mut attempts = 0;
     loop {
-        let draft = Draft::new(core, terms);
+        let draft = Draft { client: client.clone(), state: Arc::default() };
         let result = work(draft.clone()).await;
         if result.is_err() {
             let mut state = lock(&draft.state);
@@ -55,7 +86,7 @@ where
             return result;
         }
         attempts += 1;
-        core.pause(attempts, deadline).await;
+        client.pause(attempts, deadline).await;
         if Instant::now() >= deadline {
             let last = "others have changed what it read, each time".to_owned();
             return Err(Error::Unavailable { attempts, last }.into());
@@ -66,7 +97,7 @@ where
 impl Draft {
     /// Applies the writes if everything that the draft read is unchanged; false after a conflict.
     async fn commit(&self, deadline: Instant) -> Result<bool, Error> {
-        let request = loop {
+        let (transaction, preconditions) = loop {
             let unread: Vec<Key> = {
                 let state = lock(&self.state);
                 if is_trivial(&state) {
@@ -76,37 +107,53 @@ impl Draft {
                 let unread: Vec<_> =
                     state.writes.keys().filter(|key| state.value(key).is_none()).cloned().collect();
                 if unread.is_empty() {
-                    break self.request(&state);
+                    break (self.transaction(&state), state.preconditions.clone());
                 }
                 unread
             };
             try_join_all(unread.iter().map(|key| self.load(key))).await?;
         };
-        let held = request.send(deadline).await?;
+        let (held, _) = self.client.commit(transaction, deadline).await?;
         if !held {
-            try_join_all(request.preconditions.iter().map(|precondition| self.check(precondition))).await?;
+            try_join_all(preconditions.iter().map(|precondition| self.check(precondition))).await?;
         }
         Ok(held)
     }
 
-    fn request(&self, state: &DraftState) -> CommitRequest {
-        let mut transaction = Transaction::new(self.core.clone(), self.terms.clone());
+    /// The draft's writes, on the condition that the keys that it read are unchanged.
+    fn transaction(&self, state: &DraftState) -> Transaction {
         let reads = state.reads.iter().map(|(key, found)| (key.clone(), Value::unchanged(found.as_ref())));
-        for (key, expect) in reads.chain(state.preconditions.iter().map(Precondition::condition)) {
-            transaction = transaction.when_key(key, expect);
+        let conditions = reads.chain(state.preconditions.iter().map(Precondition::condition));
+        let writes = state.writes.iter().map(|(key, write)| {
+            match state.value(key).expect("appended keys were read") {
+                Some(value) => KeyAction::Put(self.client.place(key.clone()), value, write.stay()),
+                None => KeyAction::Delete(self.client.place(key.clone())),
+            }
+        });
+        Transaction {
+            leases: state.leases.iter().copied().collect(),
+            conditions: conditions
+                .map(|(key, expect)| (self.client.place(key), KeyTest::Is(expect)))
+                .collect(),
+            then: writes.collect(),
+            reliance: self.reliance(state),
+            ..Transaction::default()
         }
-        for (key, write) in &state.writes {
-            transaction = transaction.with(match state.value(key).expect("appended keys were read") {
-                Some(value) => ActionKind::Put(key.clone(), value, write.stay()),
-                None => ActionKind::Delete(key.clone()),
-            });
-        }
-        CommitRequest {
-            transaction: state.leases.iter().copied().fold(transaction, Transaction::while_alive),
-            ranges: state.ranges.clone(),
-            sequences: state.sequences.clone(),
-            preconditions: state.preconditions.clone(),
-        }
+    }
+
+    /// The ranges that the draft scanned and the numbers that it took, if any.
+    fn reliance(&self, state: &DraftState) -> Option<Box<TransactionReliance>> {
+        let ranges = state.ranges.iter().cloned().map(|ScannedRange { prefix, start, last, digests }| {
+            ScannedRange { prefix: self.client.place(prefix), start, last, digests }
+        });
+        let claims = state.sequences.iter().map(|(prefix, position)| NumberClaim {
+            prefix: self.client.place(prefix.clone()),
+            last: position.last,
+            taken: position.next.saturating_sub(1),
+        });
+        let claims = claims.filter(|claim| claim.taken > claim.last).collect();
+        let reliance = TransactionReliance { ranges: ranges.collect(), claims, sequences: Vec::new() };
+        (!reliance.ranges.is_empty() || !reliance.claims.is_empty()).then(|| reliance.into())
     }
 
     /// A refused commit does not say which condition failed, so the draft reads the caller's.
@@ -119,24 +166,4 @@ impl Draft {
 fn is_trivial(state: &DraftState) -> bool {
     let DraftState { reads, ranges, writes, preconditions, leases, .. } = state;
     reads.len() < 2 && ranges.is_empty() && writes.is_empty() && preconditions.is_empty() && leases.is_empty()
-}
-
-impl CommitRequest {
-    /// Whether all conditions held.
-    async fn send(&self, deadline: Instant) -> Result<bool, Error> {
-        let claims = self.sequences.iter().map(|(prefix, position)| SequenceClaim {
-            prefix: prefix.wire(),
-            last: position.last,
-            taken: position.next.saturating_sub(1),
-        });
-        let extension = TransactionExtension {
-            ranges: self.ranges.iter().map(ScannedRange::wire).collect(),
-            claims: claims.filter(|claim| claim.taken > claim.last).collect(),
-            sequences: Vec::new(),
-        };
-        if extension == TransactionExtension::default() {
-            return Ok(self.transaction.send(deadline).await?.held);
-        }
-        Ok(self.transaction.send_extended(&extension, deadline).await?.held)
-    }
 }

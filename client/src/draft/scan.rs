@@ -2,13 +2,14 @@
 //! result depends on and a digest of the stored keys within them, so that the commit detects phantoms, too.
 
 use super::Draft;
-use super::state::{BufferedWrite, ScannedRange};
+use super::state::BufferedWrite;
 use crate::Error;
-use crate::operation::Record;
-use crate::scan::{Range, Scan};
+use crate::scan::Range;
 use crate::sync::lock;
 use crate::transaction::Key;
 use bytes::Bytes;
+use proto::request::ScannedRange;
+use proto::request::item::Record;
 use proto::{Code, RangeDigest, SCANNED_KEYS_MAX, ShardId};
 use std::collections::BTreeMap;
 
@@ -58,12 +59,15 @@ impl DraftScan {
         let deletes = writes.iter().filter(|(_, write)| matches!(write, BufferedWrite::Delete)).count();
         let wanted = limit.saturating_add(deletes).min(SCANNED_KEYS_MAX as usize + 1);
         let stored =
-            Scan::new(draft.core.clone(), draft.read_terms(&prefix.0), range.clone()).collect(wanted).await?;
+            draft.client.linearizable_in(prefix.space.clone()).scan(range.clone()).collect(wanted).await?;
         let merged = merge(&stored, &writes, limit);
         let last = merged.last().filter(|_| merged.len() == limit).map(|found| found.key.clone());
         let mut digests = BTreeMap::<ShardId, RangeDigest>::new();
         for record in stored.iter().take_while(|record| last.as_ref().is_none_or(|last| record.key <= last)) {
-            digests.entry(draft.core.shard_of(&record.key)).or_default().add(&record.key, record.revision);
+            digests
+                .entry(draft.client.core.shard_of(&record.key))
+                .or_default()
+                .add(&record.key, record.revision);
         }
         let keys: u64 = digests.values().map(|digest| digest.keys).sum();
         let mut state = lock(&draft.state);
@@ -71,17 +75,17 @@ impl DraftScan {
             let why = format!("the scans of a transaction may cover at most {SCANNED_KEYS_MAX} keys");
             return Err(Error::rejected(Code::BatchTooLarge, why));
         }
-        state.ranges.push(ScannedRange { prefix, start, last, digests });
+        state.ranges.push(ScannedRange { prefix, start, last, digests: digests.into_iter().collect() });
         Ok(merged)
     }
 
     /// The draft's writes under the prefix, from `start` on.
     fn own_writes(&self, start: &Bytes) -> Vec<(Bytes, BufferedWrite)> {
-        let (space, prefix) = (&self.draft.terms.space, &self.range.prefix);
+        let (space, prefix) = (&self.draft.client.options.space, &self.range.prefix);
         let state = lock(&self.draft.state);
-        let writes = state.writes.range(Key(space.clone(), start.max(prefix).clone())..);
-        let writes = writes.take_while(|(key, _)| key.0 == *space && key.1.starts_with(prefix));
-        writes.map(|(key, write)| (key.1.clone(), write.clone())).collect()
+        let writes = state.writes.range(Key { space: space.clone(), key: start.max(prefix).clone() }..);
+        let writes = writes.take_while(|(key, _)| key.space == *space && key.key.starts_with(prefix));
+        writes.map(|(key, write)| (key.key.clone(), write.clone())).collect()
     }
 }
 

@@ -6,10 +6,11 @@ use super::state::{BufferedWrite, DraftState};
 use crate::Error;
 use crate::operation::owned;
 use crate::sync::lock;
-use crate::transaction::{Key, Transaction};
+use crate::transaction::Key;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use proto::{Stay, TransactionExtension, numbered_key};
+use proto::request::{Transaction, TransactionReliance};
+use proto::{ExtendedReply, Stay, numbered_key};
 
 /// The key that [`Draft::put_next`] writes if the transaction commits.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,14 +51,13 @@ impl Draft {
         if lock(&self.state).sequences.contains_key(prefix) {
             return Ok(());
         }
-        let extension =
-            TransactionExtension { sequences: vec![prefix.wire()], ..TransactionExtension::default() };
-        let query = Transaction::new(self.core.clone(), self.terms.clone());
-        let [position] = query.send_extended(&extension, self.terms.until()).await?.positions[..] else {
-            return Err(Error::Unavailable {
-                attempts: 1,
-                last: "the reply lacks the sequence's position".to_owned(),
-            });
+        let client = &self.client;
+        let query =
+            TransactionReliance { sequences: vec![client.place(prefix.clone())], ..Default::default() };
+        let query = Transaction { reliance: Some(query.into()), ..Transaction::default() };
+        let (_, reply) = client.commit(query, client.options.until()).await?;
+        let [position] = ExtendedReply::try_from(reply).map_err(Error::malformed_reply)?.positions[..] else {
+            return Err(Error::unavailable("the reply lacks the sequence's position"));
         };
         let mut state = lock(&self.state);
         state.sequences.entry(prefix.clone()).or_insert(position);
@@ -76,11 +76,11 @@ fn take_number(state: &mut DraftState, prefix: &Key, value: &Bytes) -> Result<Nu
         state.sequences.entry(prefix.clone()).and_modify(|position| position.next = number.saturating_add(1));
         if existing.is_none() {
             state.writes.insert(key.clone(), BufferedWrite::Put(value.clone(), Stay::Forever));
-            return Ok(NumberedKey { key: key.1, number });
+            return Ok(NumberedKey { key: key.key, number });
         }
     }
 }
 
-fn key_of(Key(space, prefix): &Key, number: u64) -> Key {
-    Key(space.clone(), numbered_key(prefix, number).into())
+fn key_of(prefix: &Key, number: u64) -> Key {
+    Key { space: prefix.space.clone(), key: numbered_key(&prefix.key, number).into() }
 }

@@ -3,16 +3,18 @@
 use crate::Error;
 use crate::fence::Fence;
 use crate::operation::{Value, owned};
+use crate::space::Space;
 use crate::transaction::Key;
 use bytes::Bytes;
-use proto::{Expect, LeaseId, RangeCondition, RangeDigest, SequencePosition, ShardId, Stay, Version};
+use proto::request::ScannedRange;
+use proto::{Expect, LeaseId, SequencePosition, Stay, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
 pub(super) struct DraftState {
     /// What each key was when it was first read.
     pub(super) reads: BTreeMap<Key, Option<Value>>,
-    pub(super) ranges: Vec<ScannedRange>,
+    pub(super) ranges: Vec<ScannedRange<Space>>,
     /// By prefix. `next` advances as the draft takes numbers.
     pub(super) sequences: BTreeMap<Key, SequencePosition>,
     pub(super) writes: BTreeMap<Key, BufferedWrite>,
@@ -35,15 +37,6 @@ pub(super) enum BufferedWrite {
 pub(super) enum Precondition {
     Key(Key, Expect),
     Held(Fence),
-}
-
-/// What a scan covered and found; see [`RangeCondition`].
-#[derive(Clone, Debug)]
-pub(super) struct ScannedRange {
-    pub(super) prefix: Key,
-    pub(super) start: Bytes,
-    pub(super) last: Option<Bytes>,
-    pub(super) digests: BTreeMap<ShardId, RangeDigest>,
 }
 
 impl DraftState {
@@ -69,7 +62,7 @@ impl DraftState {
 
     /// How many stored keys the scans cover.
     pub(super) fn scanned_keys(&self) -> u64 {
-        self.ranges.iter().flat_map(|range| range.digests.values()).map(|digest| digest.keys).sum()
+        self.ranges.iter().flat_map(|range| &range.digests).map(|(_, digest)| digest.keys).sum()
     }
 
     /// Leaves only the read set, so that a commit validates it and changes nothing.
@@ -102,7 +95,7 @@ impl Precondition {
     pub(super) fn condition(&self) -> (Key, Expect) {
         match self {
             Self::Key(key, expect) => (key.clone(), *expect),
-            Self::Held(fence) => (Key(fence.space.clone(), owned(&fence.key)), fence.expect()),
+            Self::Held(fence) => fence.condition(),
         }
     }
 
@@ -123,13 +116,6 @@ impl Precondition {
             Self::Key(..) => Err(Error::VersionMismatch { current }),
             Self::Held(fence) => Err(fence.lost()),
         }
-    }
-}
-
-impl ScannedRange {
-    pub(super) fn wire(&self) -> RangeCondition<'_> {
-        let digests = self.digests.iter().map(|(shard, digest)| (*shard, *digest)).collect();
-        RangeCondition { prefix: self.prefix.wire(), start: &self.start, last: self.last.as_deref(), digests }
     }
 }
 

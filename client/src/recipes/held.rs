@@ -29,7 +29,7 @@ pub struct Holder {
 impl Held {
     pub(super) fn new(client: &Client, keeper: LeaseRenewer, (key, revision): (String, Revision)) -> Self {
         keeper.rest(key.clone(), revision);
-        Self { keeper, fence: Fence { space: client.parts().1.space.clone(), key, token: revision.0 } }
+        Self { keeper, fence: Fence { space: client.options.space.clone(), key, token: revision.0 } }
     }
 
     /// Rises from one holder to the next: who is told of a lower one than before is told by a holder that has lost.
@@ -50,7 +50,7 @@ impl Held {
     /// A condition for transactions: they take effect only as long as this is held. It is stricter than the lease, for people
     /// may take away what is held by removing its key.
     pub fn guard(&self) -> (&str, Expect) {
-        (&self.fence.key, self.fence.expect())
+        (&self.fence.key, self.fence.condition().1)
     }
 
     /// Resolves when this is lost, or will be in a moment: what rests on it must stop now.

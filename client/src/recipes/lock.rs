@@ -56,7 +56,7 @@ impl Lock {
 
     /// The fence of the holder with this [token](Held::token), for a process that got the number from the holder.
     pub fn fence(&self, token: u64) -> Fence {
-        Fence { space: self.client.parts().1.space.clone(), key: self.key(), token }
+        Fence { space: self.client.options.space.clone(), key: self.key(), token }
     }
 
     /// Takes it, if it is free.

@@ -20,10 +20,7 @@ pub(super) async fn run(
     if !proto::is_space_name(space) {
         return Err(Failure::Usage(format!("no space can have this name: {space}")));
     }
-    let key: String = key.iter().map(|byte| format!("%{byte:02X}")).collect();
-    let body = client.look_anywhere(&format!("/v1/spaces/{space}/last-change/{key}")).await?;
-    let change: LastChangeJson = serde_json::from_slice(&body)
-        .map_err(|error| Failure::Failed(format!("the node's answer cannot be read: {error}")))?;
+    let change = LastChangeJson::from(client.space(space).last_change(key).await?);
     Ok(write_line(&match output {
         OutputFormat::Text => text(&change),
         OutputFormat::Json => json!(change).to_string(),

@@ -29,7 +29,5 @@ pub(super) fn routes() -> Vec<Route> {
 async fn last_change(asked: Asked<'_>) -> Result<Response, Problem> {
     let key = keys::key(&asked)?;
     let request = asked.request(asked.deadline()?, Operation::LastChange { key });
-    let LastChange { token: who, at_ms, version, revision } = asked.send(request).await?;
-    let (deleted, version) = (version.is_none(), version.unwrap_or_default().0);
-    Ok(json::answer(&LastChangeJson { who, at_ms, deleted, version, revision: revision.0 }))
+    Ok(json::answer(&LastChangeJson::from(asked.send::<LastChange>(request).await?)))
 }

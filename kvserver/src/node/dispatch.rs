@@ -4,14 +4,16 @@ use super::frontend::{Frontend, LEARN_TIME_MAX, millis};
 use crate::encoded;
 use crate::request::{ReadAfterWrite, RequestOptions, RequestScope};
 use crate::routing::settlement::settle;
-use crate::service::{Call, Transaction, first_changes};
+use crate::service::{Call, ClusterView, Service, Transaction, first_changes};
 use crate::transactions::coordinator::SizeClass;
 use crate::watching::selection::Selection;
 use crate::watching::watcher::Watcher;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
-use proto::request::{self, Answers, BatchAnswer, Items, Operation, Reply, Request, WatchRequest};
-use proto::{BatchRequest, Code, Error, Level, SpaceId, WriteToken};
+use proto::request::{
+    self, Answers, BatchAnswer, Cluster, Group, Items, Node, Operation, Reply, Request, WatchRequest,
+};
+use proto::{BatchRequest, Code, Error, Level, NodeId, SpaceId, WriteToken};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -52,6 +54,7 @@ impl Frontend {
             }),
             Operation::Watch(watch) => self.watch(named, watch).boxed(),
             Operation::LastChange { key } => self.last_change(named, key).boxed(),
+            Operation::Cluster => Box::pin(async move { self.cluster_for_clients().map(Reply::Cluster) }),
             Operation::ResolveSpace => {
                 self.space_named(space, named.deadline).map(|id| id.map(Reply::Space)).boxed()
             }
@@ -73,6 +76,16 @@ impl Frontend {
         self.all_read(Level::SPACES)?;
         let RequestScope { space, deadline, request_id } = named;
         Ok(RequestScope { space: self.space_named(space, deadline).await?, deadline, request_id })
+    }
+
+    fn cluster_for_clients(&self) -> Result<Cluster, Error> {
+        let ClusterView { cluster: name, epoch, shards, nodes, groups, shard_groups: ranges, .. } =
+            self.cluster();
+        let nodes = nodes.into_iter().map(|node| Node { id: NodeId(node.id), http: node.http }).collect();
+        let groups = groups.iter().map(|it| Group::new(it.id, it.leader, it.term, &it.replicas)).collect();
+        let cluster =
+            Cluster { name, epoch, shards, limits: self.limits(), nodes, groups, shard_groups: Vec::new() };
+        cluster.with_shard_ranges(&ranges).map_err(|why| Error::new(Code::Unavailable, why))
     }
 
     async fn batch(&self, name: &str, message: Bytes, after: Vec<WriteToken>) -> Result<Reply, Error> {

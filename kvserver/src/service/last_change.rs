@@ -1,5 +1,6 @@
 //! Who changed a key last, as JSON.
 
+use proto::request::LastChange;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -18,4 +19,11 @@ pub struct LastChangeJson {
     pub version: u64,
     /// The revision of the key's shard at the change.
     pub revision: u64,
+}
+
+impl From<LastChange> for LastChangeJson {
+    fn from(LastChange { token: who, at_ms, version, revision }: LastChange) -> Self {
+        let (deleted, version) = (version.is_none(), version.unwrap_or_default().0);
+        Self { who, at_ms, deleted, version, revision: revision.0 }
+    }
 }

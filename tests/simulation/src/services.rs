@@ -13,8 +13,10 @@
 
 mod catalog;
 mod cluster;
-#[path = "../../../flotilla/src/services/inside.rs"]
-mod inside;
+#[path = "../../../flotilla/src/services/in_process.rs"]
+mod in_process;
+#[cfg(test)]
+mod in_process_tests;
 mod machine;
 mod network;
 mod node;

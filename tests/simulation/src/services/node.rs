@@ -1,7 +1,7 @@
 //! A node with all services on a simulated machine, assembled as `flotilla server` does it.
 
 use super::catalog;
-use super::inside::Inside;
+use super::in_process::InProcessTransport;
 use super::machine::Machine;
 use super::sockets::{DatagramNetwork, SimulatedSockets};
 use crate::fleet::host;
@@ -63,14 +63,12 @@ fn mount(config: &NodeConfig, hardware: &Hardware) -> Result<(Mount, oneshot::Re
         .with_transport(transport.clone());
     let (sender, receiver) = oneshot::channel();
     let mount = move |frontend: Arc<dyn kvserver::Service>| {
-        let client = |creates_spaces| {
-            let inside = (frontend.clone(), Tracer::default());
-            Inside::client(node, inside, transport.clone(), client_config.clone(), creates_spaces)
-        };
+        let (local, remote) = ((frontend.clone(), Tracer::default()), (transport as _, client_config));
+        let [client, founder] = InProcessTransport::clients(node, local, remote, http_config.connections_max);
         let context = NodeContext {
             node,
-            client: client(false),
-            founder: client(true),
+            client,
+            founder,
             log: Arc::new(LogTail::new(1)),
             playground: None,
             http,

@@ -1,0 +1,16 @@
+//! Reads the write audit's record of a key.
+
+use crate::failover::Retry;
+use crate::operation::owned;
+use crate::{Client, Error};
+use proto::request::{LastChange, Operation};
+
+impl Client {
+    /// Who changed `key` last, and when. Nodes record that only for the spaces in their setting `audit.writes`.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with the reason if the change was not recorded; [`Error::Unavailable`].
+    pub async fn last_change(&self, key: impl AsRef<[u8]>) -> Result<LastChange, Error> {
+        self.within_deadline(self.send(Operation::LastChange { key: owned(key) }, Retry::EachNodeOnce)).await
+    }
+}

@@ -1,0 +1,370 @@
+//! The HTTP form of each operation: its path and body, and how its response becomes a [`Reply`]. Nodes of every release read
+//! these forms, so they must not change.
+
+use crate::operation::owned;
+use crate::transport::Response;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use percent_encoding::{NON_ALPHANUMERIC, PercentEncode, percent_encode};
+use proto::request::{
+    BatchAnswer, Changes, Cluster, Group, KeyAction, KeyChange, KeyFound, KeyNumbered, KeyPlace, KeyTest,
+    LastChange, LeaseAsk, LeaseView, Node, Operation, Reply, Request, Transacted, Transaction, WatchRequest,
+    Watched,
+};
+use proto::{
+    Action, Condition, DEFAULT_SPACE, Epoch, Found, LeaseId, Limits, NodeId, Place, RangeCondition, Revision,
+    SequenceClaim, ShardId, Test, TransactionExtension, TransactionReply, TransactionRequest, Version,
+    WriteToken,
+};
+use serde::Deserialize;
+use serde_json::{from_slice, json};
+use std::borrow::Cow;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+/// A request as HTTP.
+pub(crate) struct Encoded {
+    pub(crate) path: Cow<'static, str>,
+    /// `None` makes it a `GET`.
+    pub(crate) body: Option<Bytes>,
+    /// Reads a response with status 200.
+    pub(crate) decode: fn(Response) -> Decoded,
+}
+
+type Decoded = Result<Reply, Box<dyn std::error::Error>>;
+
+/// Encodes a request. Lease terms are left out: the client's methods set none.
+pub(crate) fn encode(request: &Request<'_>) -> Encoded {
+    let get = |path: String, decode| Encoded { path: path.into(), body: None, decode };
+    let post = |path: String, body, decode| Encoded { path: path.into(), body: Some(body), decode };
+    let base = || {
+        if request.space == DEFAULT_SPACE {
+            "/v1".to_owned()
+        } else {
+            format!("/v1/spaces/{}", request.space)
+        }
+    };
+    let timeout = || Instant::from_std(request.deadline).duration_since(Instant::now()).as_millis().max(1);
+    let lease =
+        |path: String| post(format!("/v1/leases{path}&timeout={}", timeout()), Bytes::new(), decode_lease);
+    match &request.operation {
+        Operation::Batch { message, after } => {
+            let path = match (request.space, &after[..]) {
+                (DEFAULT_SPACE, []) => "/v1/batch".into(),
+                (space, []) => format!("/v1/spaces/{space}/batch").into(),
+                (_, after) => format!("{}/batch?token={}", base(), token_list(after)).into(),
+            };
+            Encoded { path, body: Some(message.clone()), decode: decode_batch }
+        }
+        Operation::Transaction(transaction) => {
+            let body = encode_transaction(request, transaction, u32::try_from(timeout()).unwrap_or(u32::MAX));
+            let decode = if transaction.reliance.is_some() { decode_extended } else { decode_transacted };
+            post(format!("{}/txn", base()), body.into(), decode)
+        }
+        Operation::Lease(LeaseAsk::Grant { ttl_ms, near }) => {
+            let near = near.as_ref().map(|near| format!("&near={}", escaped(near))).unwrap_or_default();
+            lease(format!("?ttl={ttl_ms}{near}"))
+        }
+        Operation::Lease(LeaseAsk::KeepAlive(id)) => lease(format!("/{id}/keepalive?")),
+        Operation::Lease(LeaseAsk::Revoke(id)) => lease(format!("/{id}/revoke?")),
+        Operation::Lease(LeaseAsk::Look(id)) => {
+            get(format!("/v1/leases/{id}?timeout={}", timeout()), decode_lease)
+        }
+        Operation::PutNext { prefix, value, .. } => {
+            let path = format!("{}/sequences/{}?timeout={}", base(), escaped(prefix), timeout());
+            post(path, value.clone(), decode_numbered)
+        }
+        Operation::RaiseSequence { prefix, last } => {
+            let body = json!({"prefix": STANDARD.encode(prefix), "b64": true, "last": last}).to_string();
+            post(format!("{}/sequences?timeout={}", base(), timeout()), body.into(), decode_raised)
+        }
+        Operation::Watch(WatchRequest { watched, values, token, wait }) => {
+            let keys = match watched {
+                Watched::Key(key) => format!("key={}", escaped(key)),
+                Watched::Prefix(prefix) => format!("prefix={}", escaped(prefix)),
+            };
+            let (wait, token) =
+                (wait.unwrap_or_default().as_millis(), escaped(token.as_deref().unwrap_or_default()));
+            get(format!("{}/watch?{keys}&values={values}&wait={wait}&from={token}", base()), decode_changes)
+        }
+        Operation::LastChange { key } => {
+            get(format!("{}/last-change/{}", base(), escaped(key)), decode_last_change)
+        }
+        Operation::Cluster => get("/v1/cluster".to_owned(), decode_cluster),
+        Operation::Items(_)
+        | Operation::LeaseKeys { .. }
+        | Operation::LeasedWrite { .. }
+        | Operation::ForgetSequence { .. }
+        | Operation::ResolveSpace
+        | Operation::Backup(_) => unreachable!("no method of the client builds this operation"),
+    }
+}
+
+/// Bytes as a part of a URL.
+pub(crate) fn escaped(bytes: &(impl AsRef<[u8]> + ?Sized)) -> PercentEncode<'_> {
+    percent_encode(bytes.as_ref(), NON_ALPHANUMERIC)
+}
+
+/// Tokens with commas between them.
+pub(crate) fn token_list(tokens: &[WriteToken]) -> String {
+    tokens.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+}
+
+fn encode_transaction<'a>(request: &Request<'a>, transaction: &'a Transaction, deadline_ms: u32) -> Vec<u8> {
+    let place = |of: &'a KeyPlace| Place { space: of.space.as_deref().or(Some(request.space)), key: &of.key };
+    let condition = |(of, test): &'a (KeyPlace, KeyTest)| match test {
+        KeyTest::Is(expect) => Condition { place: place(of), test: Test::Is(*expect) },
+        KeyTest::Holds(value) => Condition { place: place(of), test: Test::Holds(value) },
+    };
+    let action = |action: &'a KeyAction| match action {
+        KeyAction::Get(of) => Action::Get(place(of)),
+        KeyAction::Put(of, value, stay) => Action::Put(place(of), value, *stay),
+        KeyAction::Delete(of) => Action::Delete(place(of)),
+    };
+    let message = TransactionRequest {
+        deadline_ms,
+        request_id: request.request_id,
+        leases: transaction.leases.clone(),
+        conditions: transaction.conditions.iter().map(condition).collect(),
+        then: transaction.then.iter().map(action).collect(),
+        otherwise: transaction.otherwise.iter().map(action).collect(),
+    };
+    let Some(reliance) = &transaction.reliance else { return proto::encode(&message) };
+    let ranges = reliance.ranges.iter().map(|range| RangeCondition {
+        prefix: place(&range.prefix),
+        start: &range.start,
+        last: range.last.as_deref(),
+        digests: range.digests.clone(),
+    });
+    let claims = reliance.claims.iter();
+    let claims = claims.map(|it| SequenceClaim { prefix: place(&it.prefix), last: it.last, taken: it.taken });
+    let sequences = reliance.sequences.iter().map(place).collect();
+    proto::encode(&(
+        message,
+        TransactionExtension { ranges: ranges.collect(), claims: claims.collect(), sequences },
+    ))
+}
+
+fn decode_batch(Response { body, epoch, forwarded, .. }: Response) -> Decoded {
+    Ok(Reply::Batch(BatchAnswer { reply: body, epoch: epoch.map(Epoch), forwarded: forwarded as usize }))
+}
+
+fn decode_transacted(response: Response) -> Decoded {
+    let TransactionReply { held, results } = proto::decode(&response.body)?;
+    let found = |Found { value, version, revision }| KeyFound { value: owned(value), version, revision };
+    Ok(Reply::Transaction(Transacted {
+        held,
+        results: results.into_iter().map(|it| it.map(found)).collect(),
+    }))
+}
+
+fn decode_extended(response: Response) -> Decoded {
+    Ok(Reply::Extended(proto::decode(&response.body)?))
+}
+
+fn decode_lease(response: Response) -> Decoded {
+    #[derive(Deserialize)]
+    struct LeaseJson {
+        #[serde(default)]
+        lease: u64,
+        ttl_ms: u64,
+        #[serde(default)]
+        left_ms: u64,
+    }
+    let LeaseJson { lease, ttl_ms, left_ms } = from_slice(&response.body)?;
+    Ok(Reply::Lease(LeaseView { lease: LeaseId(lease), ttl_ms, left_ms }))
+}
+
+fn decode_numbered(response: Response) -> Decoded {
+    #[derive(Deserialize)]
+    struct NumberedJson {
+        key: String,
+        #[serde(default)]
+        b64: bool,
+        number: u64,
+        revision: u64,
+        #[serde(default)]
+        length: u64,
+    }
+    let NumberedJson { key, b64, number, revision, length } = from_slice(&response.body)?;
+    Ok(Reply::Numbered(KeyNumbered {
+        key: bytes_of(key, b64)?,
+        number,
+        revision: Revision(revision),
+        length,
+    }))
+}
+
+fn decode_raised(response: Response) -> Decoded {
+    #[derive(Deserialize)]
+    struct RaisedJson {
+        last: u64,
+    }
+    Ok(Reply::Number(from_slice::<RaisedJson>(&response.body)?.last))
+}
+
+fn decode_changes(response: Response) -> Decoded {
+    #[derive(Deserialize)]
+    struct ChangesJson {
+        changes: Vec<ChangeJson>,
+        #[serde(default)]
+        compacted: bool,
+        token: String,
+    }
+    #[derive(Deserialize)]
+    struct ChangeJson {
+        r#type: String,
+        key: String,
+        shard: u32,
+        revision: u64,
+        version: Option<u64>,
+        value: Option<String>,
+        #[serde(default)]
+        b64: bool,
+    }
+    let change = |json: ChangeJson| {
+        Ok(Arc::new(KeyChange {
+            shard: ShardId(json.shard),
+            revision: Revision(json.revision),
+            key: bytes_of(json.key, json.b64)?,
+            deleted: json.r#type == "delete",
+            version: json.version.map(Version),
+            value: json.value.map(|value| bytes_of(value, json.b64)).transpose()?,
+        }))
+    };
+    let ChangesJson { changes, compacted, token } = from_slice(&response.body)?;
+    let changes = changes.into_iter().map(change).collect::<Result<_, base64::DecodeError>>()?;
+    Ok(Reply::Changes(Changes { changes, compacted, token }))
+}
+
+fn decode_last_change(response: Response) -> Decoded {
+    #[derive(Deserialize)]
+    struct LastChangeJson {
+        who: String,
+        at_ms: u64,
+        deleted: bool,
+        version: u64,
+        revision: u64,
+    }
+    let LastChangeJson { who, at_ms, deleted, version, revision } = from_slice(&response.body)?;
+    let version = (!deleted).then_some(Version(version));
+    Ok(Reply::LastChange(LastChange { token: who, at_ms, version, revision: Revision(revision) }))
+}
+
+fn decode_cluster(response: Response) -> Decoded {
+    #[derive(Deserialize)]
+    struct ClusterJson {
+        cluster: String,
+        #[serde(default)]
+        epoch: u64,
+        shards: u32,
+        /// A limit that the node leaves out has its default.
+        #[serde(default)]
+        limits: LimitsJson,
+        nodes: Vec<NodeJson>,
+        groups: Vec<GroupJson>,
+        shard_groups: Vec<(u32, u32, u64)>,
+    }
+    #[derive(Default, Deserialize)]
+    struct LimitsJson {
+        key_bytes_max: Option<usize>,
+        value_bytes_max: Option<usize>,
+        batch_bytes_max: Option<usize>,
+    }
+    #[derive(Deserialize)]
+    struct NodeJson {
+        id: u64,
+        http: String,
+    }
+    #[derive(Deserialize)]
+    struct GroupJson {
+        id: u64,
+        leader: Option<u64>,
+        term: u64,
+        replicas: Vec<u64>,
+    }
+    let (json, defaults) = (from_slice::<ClusterJson>(&response.body)?, Limits::default());
+    let limits = Limits {
+        key_bytes_max: json.limits.key_bytes_max.unwrap_or(defaults.key_bytes_max),
+        value_bytes_max: json.limits.value_bytes_max.unwrap_or(defaults.value_bytes_max),
+        batch_bytes_max: json.limits.batch_bytes_max.unwrap_or(defaults.batch_bytes_max),
+    };
+    let nodes = json.nodes.into_iter().map(|node| Node { id: NodeId(node.id), http: node.http }).collect();
+    let groups = json.groups.iter().map(|it| Group::new(it.id, it.leader, it.term, &it.replicas)).collect();
+    let ClusterJson { cluster: name, epoch, shards, .. } = json;
+    let cluster = Cluster { name, epoch, shards, limits, nodes, groups, shard_groups: Vec::new() };
+    Ok(Reply::Cluster(cluster.with_shard_ranges(&json.shard_groups)?))
+}
+
+/// The bytes of a JSON string, which is base64 if `b64` says so.
+fn bytes_of(text: String, b64: bool) -> Result<Bytes, base64::DecodeError> {
+    Ok(if b64 { STANDARD.decode(text)?.into() } else { text.into() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::GroupId;
+
+    fn parse(json: &[u8]) -> Result<Cluster, String> {
+        let reply = decode_cluster(Response { body: owned(json), ..Response::default() });
+        Ok(reply.map_err(|error| error.to_string())?.try_into().expect("the reply is a cluster"))
+    }
+
+    const GOOD: &str = r#"{"cluster":"c","epoch":9,"shards":4,"nodes":[{"id":2,"http":"h2:7102"},{"id":1,"http":"h1:7101"}],
+        "groups":[{"id":1,"leader":null,"term":3,"replicas":[1,2]},{"id":2,"leader":2,"term":1,"replicas":[2]}],
+        "shard_groups":[[2,3,2],[0,1,1]]}"#;
+
+    /// A description in any order becomes ordered data with one group for each shard.
+    #[test]
+    fn parses_what_nodes_answer() {
+        let cluster = parse(GOOD.as_bytes()).expect("a good description");
+        assert_eq!(cluster.nodes[0], Node { id: NodeId(1), http: "h1:7101".into() });
+        assert_eq!(cluster.shard_groups, [1, 1, 2, 2].map(GroupId));
+        assert_eq!(cluster.group(GroupId(2)).and_then(|group| group.leader), Some(NodeId(2)));
+        assert_eq!(cluster.group(GroupId(9)), None);
+        assert_eq!(cluster.epoch, 9);
+        let untold = GOOD.replace("\"epoch\":9,", "");
+        assert_eq!(parse(untold.as_bytes()).expect("a good description").epoch, 0);
+    }
+
+    /// Limits are those that the node says, each the default where it does not.
+    #[test]
+    fn limits_are_the_nodes() {
+        let limits = |json: &str| parse(json.as_bytes()).expect("a good description").limits;
+        assert_eq!(limits(GOOD), Limits::default());
+        let said = GOOD.replacen("\"shards\"", "\"limits\":{\"value_bytes_max\":7},\"shards\"", 1);
+        assert_eq!(limits(&said), Limits { value_bytes_max: 7, ..Limits::default() });
+    }
+
+    /// Gaps, overlaps, ranges and counts out of bounds are refused with the reason.
+    #[test]
+    fn refuses_maps_that_do_not_cover_each_shard_once() {
+        for (from, to, reason) in [
+            ("[2,3,2],[0,1,1]", "[0,1,1]", "gap"),
+            ("[2,3,2],[0,1,1]", "[0,3,1],[3,3,2]", "overlaps"),
+            ("[2,3,2]", "[2,4,2]", "out of bounds"),
+            ("[2,3,2]", "[3,2,2]", "out of bounds"),
+            ("\"shards\":4", "\"shards\":0", "out of bounds"),
+            ("h1:7101", "h1", "expected host:port"),
+        ] {
+            let json = GOOD.replace(from, to);
+            let error = parse(json.as_bytes()).expect_err("a bad description");
+            assert!(error.contains(reason), "{error}");
+        }
+    }
+
+    /// A space has paths of its own, `default` the released ones, and the writes that a batch must see follow its path.
+    #[test]
+    fn spaces_and_tokens_make_paths() {
+        let path = |space, tokens: &[&str]| {
+            let after = tokens.iter().map(|token| token.parse().unwrap()).collect();
+            encode(&Request::new(space, Instant::now(), 0, Operation::Batch { message: Bytes::new(), after }))
+                .path
+        };
+        assert_eq!(path("billing", &[]), "/v1/spaces/billing/batch");
+        assert_eq!(path("default", &[]), "/v1/batch");
+        assert_eq!(path("default", &["3-5", "7-2"]), "/v1/batch?token=3-5,7-2");
+    }
+}

@@ -1,0 +1,114 @@
+//! The cluster as a node describes it to clients.
+
+use crate::{GroupId, Limits, NodeId, SHARDS_MAX, ShardId, bare_address, shard_of};
+
+/// More nodes or groups than this are refused.
+const MEMBERS_MAX: usize = 1 << 14;
+
+/// Which nodes there are, what each group consists of, and which group holds which shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cluster {
+    /// The cluster's name.
+    pub name: String,
+    /// The version of the map that the node told; 0 where it told none. Of two maps the later one is right.
+    pub epoch: u64,
+    /// The number of shards, fixed when the cluster was born.
+    pub shards: u32,
+    /// What it accepts, by the word of the node that described it. Larger keys, values and batches are not sent.
+    pub limits: Limits,
+    /// Its nodes, by id.
+    pub nodes: Vec<Node>,
+    /// Its data groups, by id.
+    pub groups: Vec<Group>,
+    /// `shard_groups[s]` is the group that holds shard `s`; one for each shard.
+    pub shard_groups: Vec<GroupId>,
+}
+
+/// A node of a [`Cluster`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Node {
+    /// Its id.
+    pub id: NodeId,
+    /// Where its HTTP front end listens, `host:port`.
+    pub http: String,
+}
+
+/// A group of a [`Cluster`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Group {
+    /// Its id.
+    pub id: GroupId,
+    /// The leader, as far as the answering node knows.
+    pub leader: Option<NodeId>,
+    /// The term in which that was known.
+    pub term: u64,
+    /// The nodes that hold a replica.
+    pub replicas: Vec<NodeId>,
+}
+
+impl Cluster {
+    /// Checks and sorts a node's description, and fills `shard_groups` from its `(first shard, last shard, group)` ranges.
+    ///
+    /// # Errors
+    /// What is wrong with the description.
+    pub fn with_shard_ranges(mut self, ranges: &[(u32, u32, u64)]) -> Result<Self, String> {
+        if !(1..=SHARDS_MAX).contains(&self.shards) {
+            return Err(format!("number of shards is out of bounds: {}", self.shards));
+        }
+        if self.nodes.is_empty() || self.nodes.len().max(self.groups.len()) > MEMBERS_MAX {
+            return Err(format!("number of nodes or groups is out of bounds: {}", self.nodes.len()));
+        }
+        if self.epoch == 0 && ranges.is_empty() {
+            return Err("the cluster has not formed, or the node has not reached it yet".to_owned());
+        }
+        for node in &mut self.nodes {
+            node.http = bare_address(&node.http)?;
+        }
+        self.nodes.sort_by_key(|node| node.id);
+        self.groups.sort_by_key(|group| group.id);
+        Ok(Self { shard_groups: spread(self.shards, ranges)?, ..self })
+    }
+
+    /// The shard that `key` belongs to.
+    pub fn shard_of(&self, key: impl AsRef<[u8]>) -> ShardId {
+        shard_of(key.as_ref(), self.shards)
+    }
+
+    /// The group that holds `shard`.
+    ///
+    /// # Panics
+    /// If `shard` is not below [`shards`](Self::shards).
+    pub fn group_of(&self, shard: ShardId) -> GroupId {
+        self.shard_groups[shard.0 as usize]
+    }
+
+    /// The group called `id`.
+    pub fn group(&self, id: GroupId) -> Option<&Group> {
+        self.groups.binary_search_by_key(&id, |group| group.id).ok().map(|at| &self.groups[at])
+    }
+}
+
+impl Group {
+    /// A group from the plain numbers of a node's description.
+    pub fn new(id: u64, leader: Option<u64>, term: u64, replicas: &[u64]) -> Self {
+        let replicas = replicas.iter().copied().map(NodeId).collect();
+        Self { id: GroupId(id), leader: leader.map(NodeId), term, replicas }
+    }
+}
+
+/// One group for each shard, from ranges that must cover every shard once.
+fn spread(shards: u32, ranges: &[(u32, u32, u64)]) -> Result<Vec<GroupId>, String> {
+    let mut groups = vec![None; shards as usize];
+    for &(first, last, group) in ranges {
+        if first > last || last >= shards {
+            return Err(format!("shard range is out of bounds: {first} to {last}"));
+        }
+        for slot in &mut groups[first as usize..=last as usize] {
+            if slot.replace(GroupId(group)).is_some() {
+                return Err(format!("shard range overlaps another: {first} to {last}"));
+            }
+        }
+    }
+    let all: Option<Vec<GroupId>> = groups.into_iter().collect();
+    all.ok_or_else(|| "shard ranges leave a gap".to_owned())
+}

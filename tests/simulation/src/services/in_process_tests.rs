@@ -1,0 +1,175 @@
+//! What the clients of a node's services send by HTTP, and what they do not.
+
+use super::in_process::InProcessTransport;
+use crate::fleet::{host, http_address, peer_address};
+use client::{Client, Code, Config, Error, Request, Response, Transport, TransportError, Watched};
+use futures_util::future::BoxFuture;
+use kvserver::{Node, NodeConfig, Parts};
+use proto::{Level, NodeId};
+use raftstore::{Address, SimulatedClock, SimulatedDisk, SimulatedNetwork};
+use simulated_http::Http;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+use traces::Tracer;
+
+const MINUTE: Duration = Duration::from_secs(60);
+const WATCHES_MAX: usize = 2;
+
+/// HTTP that records the path of each request.
+#[derive(Debug)]
+struct RecordedHttp {
+    http: Http,
+    paths: Mutex<Vec<String>>,
+}
+
+impl RecordedHttp {
+    fn take_paths(&self) -> Vec<String> {
+        std::mem::take(&mut self.paths.lock().expect("nothing panics under this lock"))
+    }
+}
+
+impl Transport for RecordedHttp {
+    fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Response, TransportError>> {
+        self.paths.lock().expect("nothing panics under this lock").push(request.path.to_owned());
+        Transport::send(&self.http, request)
+    }
+}
+
+/// A node and the clients of its services.
+struct ServiceNode {
+    node: Node,
+    client: Client,
+    founder: Client,
+    http: Arc<RecordedHttp>,
+}
+
+/// Three ready nodes, and the network between them. HTTP has a network of its own.
+async fn start_cluster() -> (Vec<ServiceNode>, SimulatedNetwork) {
+    let (peers, clients) = (SimulatedNetwork::new(), SimulatedNetwork::new());
+    let mut nodes = Vec::new();
+    for id in 1..=3 {
+        nodes.push(start_node(id, &peers, &clients).await);
+    }
+    for ServiceNode { node, .. } in &nodes {
+        node.ready(MINUTE).await.expect("the cluster forms");
+        node.reaches(Level::LATEST).await;
+    }
+    (nodes, peers)
+}
+
+async fn start_node(id: u64, peers: &SimulatedNetwork, clients: &SimulatedNetwork) -> ServiceNode {
+    let members = (1..=3).map(|id| (NodeId(id), Address { peer: peer_address(id), http: http_address(id) }));
+    let config = NodeConfig { shards: 4, ..NodeConfig::founder("test", NodeId(id), members.collect()) };
+    let (sender, service) = oneshot::channel();
+    let parts = Parts {
+        disk: Some(Arc::new(SimulatedDisk::new())),
+        network: peers.host(&host(id)),
+        clients: clients.host(&host(id)),
+        clock: Arc::new(SimulatedClock::starting_at(1_000_000_000_000)),
+        mount: Some(Box::new(move |service| {
+            assert!(sender.send(service).is_ok(), "the test waits for the node");
+            Default::default()
+        })),
+        ..Parts::default()
+    };
+    let node = Node::start_from(config, parts).await.expect("the node starts");
+    let service = service.await.expect("the node has mounted its services");
+    let http = Arc::new(RecordedHttp { http: Http::new(clients.host(&host(id))), paths: Mutex::default() });
+    let config = Config { seeds: vec![http_address(id)], ..Config::default() };
+    let [client, founder] = InProcessTransport::clients(
+        NodeId(id),
+        (service, Tracer::default()),
+        (http.clone(), config),
+        WATCHES_MAX,
+    );
+    ServiceNode { node, client, founder, http }
+}
+
+fn code_of<T: std::fmt::Debug>(result: Result<T, Error>) -> Code {
+    match result {
+        Err(Error::Rejected { code, .. }) => code,
+        other => panic!("expected a rejection: {other:?}"),
+    }
+}
+
+/// A service's lease, sequence, watch, transaction, items and cluster view cause no HTTP request, and each kind of operation
+/// creates the service's space on first use.
+#[tokio::test(start_paused = true)]
+async fn services_send_no_http() {
+    let (nodes, _) = start_cluster().await;
+    let ServiceNode { client, founder, http, .. } = &nodes[0];
+    assert_eq!(founder.cluster().await.unwrap().nodes.len(), 3);
+    assert_eq!(code_of(client.space("watched").put_next("jobs/", "a").await), Code::UnknownSpace);
+    assert_eq!(founder.space("numbered").put_next("jobs/", "a").await.unwrap().number, 1);
+    assert_eq!(founder.space("raised").raise_sequence("jobs/", 7).await.unwrap(), 7);
+    assert!(founder.space("transacted").transaction().put("k", "v").commit().await.unwrap().held);
+    founder.space("batched").put("k", "v").await.unwrap();
+
+    let service = founder.space("watched");
+    let mut watch = service.watch(Watched::key("k").with_values()).await.unwrap();
+    assert!(timeout(MINUTE, watch.next()).await.is_err(), "keep-alives replace probes in an idle watch");
+    let mut lease = service.lease(MINUTE).await.unwrap();
+    service.transaction().put_leased("k", "v", lease.id()).commit().await.unwrap();
+    assert_eq!(watch.next().await.unwrap().changes[0].value.as_deref(), Some(&b"v"[..]));
+    assert!(service.following("0-0").unwrap().get("k").await.is_ok());
+    assert_eq!(service.transact(async |draft| draft.put_next("jobs/", "a").await).await.unwrap().number, 1);
+    lease.keep_alive().await.unwrap();
+    let id = lease.id();
+    assert!(service.lease_ttl(&http_address(1), id).await.unwrap().is_some());
+    lease.revoke().await.unwrap();
+    assert_eq!(service.resume_lease(id).await.unwrap_err(), Error::NotFound);
+    assert_eq!(http.take_paths(), [""; 0]);
+
+    service.look(&http_address(2), "/v1/status").await.unwrap();
+    assert_eq!(http.take_paths(), ["/v1/status"]);
+}
+
+/// The limits of the HTTP API bind services too, and no operation reaches the space of tokens.
+#[tokio::test(start_paused = true)]
+async fn services_keep_the_limits() {
+    let (nodes, _) = start_cluster().await;
+    let client = &nodes[0].client;
+    let limits = client.cluster().await.unwrap().limits;
+    let (long_key, long_value) = (vec![b'k'; limits.key_bytes_max + 1], vec![0; limits.value_bytes_max + 1]);
+    assert_eq!(code_of(client.lease(Duration::ZERO).await), Code::BadRequest);
+    assert_eq!(code_of(client.put_next("", "v").await), Code::BadRequest);
+    assert_eq!(code_of(client.put_next(&long_key, "v").await), Code::KeyTooLarge);
+    assert_eq!(code_of(client.put_next("jobs/", long_value).await), Code::ValueTooLarge);
+    assert_eq!(code_of(client.raise_sequence("jobs/", 0).await), Code::BadRequest);
+    assert_eq!(code_of(client.raise_sequence("", 1).await), Code::BadRequest);
+    assert_eq!(code_of(client.raise_sequence(&long_key, 1).await), Code::KeyTooLarge);
+
+    let tokens = nodes[0].founder.space(access::SPACE);
+    assert_eq!(code_of(tokens.get("k").await), Code::Forbidden);
+    assert_eq!(code_of(tokens.put_next("k", "v").await), Code::Forbidden);
+    assert_eq!(code_of(tokens.watch(Watched::prefix("")).await), Code::Forbidden);
+    assert_eq!(code_of(client.transaction().space(access::SPACE).get("k").commit().await), Code::Forbidden);
+
+    for _ in 0..WATCHES_MAX {
+        let mut watch = client.watch(Watched::key("k")).await.unwrap();
+        tokio::spawn(async move { watch.next().await });
+    }
+    sleep(Duration::from_secs(1)).await;
+    client.watch(Watched::key("k")).await.unwrap();
+    assert_eq!(nodes[0].http.take_paths().len(), 1, "another node serves the watch beyond the limit");
+}
+
+/// A service whose node is cut off from its peers still watches and renews its lease, by HTTP to another node.
+#[tokio::test(start_paused = true)]
+async fn a_cut_off_service_fails_over() {
+    let (nodes, peers) = start_cluster().await;
+    let (service, other) = (&nodes[0].client, &nodes[1].client);
+    service.cluster().await.unwrap();
+    let mut lease = service.lease(10 * MINUTE).await.unwrap();
+    let mut watch = service.watch(Watched::key("k")).await.unwrap();
+    let changes = tokio::spawn(async move { watch.next().await });
+    sleep(Duration::from_secs(3)).await;
+    peers.partition(&[&host(1)], &[&host(2), &host(3)]);
+    sleep(Duration::from_secs(10)).await;
+    other.put("k", "v").await.unwrap();
+    let changes = timeout(MINUTE, changes).await.expect("the watch has left its node");
+    assert_eq!(changes.unwrap().unwrap().changes[0].key, "k");
+    lease.keep_alive().await.unwrap();
+}
