@@ -88,13 +88,10 @@ fn entries(folder: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Whether the crate in `folder` implements the trait `Service`; the other crates are libraries.
+/// Whether the catalog lists the crate in `folder`; the other crates are libraries.
 fn is_service(folder: &Path) -> bool {
-    let implements = |line: &str| {
-        line.starts_with("impl Service for ") || line.starts_with("impl service_host::Service for ")
-    };
-    let sources = entries(&folder.join("src"));
-    sources.iter().any(|path| path.is_file() && read(path).lines().any(implements))
+    let name = folder.file_name().expect("a folder has a name").display();
+    read(&root().join("services/catalog/Cargo.toml")).contains(&format!("\"../{name}\""))
 }
 
 /// Runs the pages and returns how many outputs it compared.
