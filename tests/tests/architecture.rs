@@ -217,7 +217,7 @@ fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).expect("a folder that can be read");
     let paths = entries.map(|entry| entry.expect("an entry that can be read").path());
     let inside = |path: PathBuf| match path.is_dir() {
-        true if path.ends_with("target") || path.ends_with(".git") => Vec::new(),
+        true if ["target", ".git", "node_modules"].iter().any(|name| path.ends_with(name)) => Vec::new(),
         true => files(&path, ending),
         false => vec![path],
     };
@@ -239,7 +239,7 @@ fn anchor(heading: &str) -> String {
 fn pages_link_to_what_is_there() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut pages = files(&root.join("docs"), ".md");
-    pages.push(root.join("README.md"));
+    pages.extend(files(&root, "/README.md").into_iter().filter(|page| !page.starts_with(root.join("docs"))));
     let mut links = 0;
     for page in &pages {
         let manual = read(page);

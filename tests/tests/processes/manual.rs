@@ -11,17 +11,6 @@ use std::process::Stdio;
 use tests::{PATIENCE, Ports};
 use tokio::process::Command;
 
-/// The folders whose pages all run.
-const FOLDERS: [&str; 1] = ["docs"];
-
-/// Pages in other folders that run.
-const PAGES: [&str; 4] = [
-    "docs/reference/command-line.md",
-    "docs/reference/files.md",
-    "docs/reference/http-api.md",
-    "docs/reference/observability.md",
-];
-
 /// The default of `flotilla dev --port`, which pages assume.
 const DEFAULT_PORT: u16 = 7100;
 
@@ -45,9 +34,8 @@ const SEPARATOR: char = '\u{1e}';
 /// Every command of the manual succeeds and prints what its page shows, unless the page says why it cannot run here.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_manuals_commands_work() {
-    let listed = FOLDERS.iter().flat_map(|folder| entries(&root().join(folder)));
-    let mut pages: Vec<_> = listed.filter(|path| path.extension().is_some_and(|end| end == "md")).collect();
-    pages.extend(PAGES.map(|page| root().join(page)));
+    let mut pages = pages_in(&root().join("docs"));
+    pages.push(root().join("README.md"));
     let outputs = run_pages(&pages).await;
     assert!(outputs >= 15, "only {outputs} outputs were compared");
 }
@@ -86,6 +74,13 @@ fn entries(folder: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<_> = entries.map(|entry| entry.expect("the folder is readable").path()).collect();
     paths.sort();
     paths
+}
+
+/// The Markdown files in `folder` and its subfolders.
+fn pages_in(folder: &Path) -> Vec<PathBuf> {
+    let paths =
+        entries(folder).into_iter().flat_map(|path| if path.is_dir() { pages_in(&path) } else { vec![path] });
+    paths.filter(|path| path.extension().is_some_and(|end| end == "md")).collect()
 }
 
 /// Whether the catalog lists the crate in `folder`; the other crates are libraries.
