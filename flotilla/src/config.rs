@@ -1,7 +1,6 @@
-//! The configuration of one node: one struct, read from a file, then the environment, then flags. This owns the
-//! names of the settings, their defaults and what must hold between them; sample.toml and
-//! docs/reference/configuration.md explain each, and tests hold both to this struct. It reads no environment
-//! itself: `main` hands that in.
+//! The configuration of one node: one struct, read from a file, then the environment, then flags. Each setting is declared
+//! once, with [`proto::settings!`], here or in the component that uses it; a service declares its own. This owns what must
+//! hold between settings. It reads no environment itself: `main` hands that in.
 
 mod access;
 mod audit;
@@ -9,9 +8,9 @@ mod audit;
 mod deployed;
 mod environment_file;
 mod layers;
-mod list;
 mod members;
 mod precedence;
+mod sample;
 mod schema;
 mod sections;
 mod services;
@@ -24,127 +23,99 @@ pub(crate) use self::access::Access;
 pub(crate) use self::tls::Tls;
 pub(crate) use self::traces::Traces;
 pub(crate) use layers::{Layers, load};
-pub(crate) use list::List;
 pub(crate) use members::Members;
-pub(crate) use sections::{Http, Limits, Raft, Storage, Transport};
+pub(crate) use sample::sample;
+pub(crate) use schema::fields;
 pub(crate) use services::Services;
 pub(crate) use standard::VARIABLES as STANDARD_VARIABLES;
 pub(crate) use unit::{LoadedConfig, Unit};
 
-use crate::arguments::parse_node;
 use crate::error::Error;
 use crate::logging;
-use kvserver::{Join, NodeConfig};
-use proto::{NodeId, SHARDS_MAX};
-use raftstore::Address;
-use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize};
-use shardctrler::bounds::GROUPS_MAX;
+use audit::Audit;
+use kvserver::{Join, NodeConfig, http};
+use proto::{Limits, NodeId, SHARDS_DEFAULT, SHARDS_MAX};
+use raftstore::{Address, RaftConfig, StorageConfig, TransportConfig};
+use shardctrler::bounds::{GROUPS_MAX, ZONE_BYTES_MAX};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-/// Every field documented, with its default: what `flotilla server --sample-config` prints.
-pub(crate) const SAMPLE: &str = include_str!("config/sample.toml");
+/// Addresses or names, in the order in which they were written.
+type List = Vec<String>;
 
-/// More threads than this are a slip of the pen on any machine.
-const WORKER_THREADS_MAX: usize = 1_024;
-
-/// All settings of a node. Each field's meaning, unit and reason to change it stand in [`SAMPLE`].
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub(crate) struct Config {
-    /// The cluster's name; nodes and data directories of another are refused.
-    pub(crate) cluster: String,
-    /// This node's id, from 1, written 7 or n7. It belongs to the data directory and must never change.
-    #[serde(deserialize_with = "node_id")]
-    pub(crate) node: u64,
-    /// The directory of this node's data; created where absent, never shared.
-    pub(crate) data: PathBuf,
-    /// `host:port` to take other nodes' connections on.
-    pub(crate) peer_listen: String,
-    /// `host:port` to take HTTP requests on.
-    pub(crate) http_listen: String,
-    /// Allows listening beyond loopback without encryption and without any check of who asks.
-    pub(crate) insecure: bool,
-    /// Peer addresses of nodes of a cluster that runs, which is joined. Empty: this node is among the first.
-    pub(crate) join: List,
-    /// `host:port` by which other nodes reach this one, where `members` does not say. Empty: as it listens.
-    pub(crate) peer_advertise: String,
-    /// `host:port` by which clients reach this node, where `members` does not say. Empty: as it listens.
-    pub(crate) http_advertise: String,
-    /// How many threads do the node's work, beside those that wait for disks; 0 is one for each processor.
-    pub(crate) worker_threads: usize,
-    /// What is logged: a level, or levels by module. Empty: what a node says of itself. Read again on SIGHUP.
-    pub(crate) log: String,
-    /// How much memory the node may take, in bytes; 0 is what its container or its machine has.
-    pub(crate) memory_bytes_max: u64,
-    /// What fails together with this node.
-    pub(crate) zone: String,
-    /// How much this node can carry, beside the others.
-    pub(crate) weight: u32,
-    /// Whether this node adds a group if it joins a cluster that has no replica to give it.
-    pub(crate) spread_groups: bool,
-    /// How many data groups the cluster is born with; a data directory refuses another number later.
-    pub(crate) groups: u32,
-    /// How many shards keys are spread over; fixed when the cluster is born.
-    pub(crate) shards: u32,
-    /// How other nodes and clients reach each member, this node among them. Empty: a cluster of this node alone.
-    pub(crate) members: Members,
-    /// How large keys, values and batches may be.
-    pub(crate) limits: Limits,
-    /// Timing and bounds of the Raft groups.
-    pub(crate) raft: Raft,
-    /// The log and the snapshots on disk.
-    pub(crate) storage: Storage,
-    /// Timing and bounds of the connections between nodes.
-    pub(crate) transport: Transport,
-    /// Bounds of the HTTP front end.
-    pub(crate) http: Http,
-    /// Who may ask.
-    pub(crate) access: Access,
-    /// Which changes are recorded with their author.
-    pub(crate) audit: audit::Audit,
-    /// What is encrypted.
-    pub(crate) tls: Tls,
-    /// Which requests are shown to a collector, and where that is.
-    pub(crate) traces: Traces,
-    /// What rides on the cluster.
-    pub(crate) services: Services,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            cluster: "flotilla".into(),
-            node: 1,
-            data: PathBuf::from("flotilla-data"),
-            peer_listen: "127.0.0.1:7201".into(),
-            http_listen: "127.0.0.1:7101".into(),
-            insecure: false,
-            join: List::default(),
-            peer_advertise: String::new(),
-            http_advertise: String::new(),
-            worker_threads: 0,
-            log: String::new(),
-            memory_bytes_max: 0,
-            zone: String::new(),
-            weight: 1,
-            spread_groups: true,
-            groups: 1,
-            shards: proto::SHARDS_DEFAULT,
-            members: Members::default(),
-            limits: Limits::default(),
-            raft: Raft::default(),
-            storage: Storage::default(),
-            transport: Transport::default(),
-            http: Http::default(),
-            access: Access::default(),
-            audit: audit::Audit::default(),
-            tls: Tls::default(),
-            traces: Traces::default(),
-            services: Services::default(),
-        }
+proto::settings! {
+    /// All settings of a node.
+    #[derive(Clone, Debug, PartialEq)]
+    pub(crate) struct Config {
+        /// The cluster's name. 1 to 64 letters, digits, '-', '_' or '.'. Give each cluster its own: a node refuses peers and
+        /// data directories of another, so that a wrong address cannot mix two.
+        pub(crate) cluster: String = "flotilla".into(),
+        /// This node's unique id, as `7` or `"n7"`. It belongs to the data directory: never change it.
+        pub(crate) node: u64 = 1; range = 1..,
+        /// Data directory, created if absent. A relative path starts at the working directory. Nodes never share one.
+        pub(crate) data: PathBuf = "flotilla-data".into(),
+        /// Address for connections from other nodes.
+        pub(crate) peer_listen: String = "127.0.0.1:7201".into(),
+        /// Address for HTTP clients.
+        pub(crate) http_listen: String = "127.0.0.1:7101".into(),
+        /// Allows listening beyond loopback without TLS and tokens. Set it only on a trusted network.
+        pub(crate) insecure: bool = false,
+        /// Peer addresses of a running cluster to join. Leave out `members`, `groups` and `shards` then. A node that has
+        /// joined finds the others by itself. Empty: this node is a founding member.
+        pub(crate) join: List = List::new(),
+        /// Address by which other nodes reach this one. Empty: its address in `members`, or else `peer_listen`. Set it if
+        /// the node listens on all interfaces or behind NAT.
+        pub(crate) peer_advertise: String = String::new(),
+        /// Address by which clients reach this node. Empty: its address in `members`, or else `http_listen`.
+        pub(crate) http_advertise: String = String::new(),
+        /// Worker threads; 0 is one per processor. Threads that wait for disks come on top. Use fewer if nodes share a
+        /// machine, because threads without a free processor delay each other.
+        pub(crate) worker_threads: usize = 0; range = ..=1_024,
+        /// Log level, or levels by module, as `warn,raftstore=debug`. Levels are off, error, warn, info, debug and trace.
+        /// Empty logs the node's own events. The log goes to stderr.
+        pub(crate) log: String = String::new(); reloadable = true,
+        /// Memory limit in bytes; 0 is the container's or machine's. With less than a quarter of it left, or 512 MiB, the
+        /// node refuses new data and still serves reads and deletes. Lower it if other programs share the machine.
+        pub(crate) memory_bytes_max: u64 = 0,
+        /// Failure domain, such as a rack. At most 64 bytes. The cluster spreads a group's replicas over as many zones as
+        /// it can.
+        pub(crate) zone: String = String::new(),
+        /// Relative capacity. A node of weight 2 gets twice as many replicas.
+        pub(crate) weight: u32 = 1; range = 1..,
+        /// On joining, adds a group if no replica is available. Turn it off on a spare node, and on one that replaces a
+        /// machine.
+        pub(crate) spread_groups: bool = true,
+        /// Data groups of a new cluster. All founding members must agree and keep the value, or they do not start;
+        /// `flotilla group` does not change it. More groups use more cores and disks, and each costs a little when idle.
+        pub(crate) groups: u32 = 1; range = 1..=GROUPS_MAX as u32,
+        /// Shards, fixed when the cluster is created. At least `groups`. A node does not start with another number later.
+        /// More shards move in smaller pieces.
+        pub(crate) shards: u32 = SHARDS_DEFAULT; range = 1..=SHARDS_MAX,
+        /// Founding members, the same on every node. Empty: this node is a cluster of its own. Write one line for each:
+        /// 1 = { peer = "10.0.0.1:7201", http = "10.0.0.1:7101" }
+        /// In a variable or flag: FLOTILLA_MEMBERS="1=10.0.0.1:7201/10.0.0.1:7101,2=…"
+        pub(crate) members: Members = Members::default(),
+        /// How large keys, values and batches may be.
+        pub(crate) limits: Limits = Limits::default(),
+        /// Timing and bounds of the Raft groups.
+        pub(crate) raft: RaftConfig = RaftConfig::default(),
+        /// The log and the snapshots on disk.
+        pub(crate) storage: StorageConfig = StorageConfig::default(),
+        /// Timing and bounds of the connections between nodes.
+        pub(crate) transport: TransportConfig = TransportConfig::default(),
+        /// Bounds of the HTTP front end.
+        pub(crate) http: http::Config = http::Config::default(),
+        /// Encryption.
+        pub(crate) tls: Tls = Tls::default(),
+        /// Which requests are traced, and where traces go.
+        pub(crate) traces: Traces = Traces::default(),
+        /// Authentication.
+        pub(crate) access: Access = Access::default(),
+        /// Which changes are recorded with their author.
+        pub(crate) audit: Audit = Audit::default(),
+        /// The services that this node runs.
+        pub(crate) services: Services = Services::default(),
     }
 }
 
@@ -160,25 +131,15 @@ impl Config {
         ensure(name_fits, "cluster", || {
             format!("must be 1 to 64 letters, digits, '-', '_' or '.', not \"{}\"", self.cluster)
         })?;
-        ensure(self.node > 0, "node", || "must be at least 1, not 0".into())?;
+        self.check_ranges()?;
         ensure(!self.data.as_os_str().is_empty(), "data", || "must name a directory, not \"\"".into())?;
-        ensure((1..=GROUPS_MAX).contains(&(self.groups as usize)), "groups", || {
-            format!("must be 1 to {GROUPS_MAX}, not {}", self.groups)
-        })?;
-        ensure((1..=SHARDS_MAX).contains(&self.shards), "shards", || {
-            format!("must be 1 to {SHARDS_MAX}, not {}", self.shards)
-        })?;
         ensure(self.shards >= self.groups, "shards", || {
             format!("must be at least groups, which is {}, not {}", self.groups, self.shards)
         })?;
-        ensure(self.worker_threads <= WORKER_THREADS_MAX, "worker_threads", || {
-            format!("must be at most {WORKER_THREADS_MAX}, not {}", self.worker_threads)
-        })?;
         logging::canonical(&self.log).map_err(|why| format!("log {why}"))?;
-        ensure(self.zone.len() <= 64, "zone", || {
-            format!("must have at most 64 bytes, not {}", self.zone.len())
+        ensure(self.zone.len() <= ZONE_BYTES_MAX, "zone", || {
+            format!("must have at most {ZONE_BYTES_MAX} bytes, not {}", self.zone.len())
         })?;
-        ensure(self.weight > 0, "weight", || "must be at least 1, not 0".into())?;
         self.traces.validate().map_err(|what| format!("traces.{what}"))?;
         self.check_addresses()?;
         self.check_join()?;
@@ -227,31 +188,25 @@ impl Config {
             )
         })
     }
-}
 
-impl Config {
-    /// The paths of the settings that are not the same in `other`.
-    pub(crate) fn differences(&self, other: &Self) -> Vec<String> {
-        let tables = [self, other]
-            .map(|config| toml::Table::try_from(config).expect("settings are plain data that TOML can hold"));
-        let value = |table: &toml::Table, path: &str| {
-            let mut parts = path.split('.');
-            let first = table.get(parts.next()?)?;
-            parts.try_fold(first, |at, name| at.get(name)).cloned()
-        };
-        let differs = |path: &String| value(&tables[0], path) != value(&tables[1], path);
-        schema::fields().into_iter().map(|field| field.path).filter(differs).collect()
+    /// The paths of the settings that differ in `other` and that SIGHUP does not apply, sorted.
+    pub(crate) fn changes_needing_restart(&self, other: &Self) -> Vec<String> {
+        let pairs = fields(self.clone()).into_iter().zip(fields(other.clone()));
+        let changed = pairs.filter(|(old, new)| old.value != new.value && !old.setting.is_reloadable);
+        let mut paths: Vec<String> = changed.map(|(old, _)| old.path).collect();
+        paths.sort();
+        paths
     }
 
     /// A node is among the first or joins them later, and in either case others must be able to reach it.
     fn check_join(&self) -> Result<(), String> {
-        let (joins, is_first) = (!self.join.0.is_empty(), !self.members.0.is_empty());
+        let (joins, is_first) = (!self.join.is_empty(), !self.members.0.is_empty());
         ensure(!(joins && is_first), "join", || {
             "and members exclude each other: members are those that the cluster is born with, join is for a node that \
              comes later"
                 .into()
         })?;
-        for seed in &self.join.0 {
+        for seed in &self.join {
             let (_, port) = split(seed).map_err(|why| format!("join {why}"))?;
             ensure(port > 0, "join", || format!("needs a port to connect to, not 0: \"{seed}\""))?;
         }
@@ -278,7 +233,7 @@ impl Config {
     fn check_reach(&self) -> Result<(), String> {
         let own = self.own_address();
         let others = self.members.0.iter().filter(|(id, _)| id.0 != self.node);
-        let mut others = others.map(|(_, address)| &address.peer).chain(&self.join.0);
+        let mut others = others.map(|(_, address)| &address.peer).chain(&self.join);
         let elsewhere = others.find(|peer| split(peer).is_ok_and(|(host, _)| !is_loopback(host)));
         let Some(other) = elsewhere else { return Ok(()) };
         let (peer, http) = match self.members.0.is_empty() {
@@ -316,7 +271,7 @@ impl From<&Config> for NodeConfig {
     fn from(config: &Config) -> Self {
         let node = NodeId(config.node);
         let mut members = config.members.0.clone();
-        let seeds = config.join.0.clone();
+        let seeds = config.join.clone();
         let join = (!seeds.is_empty()).then(|| Join { seeds, address: config.advertised() });
         if members.is_empty() && join.is_none() {
             members.insert(node, config.advertised());
@@ -334,26 +289,12 @@ impl From<&Config> for NodeConfig {
             memory_bytes_max: config.memory_bytes_max,
             groups: config.groups,
             shards: config.shards,
-            limits: (&config.limits).into(),
-            raft: (&config.raft).into(),
-            transport: (&config.transport).into(),
-            storage: (&config.storage).into(),
-            http: (&config.http).into(),
+            limits: config.limits,
+            raft: config.raft.clone(),
+            transport: config.transport.clone(),
+            storage: config.storage.clone(),
+            http: config.http.clone(),
         }
-    }
-}
-
-/// A node's id as a number, or as it is shown.
-fn node_id<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    #[derive(Deserialize)]
-    #[serde(untagged)]
-    enum Notation {
-        Number(u64),
-        Name(String),
-    }
-    match Notation::deserialize(deserializer)? {
-        Notation::Number(id) => Ok(id),
-        Notation::Name(name) => parse_node(&name).map_err(D::Error::custom),
     }
 }
 
@@ -381,7 +322,6 @@ fn is_loopback(host: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeSet;
 
     fn refused(change: impl FnOnce(&mut Config)) -> String {
         let mut config = Config::default();
@@ -395,67 +335,17 @@ mod tests {
         Config::default().validate().expect("valid defaults");
     }
 
-    /// The printed sample says exactly what the struct says: the same values for all fields.
-    #[test]
-    fn sample_equals_defaults() {
-        let sample: Config = toml::from_str(SAMPLE).expect("the sample parses");
-        assert_eq!(sample, Config::default());
-    }
-
-    /// No field is missing from the sample: leaving one out there would be noticed here, not by a reader.
-    #[test]
-    fn sample_holds_every_field() {
-        let sample: toml::Table = SAMPLE.parse().expect("the sample parses");
-        for field in schema::fields() {
-            let mut at = Some(&toml::Value::Table(sample.clone())).cloned();
-            for name in field.path.split('.') {
-                at = at.and_then(|value| value.get(name).cloned());
-            }
-            assert!(at.is_some(), "sample.toml lacks {}", field.path);
-        }
-    }
-
-    /// Two configurations differ in the settings that were changed, in whichever section.
+    /// Two configurations differ in the settings that were changed, in whichever section; those that SIGHUP applies are left out.
     #[test]
     fn differences_are_named() {
-        let mut other = Config { node: 7, ..Config::default() };
+        let mut other = Config { node: 7, log: "debug".into(), ..Config::default() };
+        other.tls.key = "key.pem".into();
+        other.audit.writes.push("default".into());
         other.raft.heartbeat_interval_ms += 1;
         other.members.0.insert(NodeId(1), Address::default());
         let paths = ["members", "node", "raft.heartbeat_interval_ms"];
-        assert_eq!(Config::default().differences(&other), paths);
-        assert!(other.differences(&other).is_empty());
-    }
-
-    /// Every field has its comment in the sample right above it.
-    #[test]
-    fn sample_explains_every_field() {
-        let lines: Vec<&str> = SAMPLE.lines().collect();
-        for (at, line) in lines.iter().enumerate() {
-            let is_field = line.contains(" = ") && !line.starts_with('#');
-            assert!(
-                !is_field || lines[at - 1].starts_with("# "),
-                "line {} has no explanation: {line}",
-                at + 1
-            );
-        }
-    }
-
-    /// The reference page names every field, with its default, and nothing that is no field.
-    #[test]
-    fn reference_lists_every_field() {
-        let page = include_str!("../../docs/reference/configuration.md");
-        let rows: BTreeSet<&str> =
-            page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
-        let fields = schema::fields();
-        for field in &fields {
-            assert!(rows.contains(field.path.as_str()), "configuration.md lacks {}", field.path);
-            let default = format!("`{}` | `{}` |", field.path, field.default);
-            assert!(
-                field.path == "members" || page.contains(&default),
-                "configuration.md should have {default}"
-            );
-        }
-        assert_eq!(rows.len(), fields.len(), "configuration.md has rows that are no fields");
+        assert_eq!(Config::default().changes_needing_restart(&other), paths);
+        assert!(other.changes_needing_restart(&other).is_empty());
     }
 
     /// A bad value is refused by the path of its field.
@@ -476,25 +366,25 @@ mod tests {
             ("weight ", refused(|c| c.weight = 0)),
             ("worker_threads ", refused(|c| c.worker_threads = 1_025)),
             ("zone ", refused(|c| c.zone = "z".repeat(65))),
-            ("join ", refused(|c| c.join = "nowhere".parse().expect("seeds"))),
-            ("join ", refused(|c| c.join = "a:0".parse().expect("seeds"))),
+            ("join ", refused(|c| c.join = vec!["nowhere".into()])),
+            ("join ", refused(|c| c.join = vec!["a:0".into()])),
             (
                 "join and members ",
                 refused(|c| {
-                    c.join = "a:1".parse().expect("seeds");
+                    c.join = vec!["a:1".into()];
                     c.members = "1=a:1/a:2".parse().expect("members");
                 }),
             ),
             ("http_advertise ", refused(|c| c.http_advertise = "here".into())),
             (
                 "http.allowed_hosts ",
-                refused(|c| c.http.allowed_hosts = "kv.example,kv.example:443".parse().expect("a list")),
+                refused(|c| c.http.allowed_hosts = vec!["kv.example".into(), "kv.example:443".into()]),
             ),
             (
                 "peer_advertise ",
                 refused(|c| {
                     (c.insecure, c.peer_listen) = (true, "0.0.0.0:7201".into());
-                    c.join = "a:1".parse().expect("seeds");
+                    c.join = vec!["a:1".into()];
                 }),
             ),
             (
@@ -523,8 +413,8 @@ mod tests {
             change(&mut config);
             config.validate().map_err(|error| error.to_string())
         };
-        let far = |c: &mut Config| c.join = "10.0.0.1:7201".parse().expect("seeds");
-        let near = |c: &mut Config| c.join = "127.0.0.1:7209".parse().expect("seeds");
+        let far = |c: &mut Config| c.join = vec!["10.0.0.1:7201".into()];
+        let near = |c: &mut Config| c.join = vec!["127.0.0.1:7209".into()];
         let advertise = |c: &mut Config, peer: &str, http: &str| {
             (c.peer_advertise, c.http_advertise) = (peer.into(), http.into());
         };

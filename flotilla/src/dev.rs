@@ -193,7 +193,7 @@ fn crew(
         let mut node_config: NodeConfig = (&config).into();
         descriptors::share(files, &mut node_config);
         let surroundings = Surroundings {
-            proxy_allow: config.services.proxy_allow().map_err(Error::Usage)?,
+            custom_settings: config.services.1,
             settings: config.services.0,
             log: log.clone(),
             playground: Some(playground.clone()),

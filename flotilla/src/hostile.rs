@@ -6,7 +6,7 @@ pub(crate) mod damage;
 #[path = "../../proto/tests/hostile/memory.rs"]
 pub(crate) mod memory;
 
-use crate::config::{Config, Layers, SAMPLE, load};
+use crate::config::{Config, Layers, fields, load, sample};
 use crate::error::Error;
 use damage::damaged;
 use kvserver::NodeConfig;
@@ -47,13 +47,13 @@ fn samples() -> Vec<Vec<u8>> {
     let joins =
         "node = 4\njoin = ['a:1', '[::1]:2']\npeer_advertise = 'c:1'\nhttp_advertise = 'c:2'\nzone = 'z'";
     let sections = "insecure = true\n[limits]\nkey_bytes_max = 2_048\n[raft]\nheartbeat_interval_ms = 70";
-    [SAMPLE, members, joins, sections].map(|text| text.as_bytes().to_vec()).into()
+    [&sample(), members, joins, sections].map(|text| text.as_bytes().to_vec()).into()
 }
 
 /// Samples are taken, and so is nothing at all.
 #[test]
 fn samples_are_taken() {
-    for sample in [vec![], SAMPLE.as_bytes().to_vec()].into_iter().chain(samples()) {
+    for sample in [vec![], sample().into_bytes()].into_iter().chain(samples()) {
         if let Err(why) = load_file(&sample) {
             panic!("{why}: {}", sample.escape_ascii());
         }
@@ -92,17 +92,11 @@ fn number() -> impl Strategy<Value = i64> {
 
 /// The names of all fields that hold a number.
 fn number_fields() -> Vec<String> {
-    let table = toml::Table::try_from(Config::default()).expect("the defaults are plain data");
-    let names = table.iter().flat_map(|(name, value)| match value {
-        toml::Value::Table(section) => section
-            .iter()
-            .filter(|(_, value)| value.is_integer())
-            .map(|(field, _)| format!("{name}.{field}"))
-            .collect::<Vec<_>>(),
-        toml::Value::Integer(_) => vec![name.clone()],
-        _ => vec![],
-    });
-    names.collect()
+    fields(Config::default())
+        .into_iter()
+        .filter(|field| field.value.is_integer())
+        .map(|field| field.path)
+        .collect()
 }
 
 proptest! {

@@ -70,7 +70,7 @@ impl Reload {
         let refused = |error: tls::Error| Error::Usage(format!("tls: {error}{}", read_hint(&error.path)));
         let tls = Arc::new(tls.map_err(refused)?);
         let audited_spaces = Arc::<AuditedSpaces>::default();
-        audited_spaces.set(&running.audit.writes.0);
+        audited_spaces.set(&running.audit.writes);
         let mut reload = Self { origin, running, log, tls, audited_spaces, trouble: None };
         reload.tell_of_certificates(None);
         Ok(reload)
@@ -167,9 +167,9 @@ impl Reload {
 
     fn take(&mut self, config: Config) {
         if config.audit != self.running.audit {
-            self.audited_spaces.set(&config.audit.writes.0);
+            self.audited_spaces.set(&config.audit.writes);
             self.running.audit = config.audit.clone();
-            tracing::info!(spaces = config.audit.writes.0.join(","), "SIGHUP: audit.writes has changed");
+            tracing::info!(spaces = config.audit.writes.join(","), "SIGHUP: audit.writes has changed");
         }
         // Said while it can be seen: before the log falls silent, or after it has found its voice.
         let speaks = tracing::enabled!(tracing::Level::INFO);
@@ -212,8 +212,7 @@ impl Reload {
                 tracing::info!(log, before, "SIGHUP: configuration was read again; the log has changed")
             }
         }
-        let mut later = self.running.differences(config);
-        later.retain(|path| path != "log" && !path.starts_with("tls."));
+        let later = self.running.changes_needing_restart(config);
         if !later.is_empty() {
             tracing::warn!("SIGHUP: these settings have changed and need a restart: {}", later.join(", "));
         }

@@ -117,7 +117,7 @@ pub(crate) fn origin(
     environment: Vec<(String, String)>,
 ) -> Result<Option<Origin>, Error> {
     if args.sample_config {
-        say(config::SAMPLE)?;
+        say(&config::sample())?;
         return Ok(None);
     }
     let log = log.map(|filter| format!("log={filter}"));
@@ -170,7 +170,7 @@ async fn serve_once(
     ownership::check(id, &config.data).map_err(|error| Error::Permanent(error.to_string()))?;
     let mut node_config: NodeConfig = (&config).into();
     descriptors::share(files, &mut node_config);
-    let settings = config.services.0.clone();
+    let config::Services(settings, custom_settings) = config.services.clone();
     let access = access_of(&config, id, audited_spaces);
     let first_token = first_token(&config)?;
     let secured = |audience| Arc::new(Secured { tcp: TcpNetwork::default(), tls: tls.clone(), audience });
@@ -178,21 +178,20 @@ async fn serve_once(
     let peer_check = PeerCheck { config: node_config.clone(), network: network.clone() };
     let parts = Parts { first_token, network, clients, ..Parts::default() };
     let traces = config.traces.destination().map_err(|what| Error::Usage(format!("traces.{what}")))?;
-    let proxy_allow = config.services.proxy_allow().map_err(Error::Usage)?;
-    let surroundings = Surroundings { settings, proxy_allow, log, playground: None, access, tls, traces };
+    let surroundings = Surroundings { settings, custom_settings, log, playground: None, access, tls, traces };
     let node = tokio::select! {
         node = running::start(node_config, parts, surroundings, TAKEN_ADDRESS_ADVICE) => match node {
             Ok(node) => node,
-            Err(Error::Failed(why)) if !config.join.0.is_empty() => {
+            Err(Error::Failed(why)) if !config.join.is_empty() => {
                 let situation = PeerCheckContext { is_running: false, uses_tls: config.tls.mode.connects_securely() };
                 let found = peer_check.diagnose(&peer_check.observe(None).await, situation);
                 let why = PeerDiagnosis { absent: Vec::new(), ..found }.describe(&why);
-                return Err(direct(Error::Failed(why), &config.join.0).await);
+                return Err(direct(Error::Failed(why), &config.join).await);
             }
             Err(Error::Permanent(why)) if why.contains(FOREIGN_DATA) => {
                 return Err(Error::Permanent(format!("{why}; {}", ownership::NEW_ID_ADVICE)));
             }
-            Err(error) => return Err(direct(error, &config.join.0).await),
+            Err(error) => return Err(direct(error, &config.join).await),
         },
         signal = signals.recv() => {
             tracing::info!(%signal, "told to stop before the start was over");
@@ -230,7 +229,7 @@ fn access_of(config: &Config, id: NodeId, audited_spaces: Arc<AuditedSpaces>) ->
                 .with_services(config.services.0.keys().cloned())
                 .with_audited_spaces(audited_spaces),
         ),
-        public: config.access.public.0.clone().into(),
+        public: config.access.public.clone().into(),
     }
 }
 

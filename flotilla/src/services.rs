@@ -10,31 +10,22 @@ use client::Credentials;
 use in_process::InProcessTransport;
 use kvserver::{Mount, NodeConfig};
 use service_host::{
-    Access, ClockSkew, Environment, LogTail, NodeContext, Playground, Service, Services, Settings,
+    Access, ClockSkew, CustomSetting, Environment, LogTail, NodeContext, Playground, Service, Services,
+    Settings,
 };
-use service_web::{ProxyAllow, Web};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tls::Tls;
 use tokio::sync::oneshot;
 use traces::Tracer;
 
-/// [`all`], with the settings that a service takes when it is made.
-fn configured(proxy_allow: ProxyAllow) -> Vec<Box<dyn Service>> {
-    let mut services = all();
-    if let Some(web) = services.iter_mut().find(|service| service.name() == service_web::SPACE) {
-        *web = Box::new(Web::with_proxy_allow(proxy_allow));
-    }
-    services
-}
-
 /// What a node's services are given beside the node itself.
 #[derive(Clone)]
 pub(crate) struct Surroundings {
     /// By the services' names.
     pub(crate) settings: BTreeMap<String, Settings>,
-    /// What the web server's proxy rules may reach beside public addresses.
-    pub(crate) proxy_allow: ProxyAllow,
+    /// The settings that single services have, by the services' names.
+    pub(crate) custom_settings: BTreeMap<String, Vec<CustomSetting>>,
     /// The last lines of this process's log.
     pub(crate) log: Arc<LogTail>,
     /// In `flotilla dev`.
@@ -59,7 +50,7 @@ pub(crate) fn mount(
     tracer: Tracer,
     clock_skew: ClockSkew,
 ) -> Result<(Mount, oneshot::Receiver<Services>), Error> {
-    let Surroundings { mut settings, proxy_allow, log, playground, access, tls, .. } = surroundings;
+    let Surroundings { mut settings, custom_settings, log, playground, access, tls, .. } = surroundings;
     let node = config.node;
     let refused = |error| Error::Failed(format!("{node} cannot ask other nodes by HTTP: {error}"));
     let credentials = match access.authenticator.own() {
@@ -77,7 +68,7 @@ pub(crate) fn mount(
         let (local, remote) = ((service.clone(), tracer.clone()), (Arc::new(http.clone()) as _, client));
         let [client, founder] = InProcessTransport::clients(node, local, remote, http_config.connections_max);
         let context = NodeContext { node, client, founder, log, playground, http: http.clone(), access, tls };
-        let wanted = configured(proxy_allow).into_iter().map(|service| {
+        let wanted = all().into_iter().map(|service| {
             let settings = settings.remove(service.name()).unwrap_or_else(|| service.settings());
             (service, settings)
         });
@@ -85,8 +76,11 @@ pub(crate) fn mount(
             let guard = guard.clone();
             Box::pin(async move { guard.admit(head).await })
         });
-        let environment =
-            Environment::default().with_tracer(tracer).with_guard(guard).with_clock_skew(clock_skew);
+        let environment = Environment::default()
+            .with_tracer(tracer)
+            .with_guard(guard)
+            .with_clock_skew(clock_skew)
+            .with_custom_settings(custom_settings);
         let (services, router) = Services::assemble_with(environment, context, wanted);
         // A start that was given up needs no services.
         drop(tell.send(services));

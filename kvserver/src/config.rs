@@ -24,8 +24,9 @@ const FRAME_OVERHEAD: usize = 64 << 10;
 /// format's.
 const PIECE_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX;
 
-/// The largest batch that may be configured, in bytes: twice as much is what one message may claim at most.
-const BATCH_BYTES_MAX: usize = 32 << 20;
+// The machine's format stores whatever the limits let in.
+const _: () = assert!(Limits::CEILING.key_bytes_max <= KEY_BYTES_MAX);
+const _: () = assert!(Limits::CEILING.value_bytes_max <= VALUE_BYTES_MAX);
 
 /// The longest address of a member, in bytes.
 const ADDRESS_BYTES_MAX: usize = 255;
@@ -188,15 +189,7 @@ impl NodeConfig {
     /// Limits within what the machine's format stores.
     fn validate_limits(&self) -> Result<(), String> {
         let Limits { key_bytes_max, value_bytes_max, batch_bytes_max } = self.limits;
-        for (field, value, most) in [
-            ("key_bytes_max", key_bytes_max, KEY_BYTES_MAX),
-            ("value_bytes_max", value_bytes_max, VALUE_BYTES_MAX),
-            ("batch_bytes_max", batch_bytes_max, BATCH_BYTES_MAX),
-        ] {
-            if value == 0 || value > most {
-                return Err(format!("{field} must lie between 1 and {most}, not {value}"));
-            }
-        }
+        self.limits.check_ranges()?;
         let item = key_bytes_max + value_bytes_max;
         if batch_bytes_max < item {
             return Err(format!(

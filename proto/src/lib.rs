@@ -30,6 +30,7 @@ mod limits;
 mod operation;
 mod optimistic;
 pub mod request;
+mod settings;
 mod shard;
 mod space;
 mod standing;
@@ -61,6 +62,7 @@ pub use optimistic::{
     ExtendedReply, RangeCondition, RangeDigest, SCANNED_KEYS_MAX, SequenceClaim, SequencePosition,
     TransactionExtension, numbered_key,
 };
+pub use settings::{OutOfRange, Setting, SettingRange, SettingVisitor};
 pub use shard::{
     SHARDS_DEFAULT, SHARDS_MAX, ShardSet, hashed_part, keys_of_shards, shard_of, shard_of_prefix,
 };

@@ -9,68 +9,47 @@ use std::time::Duration;
 /// The most that may wait for the log writer, in bytes: one operation takes all of it at most, and must fit a record.
 pub(crate) const QUEUE_BYTES_MAX: usize = (3 << 30) - (1 << 20);
 
-/// Timing and bounds of every group on a node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RaftConfig {
-    /// How often a leader shows itself to idle followers, in milliseconds (200). Raise it with hundreds of
-    /// groups on a node: an idle group costs one message a follower each time.
-    pub heartbeat_interval_ms: u64,
-    /// The shortest time without a leader before a follower stands for election, in milliseconds (450), counted
-    /// from the end of the lease below. At least two heartbeats; lower finds a dead leader sooner and suspects a slow
-    /// one more often.
-    pub election_timeout_ms_min: u64,
-    /// The longest such time, in milliseconds (750). The wider the span, the rarer are split votes. Also
-    /// the leader's lease: no follower votes for another before it has run out, so writes go on after the death of a
-    /// leader once this and one election timeout have passed.
-    pub election_timeout_ms_max: u64,
-    /// The most commands that one log entry gathers (1,024).
-    pub entry_commands_max: usize,
-    /// The most bytes of commands that one log entry gathers, in bytes (1 MiB); a single larger command, up to
-    /// `command_bytes_max`, stands alone.
-    pub entry_bytes_max: usize,
-    /// The largest command, in bytes (2 MiB).
-    pub command_bytes_max: usize,
-    /// The most entries of one group proposed and not yet applied (2). While they are under way, commands
-    /// gather: more lowers the latency of a few clients, fewer makes larger entries for many.
-    pub entries_in_flight_max: usize,
-    /// The most commands that wait to be proposed in one group (8,192); more are refused as overloaded.
-    pub proposals_waiting_max: usize,
-    /// The most reads of one group that wait for the leader to be confirmed (16,384).
-    pub reads_waiting_max: usize,
-    /// A snapshot is made once this many bytes of entries were applied since the last one (64 MiB), or, where that is
-    /// more, half of the last one, up to two thirds of the data where that has grown since; sooner where the last one
-    /// takes more than the data, because much was written beside it.
-    /// Also one where the data has shrunk by at least this much, to less than half of the last one. Log and snapshots
-    /// take at most three times the data, twice this and two segments; writers wait where they would exceed that. Raise
-    /// it to write less, lower it to restart sooner.
-    pub snapshot_log_bytes_min: u64,
-    /// How many bytes of log are kept behind a snapshot for followers that lag a little (16 MiB), so that they
-    /// need not be sent the snapshot.
-    pub log_bytes_kept: u64,
-    /// The pace of a snapshot under heavy writing, in bytes a second (256 MiB): the rest of the disk stays with the
-    /// log. A quarter of it as long as the log grows slowly.
-    pub snapshot_bytes_per_second_max: u64,
-    /// The longest time for a received snapshot to be installed, in milliseconds (600,000).
-    pub snapshot_install_timeout_ms: u64,
-}
-
-impl Default for RaftConfig {
-    fn default() -> Self {
-        Self {
-            heartbeat_interval_ms: 200,
-            election_timeout_ms_min: 450,
-            election_timeout_ms_max: 750,
-            entry_commands_max: 1_024,
-            entry_bytes_max: 1 << 20,
-            command_bytes_max: 2 << 20,
-            entries_in_flight_max: 2,
-            proposals_waiting_max: 8_192,
-            reads_waiting_max: 16_384,
-            snapshot_log_bytes_min: 64 << 20,
-            log_bytes_kept: 16 << 20,
-            snapshot_bytes_per_second_max: 256 << 20,
-            snapshot_install_timeout_ms: 600_000,
-        }
+proto::settings! {
+    /// Timing and bounds of every group on a node.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct RaftConfig {
+        /// Interval of a leader's heartbeats to idle followers, in ms. Raise it to about 500 with hundreds of groups on a
+        /// node: each idle group sends one message per follower and interval.
+        pub heartbeat_interval_ms: u64 = 200; range = 1..,
+        /// Shortest election timeout, in ms, counted from the end of the leader's lease. It must be at least two
+        /// heartbeats. A lower value replaces a dead leader sooner and suspects a slow one more often.
+        pub election_timeout_ms_min: u64 = 450,
+        /// Longest election timeout, in ms. It must exceed the shortest; a wider span makes split votes rarer. It is also
+        /// the leader's lease, so writes resume after a leader's death once this and one election timeout have passed.
+        pub election_timeout_ms_max: u64 = 750,
+        /// Most commands in one log entry. Lower it only to bound how much is applied at once.
+        pub entry_commands_max: usize = 1_024; range = 1..,
+        /// Most bytes of commands in one log entry; a larger command gets an entry of its own. Larger entries save work and
+        /// delay the commands behind them.
+        pub entry_bytes_max: usize = 1 << 20; range = 1..,
+        /// Largest command, in bytes. Raise it together with `limits.value_bytes_max`.
+        pub command_bytes_max: usize = 2 << 20; range = 1..=4 << 20,
+        /// Most entries of one group that are proposed and not yet applied; further commands are batched meanwhile. More
+        /// lowers the latency of a few clients, fewer makes larger entries for many.
+        pub entries_in_flight_max: usize = 2; range = 1..,
+        /// Most commands of one group that wait to be proposed; more are refused as overloaded. Raise it for bursts, at
+        /// the cost of memory and latency.
+        pub proposals_waiting_max: usize = 8_192; range = 1..,
+        /// Most reads of one group that wait for a quorum to confirm the leader; more are refused as overloaded.
+        pub reads_waiting_max: usize = 16_384; range = 1..,
+        /// Least bytes of applied log between two snapshots. A large group waits for half the size of its last snapshot, or
+        /// two thirds of its data if that has grown. A snapshot comes sooner if the last one is larger than the data, or
+        /// if the data has shrunk by this much to under half of it. Log and snapshots take at most three times the data,
+        /// twice this and two segments; writes wait beyond that. Raise it to write less, lower it to restart sooner.
+        pub snapshot_log_bytes_min: u64 = 64 << 20; range = 1..,
+        /// Bytes of log kept behind a snapshot, so that a slightly lagging follower needs no snapshot. Raise it if
+        /// followers are often away briefly.
+        pub log_bytes_kept: u64 = 16 << 20,
+        /// Rate limit for writing a snapshot under heavy load, in bytes per second; a quarter of it applies while the log
+        /// grows slowly. Lower it on a slow disk, to leave bandwidth for the log.
+        pub snapshot_bytes_per_second_max: u64 = 256 << 20; range = 1..,
+        /// Timeout for installing a received snapshot, in ms. Raise it for very large groups on slow disks.
+        pub snapshot_install_timeout_ms: u64 = 600_000; range = 1..,
     }
 }
 
@@ -81,21 +60,7 @@ impl RaftConfig {
     /// [`Fatal::Config`] naming the field.
     pub fn validate(&self) -> Result<(), Fatal> {
         let refuse = |what: String| Err(Fatal::Config(what));
-        let positive = [
-            ("heartbeat_interval_ms", self.heartbeat_interval_ms),
-            ("entry_commands_max", self.entry_commands_max as u64),
-            ("entry_bytes_max", self.entry_bytes_max as u64),
-            ("command_bytes_max", self.command_bytes_max as u64),
-            ("entries_in_flight_max", self.entries_in_flight_max as u64),
-            ("proposals_waiting_max", self.proposals_waiting_max as u64),
-            ("reads_waiting_max", self.reads_waiting_max as u64),
-            ("snapshot_log_bytes_min", self.snapshot_log_bytes_min),
-            ("snapshot_bytes_per_second_max", self.snapshot_bytes_per_second_max),
-            ("snapshot_install_timeout_ms", self.snapshot_install_timeout_ms),
-        ];
-        if let Some((field, _)) = positive.iter().find(|(_, value)| *value == 0) {
-            return refuse(format!("{field} must be at least 1, not 0"));
-        }
+        self.check_ranges().map_err(|error| Fatal::Config(error.into()))?;
         if self.election_timeout_ms_min < 2 * self.heartbeat_interval_ms {
             return refuse(format!(
                 "election_timeout_ms_min must be at least 2 heartbeats of {} ms, not {}",
@@ -106,12 +71,6 @@ impl RaftConfig {
             return refuse(format!(
                 "election_timeout_ms_max must exceed election_timeout_ms_min of {}, not {}",
                 self.election_timeout_ms_min, self.election_timeout_ms_max
-            ));
-        }
-        if self.command_bytes_max > 4 << 20 {
-            return refuse(format!(
-                "command_bytes_max must not exceed 4 MiB, not {}",
-                self.command_bytes_max
             ));
         }
         Ok(())
@@ -147,48 +106,33 @@ impl RaftConfig {
     }
 }
 
-/// Bounds of a node's storage.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StorageConfig {
-    /// A segment of the log is followed by the next at this size, in bytes (64 MiB). Smaller ones give disk
-    /// space back sooner and cost a few milliseconds each to begin.
-    pub segment_bytes: u64,
-    /// How much of the newest entries of all groups together is kept in memory, in bytes (64 MiB): entries are
-    /// read again for followers and for applying, and the disk is slow at that.
-    pub tail_bytes_max: usize,
-    /// What may wait to be written, of all groups together, in bytes (32 MiB). A group that has more waits.
-    pub queue_bytes_max: usize,
-    /// The most that one record gathers, in bytes (8 MiB).
-    pub record_bytes_max: usize,
-    /// How much one read for a follower returns, in bytes (1 MiB), or one larger entry.
-    pub read_bytes_max: usize,
-    /// Old segments are emptied by moving what is still needed out of them once the log takes this many bytes
-    /// (128 MiB) beyond twice what is needed. Larger moves less and takes more disk.
-    pub slack_bytes: u64,
-    /// A part of a snapshot takes this many bytes (32 MiB): what one open table costs in memory.
-    pub snapshot_part_bytes: usize,
-    /// What is set aside on the disk beside the next snapshot, in bytes (64 MiB; at most a sixteenth of the disk, or
-    /// 8 MiB where that is less), for the log to go on once the disk is full: new data that would need it is refused. 0
-    /// sets nothing aside and refuses nothing.
-    pub reserve_bytes: u64,
-    /// With less room than this to spare on the disk, in bytes (1 GiB; at most a tenth of the disk), a word about it is
-    /// in log, status and metrics, and snapshots are made sooner, which gives room back.
-    pub low_room_bytes: u64,
-}
-
-impl Default for StorageConfig {
-    fn default() -> Self {
-        Self {
-            segment_bytes: 64 << 20,
-            tail_bytes_max: 64 << 20,
-            queue_bytes_max: 32 << 20,
-            record_bytes_max: 8 << 20,
-            read_bytes_max: 1 << 20,
-            slack_bytes: 128 << 20,
-            snapshot_part_bytes: 32 << 20,
-            reserve_bytes: 64 << 20,
-            low_room_bytes: 1 << 30,
-        }
+proto::settings! {
+    /// Bounds of a node's storage.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct StorageConfig {
+        /// Size of a log segment, in bytes. Smaller segments free disk space sooner; each takes a few ms to create.
+        pub segment_bytes: u64 = 64 << 20; range = 1..,
+        /// Cache of the newest log entries of all groups, in bytes. Raise it if followers often lag by more: reading
+        /// entries back from disk is slow.
+        pub tail_bytes_max: usize = 64 << 20,
+        /// Most bytes that wait for the log writer, of all groups together. Further appends wait.
+        pub queue_bytes_max: usize = 32 << 20; range = 1..=QUEUE_BYTES_MAX,
+        /// Most bytes in one log record. A larger record shares one fsync among more entries.
+        pub record_bytes_max: usize = 8 << 20; range = 1..,
+        /// Most bytes of one log read for a follower; a larger entry is read alone.
+        pub read_bytes_max: usize = 1 << 20; range = 1..,
+        /// Bytes that the log may take beyond twice its live entries before old segments are compacted. Raise it to copy
+        /// less, lower it to use less disk.
+        pub slack_bytes: u64 = 128 << 20,
+        /// Size of one part of a snapshot, in bytes. One open table takes this much memory.
+        pub snapshot_part_bytes: usize = 32 << 20; range = 1..,
+        /// Disk space reserved for the log beside the next snapshot, in bytes; capped at a sixteenth of the disk, but not
+        /// below 8 MiB. Writes that would need it are refused with 507; reads and deletes continue. With 0, a full disk
+        /// stops the node.
+        pub reserve_bytes: u64 = 64 << 20,
+        /// Spare disk space below which the log, status and metrics warn and snapshots come sooner, in bytes; capped at a
+        /// tenth of the disk. With 0, that begins just before writes are refused.
+        pub low_room_bytes: u64 = 1 << 30,
     }
 }
 
@@ -198,20 +142,7 @@ impl StorageConfig {
     /// # Errors
     /// Names the field.
     pub fn validate(&self) -> Result<(), String> {
-        let positive = [
-            ("segment_bytes", self.segment_bytes),
-            ("queue_bytes_max", self.queue_bytes_max as u64),
-            ("record_bytes_max", self.record_bytes_max as u64),
-            ("read_bytes_max", self.read_bytes_max as u64),
-            ("snapshot_part_bytes", self.snapshot_part_bytes as u64),
-        ];
-        if let Some((field, _)) = positive.iter().find(|(_, value)| *value == 0) {
-            return Err(format!("{field} must be at least 1"));
-        }
-        if self.queue_bytes_max > QUEUE_BYTES_MAX {
-            return Err(format!("queue_bytes_max must not exceed 3 GiB, not {}", self.queue_bytes_max));
-        }
-        Ok(())
+        Ok(self.check_ranges()?)
     }
 }
 

@@ -2,19 +2,21 @@
 
 use super::List;
 use access::Mode;
-use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// Each field's meaning stands in the sample.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub(crate) struct Access {
-    /// Whether callers need a token.
-    pub(crate) tokens: Mode,
-    /// The file of a first token, an admin's, which the cluster takes in once.
-    pub(crate) first_token_file: PathBuf,
-    /// The services whose doors are open to who has no token.
-    pub(crate) public: List,
+proto::settings! {
+    #[derive(Clone, Debug, PartialEq)]
+    pub(crate) struct Access {
+        /// Whether callers need a token: `off`, `optional` or `required`. With `optional`, a token limits its caller, and a
+        /// caller without one may do everything but create tokens; use it while a cluster changes over node by node.
+        pub(crate) tokens: Mode = Mode::Off,
+        /// File with the first admin token, from `flotilla token first`. The cluster adopts it once, so it stays revoked
+        /// once it is revoked. One node may have it, or all the same.
+        pub(crate) first_token_file: PathBuf = PathBuf::new(),
+        /// Services whose ports admit callers without a token. `dns`, `balancer`, `web` and `members` cannot ask for a
+        /// token, so their ports stay closed where tokens are required unless they are listed.
+        pub(crate) public: List = List::new(),
+    }
 }
 
 impl Access {
@@ -28,7 +30,7 @@ impl Access {
                 "first_token_file says nothing while tokens is off: say optional or required there".into()
             );
         }
-        let unknown = self.public.0.iter().find(|name| !services.clone().any(|known| known == *name));
+        let unknown = self.public.iter().find(|name| !services.clone().any(|known| known == *name));
         match unknown {
             Some(name) => Err(format!(
                 "public must name services, and there is no {name}: known are {}",

@@ -2,16 +2,17 @@
 //! order and the errors, which say where the wrong word stands; it reads the file and nothing else.
 
 use super::precedence::{self, SettingSource};
-use super::schema::{self, Field, fields};
+use super::schema::{Field, fields, section_of};
 use super::{Config, Members, standard};
 use crate::error::Error;
 use crate::likeness::nearest;
-use std::collections::BTreeSet;
+use serde::Deserialize;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
-use toml::de::{DeTable, DeValue};
-use toml::{Spanned, Table, Value};
+use toml::Value;
+use toml::de::{DeTable, DeValue, ValueDeserializer};
 
 /// A file larger than this is not a configuration.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -31,93 +32,145 @@ pub(crate) struct Layers<'a> {
 
 /// The valid configuration, and warnings about settings that conflict and variables that look like settings and are none.
 pub(crate) fn load(file: Option<&Path>, layers: &Layers<'_>) -> Result<(Config, Vec<String>), Error> {
-    let text = match file {
-        None => String::new(),
-        Some(path) => read(path)?,
-    };
-    let mut table = match file {
-        None => Table::new(),
-        Some(path) => {
-            parse(&text).map_err(|(line, why)| Error::Usage(format!("{}:{line}: {why}", path.display())))?
-        }
-    };
-    let fields = fields();
-    let in_file = table.clone();
-    let mut warnings = environment(&mut table, &fields, &layers.environment)?;
-    flags(&mut table, &fields, layers.flags)?;
-    let mut config: Config = table.try_into().map_err(|error: toml::de::Error| {
-        Error::Usage(format!("the configuration makes no sense: {}", error.message()))
-    })?;
-    warnings.extend(precedence::resolve(&mut config, &|path| layer_of(path, &in_file, &fields, layers)));
-    config.validate().map_err(|error| {
-        let message = error.to_string();
-        let source = source_of(&message, &fields, layers, &text);
-        let place = match (source, file) {
-            (Some(Source::Line(line)), Some(path)) => format!("{}:{line}: ", path.display()),
-            (Some(Source::Named(name)), _) => format!("{name}: "),
-            (_, Some(path)) => format!("{}: ", path.display()),
+    let text = file.map(read).transpose()?.unwrap_or_default();
+    let mut fields = fields(Config::default());
+    fields.sort_by(|one, other| one.path.cmp(&other.path));
+    let mut loader = Loader { fields: &fields, config: Config::default(), origins: BTreeMap::new() };
+    let loaded = loader.apply(&text, layers).map(|warnings| (loader.config, warnings));
+    loaded.map_err(|(origin, message)| {
+        let place = match (origin, file) {
+            (Some(Origin::Variable(name)), _) => format!("{name}: "),
+            (Some(Origin::Flag(flag)), _) => format!("flag for {flag}: "),
+            (Some(Origin::File(offset)), Some(path)) => {
+                let line = 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
+                format!("{}:{line}: ", path.display())
+            }
+            (None, Some(path)) => format!("{}: ", path.display()),
             (_, None) => String::new(),
         };
         Error::Usage(format!("{place}{message}"))
-    })?;
-    Ok((config, warnings))
+    })
 }
 
-/// The last layer that sets the field at `path`.
-fn layer_of(path: &str, file: &Table, fields: &[Field], layers: &Layers<'_>) -> SettingSource {
-    let variable = fields.iter().find(|field| field.path == path).map(Field::variable);
-    let mut names = path.split('.');
-    let section = names.next().and_then(|name| file.get(name));
-    if layers.flags.iter().any(|flag| flag.split_once('=').is_some_and(|(name, _)| name.trim() == path)) {
-        SettingSource::Flag
-    } else if layers.environment.iter().any(|(name, _)| Some(name) == variable.as_ref()) {
-        SettingSource::Environment
-    } else if section.and_then(|section| names.try_fold(section, |at, name| at.get(name))).is_some() {
-        SettingSource::File
-    } else {
-        SettingSource::Default
-    }
+/// Where a setting was given.
+#[derive(Clone, Copy)]
+enum Origin<'a> {
+    /// At this byte offset.
+    File(usize),
+    Variable(&'a str),
+    Flag(&'a str),
 }
 
-/// Where a setting was said.
-enum Source {
-    /// A line of the file, from 1.
-    Line(usize),
-    /// A variable or a flag, by its name.
-    Named(String),
-}
-
-/// Where the setting was said, last and so to hold, with whose path `message` begins; `None` where no layer says it.
-fn source_of(message: &str, fields: &[Field], layers: &Layers<'_>, text: &str) -> Option<Source> {
-    let path = message.split(' ').next()?;
-    let is_of = |field: &&Field| {
-        path.strip_prefix(field.path.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
-    };
-    let field = fields.iter().find(is_of)?;
-    let sets = |flag: &&String| flag.split_once('=').is_some_and(|(name, _)| name.trim() == field.path);
-    if let Some(flag) = layers.flags.iter().rev().find(sets) {
-        return Some(Source::Named(format!("flag for {flag}")));
-    }
-    let variable = field.variable();
-    if layers.environment.iter().any(|(name, _)| *name == variable) {
-        return Some(Source::Named(variable));
-    }
-    line_of(path, text).map(Source::Line)
-}
-
-/// The line on which the file names `path`, or the last part of it that has one.
-fn line_of(path: &str, text: &str) -> Option<usize> {
-    let names = DeTable::parse(text).ok()?;
-    let (mut table, mut at) = (names.get_ref(), None);
-    for part in path.split('.') {
-        let Some((name, value)) = table.iter().find(|(name, _)| name.get_ref() == part) else { break };
-        at = Some(start(name));
-        match value.get_ref() {
-            DeValue::Table(inner) => table = inner,
-            _ => break,
+impl Origin<'_> {
+    fn layer(self) -> SettingSource {
+        match self {
+            Self::File(_) => SettingSource::File,
+            Self::Variable(_) => SettingSource::Environment,
+            Self::Flag(_) => SettingSource::Flag,
         }
     }
-    at.map(|at| line(text, at))
+}
+
+/// What is wrong, and where if any layer gives the setting.
+type Mistake<'a> = (Option<Origin<'a>>, String);
+
+/// Applies the layers to the defaults.
+struct Loader<'a> {
+    /// Sorted by path.
+    fields: &'a [Field],
+    config: Config,
+    /// The last origin of each path that was given: settings, sections, and the entries of `members`.
+    origins: BTreeMap<String, Origin<'a>>,
+}
+
+impl<'a> Loader<'a> {
+    /// Applies the `text` of the file and the other `layers`, validates the result, and returns the warnings.
+    fn apply(&mut self, text: &str, layers: &'a Layers<'_>) -> Result<Vec<String>, Mistake<'a>> {
+        self.apply_table("", DeTable::parse(text).map_err(in_file)?.get_ref())?;
+        let mut warnings = self.apply_environment(&layers.environment)?;
+        for flag in layers.flags {
+            let origin = Origin::Flag(flag);
+            let malformed = || (Some(origin), "a setting is written field=value".to_owned());
+            let (path, text) = flag.split_once('=').ok_or_else(malformed)?;
+            let field = self.field(path.trim(), origin)?;
+            self.set(field, field.parse(text), origin)?;
+        }
+        let layer_of = |path: &str| self.origins.get(path).map_or(SettingSource::Default, |it| it.layer());
+        warnings.extend(precedence::resolve(&mut self.config, &layer_of));
+        self.config.check().map_err(|message| (self.origin_of(&message), message))?;
+        Ok(warnings)
+    }
+
+    /// Applies a table of the file, whose keys follow `prefix` in paths.
+    fn apply_table(&mut self, prefix: &str, table: &DeTable<'_>) -> Result<(), Mistake<'a>> {
+        for (name, value) in table {
+            let (path, origin) = (format!("{prefix}{}", name.get_ref()), Origin::File(name.span().start));
+            let (section, deserializer) = (format!("{path}."), ValueDeserializer::from(value.clone()));
+            match value.get_ref() {
+                DeValue::Table(inner) if self.fields.iter().any(|field| field.path.starts_with(&section)) => {
+                    self.apply_table(&section, inner)?;
+                }
+                // Read directly, so that a mistake is reported at its own line.
+                _ if path == "members" => {
+                    self.config.members = Members::deserialize(deserializer).map_err(in_file)?;
+                    self.record_entries(&path, value.get_ref());
+                }
+                _ => {
+                    let field = self.field(&path, origin)?;
+                    self.set(field, Value::deserialize(deserializer).map_err(in_file)?, origin)?;
+                }
+            }
+            self.origins.insert(path, origin);
+        }
+        Ok(())
+    }
+
+    fn record_entries(&mut self, path: &str, value: &DeValue<'_>) {
+        for (name, inner) in value.as_table().into_iter().flatten() {
+            let path = format!("{path}.{}", name.get_ref());
+            self.record_entries(&path, inner.get_ref());
+            self.origins.insert(path, Origin::File(name.span().start));
+        }
+    }
+
+    fn apply_environment(&mut self, variables: &'a [(String, String)]) -> Result<Vec<String>, Mistake<'a>> {
+        let (traces, mut warnings) = standard::traces(variables);
+        for (name, value) in traces {
+            let origin = Origin::Variable("a variable of OpenTelemetry");
+            self.set(self.field(&format!("traces.{name}"), origin)?, value, origin)?;
+        }
+        for (name, text) in variables.iter().filter(|(name, _)| name.starts_with("FLOTILLA_")) {
+            match self.fields.iter().find(|field| field.variable() == *name) {
+                Some(field) => self.set(field, field.parse(text), Origin::Variable(name))?,
+                None if OTHER_VARIABLES.contains(&name.as_str()) => {}
+                None => warnings.push(stray_variable(name, self.fields)),
+            }
+        }
+        Ok(warnings)
+    }
+
+    fn field(&self, path: &str, origin: Origin<'a>) -> Result<&'a Field, Mistake<'a>> {
+        let field = self.fields.iter().find(|field| field.path == path);
+        field.ok_or_else(|| (Some(origin), unknown(path, self.fields)))
+    }
+
+    fn set(&mut self, field: &Field, value: Value, origin: Origin<'a>) -> Result<(), Mistake<'a>> {
+        self.origins.insert(field.path.clone(), origin);
+        field.set(&mut self.config, value).map_err(|why| (Some(origin), why))
+    }
+
+    /// The origin of the path with which `message` begins: the last layer that gives it or a table around it, and there
+    /// the innermost.
+    fn origin_of(&self, message: &str) -> Option<Origin<'a>> {
+        let path = message.split(' ').next()?;
+        let outer = path.match_indices('.').map(|(at, _)| &path[..at]);
+        outer.chain([path]).filter_map(|path| self.origins.get(path).copied()).max_by_key(|it| it.layer())
+    }
+}
+
+fn in_file(error: toml::de::Error) -> Mistake<'static> {
+    let offset = error.span().map_or(0, |span| span.start);
+    (Some(Origin::File(offset)), error.message().trim().replace('\n', ", "))
 }
 
 pub(super) fn read(path: &Path) -> Result<String, Error> {
@@ -135,53 +188,6 @@ pub(super) fn read(path: &Path) -> Result<String, Error> {
     }
 }
 
-/// The file's table, or the line (from 1) of the first thing wrong and what it is.
-fn parse(text: &str) -> Result<Table, (usize, String)> {
-    let located = |error: toml::de::Error| {
-        (line(text, error.span().map_or(0, |span| span.start)), error.message().trim().replace('\n', ", "))
-    };
-    let names = DeTable::parse(text).map_err(located)?;
-    let table: Table = text.parse().map_err(located)?;
-    check_fields(names.get_ref(), &table, "", &fields()).map_err(|(at, why)| (line(text, at), why))?;
-    toml::from_str::<Config>(text).map_err(located)?;
-    Ok(table)
-}
-
-fn line(text: &str, at: usize) -> usize {
-    1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count()
-}
-
-/// Every name in `table` is a field with a value of its type, or a section of them; otherwise its place and what is
-/// wrong. `values` is the same table without places.
-fn check_fields(
-    table: &DeTable<'_>,
-    values: &Table,
-    prefix: &str,
-    fields: &[Field],
-) -> Result<(), (usize, String)> {
-    for (name, value) in table {
-        let path = format!("{prefix}{}", name.get_ref());
-        let known = values.get(name.get_ref().as_ref());
-        if let Some((field, value)) = fields.iter().find(|field| field.path == path).zip(known) {
-            field.check(value).map_err(|why| (start(name), why))?;
-            continue;
-        }
-        let section = format!("{path}.");
-        match value.get_ref() {
-            DeValue::Table(inner) if fields.iter().any(|field| field.path.starts_with(&section)) => {
-                let values = known.and_then(Value::as_table).cloned().unwrap_or_default();
-                check_fields(inner, &values, &section, fields)?;
-            }
-            _ => return Err((start(name), unknown(&path, fields))),
-        }
-    }
-    Ok(())
-}
-
-fn start<T>(spanned: &Spanned<T>) -> usize {
-    spanned.span().start
-}
-
 fn unknown(path: &str, fields: &[Field]) -> String {
     let name = path.rsplit('.').next().unwrap_or(path);
     let sections = sections(fields);
@@ -191,48 +197,25 @@ fn unknown(path: &str, fields: &[Field]) -> String {
     if let Some(near) = near_path.or_else(|| elsewhere().map(|field| field.path.as_str())) {
         return format!("unknown field {path}, did you mean {near}?");
     }
-    let beside = |of: &&str| of.rsplit_once('.').map(|it| it.0) == path.rsplit_once('.').map(|it| it.0);
-    let known: Vec<&str> = fields.iter().map(|field| field.path.as_str()).filter(beside).collect();
+    let is_beside = |other: &&str| section_of(other) == section_of(path);
+    let known: Vec<&str> = fields.iter().map(|field| field.path.as_str()).filter(is_beside).collect();
     let sections: Vec<String> =
-        sections.iter().filter(|of| beside(of)).map(|name| format!("[{name}]")).collect();
-    match (known.is_empty(), sections.is_empty()) {
-        (true, true) => format!("unknown field {path}; flotilla server --sample-config shows all fields"),
-        (_, true) => format!("unknown field {path}, fields here are {}", known.join(", ")),
-        _ => {
-            let known = if known.is_empty() {
-                String::new()
-            } else {
-                format!("fields here are {}; ", known.join(", "))
-            };
-            format!("unknown field {path}, {known}sections are {}", sections.join(", "))
+        sections.into_iter().filter(is_beside).map(|name| format!("[{name}]")).collect();
+    let hint = match (known.join(", "), sections.join(", ")) {
+        (known, sections) if known.is_empty() && sections.is_empty() => {
+            "; flotilla server --sample-config shows all fields".to_owned()
         }
-    }
+        (known, sections) if sections.is_empty() => format!(", fields here are {known}"),
+        (known, sections) if known.is_empty() => format!(", sections are {sections}"),
+        (known, sections) => format!(", fields here are {known}; sections are {sections}"),
+    };
+    format!("unknown field {path}{hint}")
 }
 
 /// What holds fields: `raft`, `services` and `services.redis`.
 fn sections(fields: &[Field]) -> BTreeSet<&str> {
     let paths = fields.iter().map(|field| field.path.as_str());
     paths.flat_map(|path| path.match_indices('.').map(|(at, _)| &path[..at])).collect()
-}
-
-fn environment(table: &mut Table, fields: &[Field], all: &[(String, String)]) -> Result<Vec<String>, Error> {
-    let (traces, mut warnings) = standard::traces(all);
-    for (name, value) in traces {
-        let path = format!("traces.{name}");
-        let field = fields.iter().find(|field| field.path == path).expect("standard variables set fields");
-        set(table, field, value).map_err(Error::Usage)?;
-    }
-    for (name, text) in all.iter().filter(|(name, _)| name.starts_with("FLOTILLA_")) {
-        match fields.iter().find(|field| field.variable() == *name) {
-            Some(field) => {
-                let value = field.parse(text).map_err(|why| Error::Usage(format!("{name}: {why}")))?;
-                set(table, field, value).map_err(|why| Error::Usage(format!("{name}: {why}")))?;
-            }
-            None if OTHER_VARIABLES.contains(&name.as_str()) => {}
-            None => warnings.push(stray_variable(name, fields)),
-        }
-    }
-    Ok(warnings)
 }
 
 /// A warning, not a refusal: container platforms set variables named after services on their own.
@@ -244,38 +227,6 @@ fn stray_variable(name: &str, fields: &[Field]) -> String {
         }
         None => format!("environment variable {name} is no setting and is ignored"),
     }
-}
-
-fn flags(table: &mut Table, fields: &[Field], settings: &[String]) -> Result<(), Error> {
-    for setting in settings {
-        let refuse = |why: String| Error::Usage(format!("flag for {setting}: {why}"));
-        let (path, text) =
-            setting.split_once('=').ok_or_else(|| refuse("a setting is written field=value".into()))?;
-        let field = fields.iter().find(|field| field.path == path.trim());
-        let field = field.ok_or_else(|| refuse(unknown(path.trim(), fields)))?;
-        let value = field.parse(text).map_err(refuse)?;
-        set(table, field, value).map_err(refuse)?;
-    }
-    Ok(())
-}
-
-/// Puts `value` where `field` stands, making its sections where they are absent.
-fn set(table: &mut Table, field: &Field, value: Value) -> Result<(), String> {
-    if let (Value::Table(_), Value::String(line)) = (&field.default, &value) {
-        line.parse::<Members>()?;
-    }
-    let (sections, name) = match field.path.rsplit_once('.') {
-        Some((sections, name)) => (sections.split('.').collect(), name),
-        None => (Vec::new(), field.path.as_str()),
-    };
-    let mut at = table;
-    for section in sections {
-        let inner = at.entry(section).or_insert_with(|| Value::Table(Table::new()));
-        let found = schema::kind(inner);
-        at = inner.as_table_mut().ok_or_else(|| format!("{section} must be a table, not {found}"))?;
-    }
-    at.insert(name.to_owned(), value);
-    Ok(())
 }
 
 #[cfg(test)]
@@ -343,12 +294,12 @@ mod tests {
             load(Some(file.path()), &Layers { flags: &flags, ..Layers::default() }).map(|(config, _)| config)
         };
         let joins = of(&first, &["join=a:1"]).expect("it joins");
-        assert!(joins.members.0.is_empty() && joins.join.0 == ["a:1"]);
+        assert!(joins.members.0.is_empty() && joins.join == ["a:1"]);
         assert_eq!((joins.peer_advertise.as_str(), joins.http_advertise.as_str()), ("b:1", "b:2"));
         assert_eq!(of(&first, &["join="]).expect("it is among the first").members.0.len(), 2);
         let later = file("node = 1\njoin = 'a:1'");
         let founds = of(&later, &["members=1=a:1/a:2"]).expect("it is among the first");
-        assert!(founds.join.0.is_empty() && founds.members.0.len() == 1);
+        assert!(founds.join.is_empty() && founds.members.0.len() == 1);
         let both = of(&first, &["join=a:1", "members=2=b:1/b:2"]).expect_err("one of the two").to_string();
         assert!(both.contains("exclude each other"), "{both}");
     }

@@ -47,9 +47,9 @@ const ENDPOINTS: [AddressFields; 2] = [
 /// Applies the precedence of layers to overlapping settings, and returns warnings about conflicts. Contradictions within one layer
 /// are left for validation to refuse.
 pub(super) fn resolve(config: &mut Config, layer_of: LayerOf<'_>) -> Vec<String> {
-    let has_both = !config.join.0.is_empty() && !config.members.0.is_empty();
+    let has_both = !config.join.is_empty() && !config.members.0.is_empty();
     if has_both && layer_of("members") > layer_of("join") {
-        config.join.0.clear();
+        config.join.clear();
     }
     let mut warnings: Vec<String> =
         ENDPOINTS.iter().filter_map(|endpoint| endpoint.resolve(config, layer_of)).collect();
@@ -71,7 +71,7 @@ pub(super) fn resolve(config: &mut Config, layer_of: LayerOf<'_>) -> Vec<String>
 
 impl AddressFields {
     fn resolve(&self, config: &mut Config, layer_of: LayerOf<'_>) -> Option<String> {
-        let (node, joins) = (NodeId(config.node), !config.join.0.is_empty());
+        let (node, joins) = (NodeId(config.node), !config.join.is_empty());
         let (listen, advertise) = (self.settings)(config);
         let (listen, advertise) = (listen.clone(), advertise.clone());
         let listed = config.members.0.get_mut(&node).map(|own| (self.of_member)(own).clone());

@@ -1,97 +1,206 @@
-//! Which fields there are: this owns the list of all settings by path, derived from the defaults themselves, so
-//! that no second list can fall behind. It reads nothing.
+//! Reads and writes settings by path, as in `raft.heartbeat_interval_ms`. Walks the declarations of [`Config`], so that no
+//! second list of settings exists.
 
-use super::Config;
-use toml::{Table, Value};
+use super::{Config, List, Members, Services, Traces};
+use crate::arguments::parse_node;
+use proto::{Setting, SettingVisitor};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::path::PathBuf;
+use toml::Value;
 
-/// The one field that holds a table of the operator's own names.
-const MAP: &str = "members";
+/// Declared here because `service_host::Settings` calls it `is_enabled`.
+const ENABLED: Setting = Setting::new("enabled", "Whether this node runs the service.");
 
-/// One setting: `path` as in `raft.heartbeat_interval_ms`, and its default, which also tells its type.
+/// One setting of a configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Field {
     pub(crate) path: String,
-    pub(crate) default: Value,
+    pub(crate) setting: Setting,
+    /// Also tells the setting's type.
+    pub(crate) value: Value,
 }
 
 impl Field {
     /// The environment variable that sets this field: `FLOTILLA_RAFT_HEARTBEAT_INTERVAL_MS`.
-    pub(crate) fn variable(&self) -> String {
+    pub(super) fn variable(&self) -> String {
         format!("FLOTILLA_{}", self.path.replace('.', "_").to_uppercase())
     }
 
-    /// `text`, from a variable or a flag, as a value of this field's type.
-    pub(crate) fn parse(&self, text: &str) -> Result<Value, String> {
-        // A node is also written as it is shown.
-        let name = || Some(Value::String(text.to_owned())).filter(|name| self.check(name).is_ok());
-        let parsed = match &self.default {
-            Value::Integer(_) => text.replace('_', "").parse().ok().map(Value::Integer).or_else(name),
+    /// The section that holds this field, empty at the top level.
+    pub(super) fn section(&self) -> &str {
+        section_of(&self.path)
+    }
+
+    /// Converts the `text` of a variable or flag to this field's type if it can; [`set`](Self::set) refuses the rest.
+    pub(super) fn parse(&self, text: &str) -> Value {
+        let parsed = match &self.value {
+            Value::Integer(_) => text.replace('_', "").parse().ok().map(Value::Integer),
             Value::Boolean(_) => text.parse().ok().map(Value::Boolean),
             Value::Float(_) => text.parse().ok().map(Value::Float),
-            _ => Some(Value::String(text.to_owned())),
+            _ => None,
         };
-        let value =
-            parsed.ok_or_else(|| format!("{} must be {}, not \"{text}\"", self.path, kind(&self.default)))?;
-        self.check(&value)?;
-        Ok(value)
+        parsed.unwrap_or_else(|| text.into())
     }
 
-    /// Whether `value` is of this field's type; what else it must be is said elsewhere. A map's own notations are its
-    /// type's to check.
-    pub(crate) fn check(&self, value: &Value) -> Result<(), String> {
-        if self.path == MAP {
+    /// Stores `value` in `config` if it has this field's type. Ranges are checked once all layers are applied.
+    pub(super) fn set(&self, config: &mut Config, value: Value) -> Result<(), String> {
+        // A node's id may be written as it is shown: `n7`.
+        if let ("node", Some(Ok(id))) = (self.path.as_str(), value.as_str().map(parse_node)) {
+            config.node = id;
             return Ok(());
         }
-        let within = |inner, name: &str| Value::Table(Table::from_iter([(name.to_owned(), inner)]));
-        let table = self.path.rsplit('.').fold(value.clone(), within);
-        match (table.try_into::<Config>(), value) {
-            (Ok(_), _) => Ok(()),
-            (Err(_), Value::Integer(below)) if *below < 0 => {
-                Err(format!("{} must be {} from 0, not {below}", self.path, kind(&self.default)))
+        let mut stored = Ok(());
+        walk(config, &mut |section, setting, slot| {
+            if (section, setting.name) == (self.section(), self.setting.name) {
+                stored = slot.set(value.clone());
             }
-            (Err(_), Value::Integer(beyond)) if matches!(self.default, Value::Integer(_)) => {
-                Err(format!("{} must be a smaller number, not {beyond}", self.path))
-            }
-            (Err(error), other) => {
-                let wanted = words(error.message()).unwrap_or_else(|| kind(&self.default).to_owned());
-                Err(format!("{} must be {wanted}, not {other}", self.path))
-            }
-        }
+        });
+        stored.map_err(|error| self.type_error(&value, error.message()))
+    }
+
+    /// Says why `value` does not fit, given serde's `refusal`.
+    fn type_error(&self, value: &Value, refusal: &str) -> String {
+        let variants =
+            refusal.strip_prefix("unknown variant ").and_then(|rest| rest.split_once(", expected "));
+        let wanted = match (&self.value, value, variants) {
+            (Value::Table(_), ..) => return refusal.to_owned(),
+            (.., Some((_, variants))) => &variants.trim().replace('`', "\""),
+            (Value::Integer(_), Value::Integer(..0), _) => "a whole number from 0",
+            (Value::Integer(_), Value::Integer(_), _) => "a smaller number",
+            (Value::Integer(_), ..) => "a whole number",
+            (Value::Boolean(_), ..) => "true or false",
+            (Value::Float(_), ..) => "a number",
+            _ => "a text",
+        };
+        format!("{} must be {wanted}, not {value}", self.path)
     }
 }
 
-/// The words that a field takes, from what was said of one that it does not take; `None` where it takes any.
-fn words(refusal: &str) -> Option<String> {
-    let (_, wanted) = refusal.strip_prefix("unknown variant ")?.split_once(", expected ")?;
-    Some(wanted.lines().next()?.replace('`', "\""))
+/// The section of the setting or section at `path`, empty at the top level.
+pub(super) fn section_of(path: &str) -> &str {
+    path.rsplit_once('.').map_or("", |(section, _)| section)
 }
 
-/// What a value is called in messages.
-pub(crate) fn kind(value: &Value) -> &'static str {
-    match value {
-        Value::Integer(_) => "a whole number",
-        Value::Boolean(_) => "true or false",
-        Value::Float(_) => "a number",
-        Value::Table(_) => "a table",
-        _ => "a text",
-    }
-}
-
-/// Every setting, in alphabetical order of sections and fields.
-pub(crate) fn fields() -> Vec<Field> {
-    let defaults =
-        Table::try_from(Config::default()).expect("the defaults are plain data that TOML can hold");
+/// Every setting with its value in `config`, in the order of declaration.
+pub(crate) fn fields(mut config: Config) -> Vec<Field> {
     let mut fields = Vec::new();
-    collect(&defaults, "", &mut fields);
+    walk(&mut config, &mut |section, setting, slot| {
+        let dot = if section.is_empty() { "" } else { "." };
+        fields.push(Field { path: format!("{section}{dot}{}", setting.name), setting, value: slot.get() });
+    });
     fields
 }
 
-fn collect(table: &Table, prefix: &str, into: &mut Vec<Field>) {
-    for (name, value) in table {
-        let path = format!("{prefix}{name}");
-        match value {
-            Value::Table(section) if path != MAP => collect(section, &format!("{path}."), into),
-            _ => into.push(Field { path, default: value.clone() }),
+/// Receives a setting's section, its declaration and its storage.
+type Callback<'a> = dyn FnMut(&str, Setting, &mut dyn Slot) + 'a;
+
+fn walk(config: &mut Config, callback: &mut Callback<'_>) {
+    config.visit(&mut Walker { section: "", callback });
+}
+
+/// Passes the settings of one section to `callback`, and descends into the sections within it.
+struct Walker<'a> {
+    section: &'a str,
+    callback: &'a mut Callback<'a>,
+}
+
+/// The storage of one setting.
+trait Slot {
+    fn get(&self) -> Value;
+    fn set(&mut self, value: Value) -> Result<(), toml::de::Error>;
+}
+
+/// The type of a setting, as opposed to that of a section.
+trait Scalar: Serialize + DeserializeOwned {}
+
+impl Scalar for bool {}
+impl Scalar for u32 {}
+impl Scalar for u64 {}
+impl Scalar for usize {}
+impl Scalar for f64 {}
+impl Scalar for String {}
+impl Scalar for PathBuf {}
+impl Scalar for Members {}
+impl Scalar for access::Mode {}
+impl Scalar for tls::Mode {}
+
+impl<T: Scalar> Slot for T {
+    fn get(&self) -> Value {
+        Value::try_from(self).expect("settings are plain data that TOML can hold")
+    }
+
+    fn set(&mut self, value: Value) -> Result<(), toml::de::Error> {
+        value.try_into().map(|value| *self = value)
+    }
+}
+
+/// A list is written as an array, or as one line with commas.
+impl Slot for List {
+    fn get(&self) -> Value {
+        self.join(",").into()
+    }
+
+    fn set(&mut self, value: Value) -> Result<(), toml::de::Error> {
+        *self = match value {
+            Value::String(line) => {
+                line.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
+            }
+            array => array.try_into()?,
+        };
+        Ok(())
+    }
+}
+
+/// The text of a service's custom setting, which the service parses. The file may also give a list, a number or a flag.
+struct CustomText<'a>(&'a mut String);
+
+impl Slot for CustomText<'_> {
+    fn get(&self) -> Value {
+        self.0.get()
+    }
+
+    fn set(&mut self, value: Value) -> Result<(), toml::de::Error> {
+        *self.0 = match value {
+            Value::Integer(_) | Value::Float(_) | Value::Boolean(_) => value.to_string(),
+            Value::Array(_) => value.try_into::<List>()?.join(","),
+            text => text.try_into()?,
+        };
+        Ok(())
+    }
+}
+
+impl<T: Slot> SettingVisitor<T> for Walker<'_> {
+    fn visit(&mut self, setting: Setting, value: &mut T) {
+        (self.callback)(self.section, setting, value);
+    }
+}
+
+/// Makes each of these types a section, named after its field in [`Config`].
+macro_rules! sections {
+    ($($type:ty),*) => {$(
+        impl SettingVisitor<$type> for Walker<'_> {
+            fn visit(&mut self, setting: Setting, section: &mut $type) {
+                section.visit(&mut Walker { section: setting.name, callback: self.callback });
+            }
+        }
+    )*};
+}
+
+sections!(proto::Limits, raftstore::RaftConfig, raftstore::StorageConfig, raftstore::TransportConfig);
+sections!(kvserver::http::Config, super::Tls, Traces, super::Access, super::Audit);
+
+impl SettingVisitor<Services> for Walker<'_> {
+    fn visit(&mut self, _: Setting, Services(common, custom): &mut Services) {
+        for (name, settings) in common {
+            let section = &format!("services.{name}");
+            (self.callback)(section, ENABLED, &mut settings.is_enabled);
+            if let Some(doors) = &mut settings.doors {
+                doors.visit(&mut Walker { section, callback: self.callback });
+            }
+            for custom in custom.get_mut(name).into_iter().flatten() {
+                (self.callback)(section, custom.setting, &mut CustomText(custom.value.to_mut()));
+            }
         }
     }
 }
@@ -99,12 +208,19 @@ fn collect(table: &Table, prefix: &str, into: &mut Vec<Field>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::{Layers, load};
     use std::collections::BTreeSet;
+
+    fn set(path: &str, value: impl Into<Value>) -> Result<Config, String> {
+        let mut config = Config::default();
+        let field = fields(config.clone()).into_iter().find(|field| field.path == path).expect("a field");
+        field.set(&mut config, value.into()).map(|()| config)
+    }
 
     /// No two fields share an environment variable, though sections and fields are joined by one underscore.
     #[test]
     fn variables_are_distinct() {
-        let fields = fields();
+        let fields = fields(Config::default());
         let variables: BTreeSet<String> = fields.iter().map(Field::variable).collect();
         assert_eq!(variables.len(), fields.len());
         assert!(variables.contains("FLOTILLA_RAFT_HEARTBEAT_INTERVAL_MS"));
@@ -114,13 +230,8 @@ mod tests {
     /// A value that the field's type cannot hold is refused by the field's name, with the value.
     #[test]
     fn types_are_checked() {
-        let all = fields();
-        let check = |path: &str, value: Value| {
-            let field = all.iter().find(|field| field.path == path).expect("a field");
-            field.check(&value)
-        };
-        assert_eq!(check("groups", Value::Integer(7)), Ok(()));
-        assert_eq!(check("raft.log_bytes_kept", Value::Integer(7)), Ok(()));
+        assert_eq!(set("groups", 7).unwrap().groups, 7);
+        assert_eq!(set("raft.log_bytes_kept", 7).unwrap().raft.log_bytes_kept, 7);
         for (path, value, message) in [
             ("groups", Value::Integer(-1), "groups must be a whole number from 0, not -1"),
             ("groups", Value::Integer(1 << 40), "groups must be a smaller number, not 1099511627776"),
@@ -137,7 +248,21 @@ mod tests {
                 r#"access.tokens must be one of "off", "optional", "required", not "on""#,
             ),
         ] {
-            assert_eq!(check(path, value), Err(message.to_owned()));
+            assert_eq!(set(path, value), Err(message.to_owned()));
         }
+    }
+
+    /// A list is the same as an array, as a line and as a flag.
+    #[test]
+    fn lists_have_two_notations() {
+        let array = set("join", vec!["a:1", "b:2"]).unwrap();
+        assert_eq!(array.join, ["a:1", "b:2"]);
+        assert_eq!(set("join", " a:1, b:2,").unwrap(), array);
+        assert!(set("join", 7).is_err());
+        let flags = ["join=a:1,b:2", "peer_advertise=c:1", "http_advertise=c:1"].map(str::to_owned);
+        let (flag, _) = load(None, &Layers { flags: &flags, ..Layers::default() }).unwrap();
+        assert_eq!(flag.join, array.join);
+        let allow = "services.web.proxy_allow";
+        assert_eq!(set(allow, vec!["::1", "10.0.0.0/8"]).unwrap(), set(allow, "::1,10.0.0.0/8").unwrap());
     }
 }

@@ -1,26 +1,24 @@
-//! `[services.<name>]`: which services a node runs, where they listen, and how much they let in. Each service brings its
-//! own defaults; this owns their notation.
+//! `[services.<name>]`: which services a node runs, where they listen, and how much they let in. Each service declares its
+//! own defaults and custom settings; nothing here names a service.
 
-use super::list::List;
 use crate::services;
-use serde::de::{Deserialize, Deserializer, Error as _};
-use serde::ser::{Serialize, Serializer};
-use service_host::{DoorSettings, Settings};
-use service_web::ProxyAllow;
+use service_host::{CustomSetting, DoorSettings, Settings};
 use std::collections::BTreeMap;
-use toml::{Table, Value};
 
-/// The one field that only the web server has.
-const PROXY_ALLOW: &str = "proxy_allow";
-
-/// The settings of all services, by their names; and `services.web.proxy_allow`.
+/// By the services' names: the settings that every service has, and those that each declares itself.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Services(pub(crate) BTreeMap<String, Settings>, List);
+pub(crate) struct Services(
+    pub(crate) BTreeMap<String, Settings>,
+    pub(crate) BTreeMap<String, Vec<CustomSetting>>,
+);
 
 impl Default for Services {
     fn default() -> Self {
-        let all = services::all().into_iter().map(|service| (service.name().to_owned(), service.settings()));
-        Self(all.collect(), List::default())
+        let (common, custom) = services::all()
+            .iter()
+            .map(|it| ((it.name().to_owned(), it.settings()), (it.name().to_owned(), it.custom_settings())))
+            .unzip();
+        Self(common, custom)
     }
 }
 
@@ -34,65 +32,17 @@ impl Services {
         })
     }
 
-    /// What the web server's proxy rules may reach; the error starts with the field's path.
-    pub(crate) fn proxy_allow(&self) -> Result<ProxyAllow, String> {
-        self.1.0.join(",").parse().map_err(|what| format!("services.web.{PROXY_ALLOW} {what}"))
-    }
-
     /// Checks the values alone; the message starts with the path of the offending field.
     pub(super) fn validate(&self) -> Result<(), String> {
         for (name, settings) in &self.0 {
-            if let Some(doors) = &settings.doors {
-                doors.validate().map_err(|what| format!("services.{name}.{what}"))?;
-            }
+            let doors = settings.doors.iter().map(DoorSettings::validate);
+            let custom = self.1.get(name).into_iter().flatten().map(CustomSetting::validate);
+            doors
+                .chain(custom)
+                .collect::<Result<(), _>>()
+                .map_err(|what| format!("services.{name}.{what}"))?;
         }
-        self.proxy_allow().map(drop)
-    }
-}
-
-/// One service's settings as they are written.
-fn written(settings: &Settings) -> Table {
-    let doors =
-        settings.doors.as_ref().map(|doors| Table::try_from(doors).expect("plain data that TOML can hold"));
-    let enabled = ("enabled".to_owned(), Value::Boolean(settings.is_enabled));
-    [enabled].into_iter().chain(doors.into_iter().flatten()).collect()
-}
-
-impl Serialize for Services {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.iter().map(|(name, settings)| {
-            let mut table = written(settings);
-            if name == service_web::SPACE {
-                table.insert(PROXY_ALLOW.to_owned(), Value::String(self.1.0.join(",")));
-            }
-            (name, table)
-        }))
-    }
-}
-
-impl<'de> Deserialize<'de> for Services {
-    /// What is not said stays at the service's own default.
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let mut services = Self::default();
-        for (name, said) in BTreeMap::<String, Table>::deserialize(deserializer)? {
-            let settings = services.0.get_mut(&name);
-            let settings = settings.ok_or_else(|| D::Error::custom(format!("there is no service {name}")))?;
-            let mut table = written(settings);
-            table.extend(said);
-            if name == service_web::SPACE
-                && let Some(allow) = table.remove(PROXY_ALLOW)
-            {
-                services.1 = allow.try_into().map_err(D::Error::custom)?;
-            }
-            let enabled = table.remove("enabled").and_then(|enabled| enabled.as_bool());
-            settings.is_enabled = enabled.ok_or_else(|| D::Error::custom("enabled must be true or false"))?;
-            match &mut settings.doors {
-                Some(doors) => *doors = table.try_into().map_err(D::Error::custom)?,
-                None if table.is_empty() => {}
-                None => return Err(D::Error::custom(format!("service {name} opens no port"))),
-            }
-        }
-        Ok(services)
+        Ok(())
     }
 }
 

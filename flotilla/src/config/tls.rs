@@ -1,25 +1,33 @@
 //! `[tls]`: how far this node encrypts, and by which files.
 
 use super::List;
-use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use tls::{Files, Mode, Settings, is_peer_hostname};
 
-/// Each field's meaning stands in the sample.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub(crate) struct Tls {
-    pub(crate) mode: Mode,
-    pub(crate) certificate: PathBuf,
-    pub(crate) key: PathBuf,
-    pub(crate) authority: PathBuf,
-    pub(crate) peer_allowed_hostnames: List,
+proto::settings! {
+    #[derive(Clone, Debug, PartialEq)]
+    pub(crate) struct Tls {
+        /// Encryption: `off`, `accept`, `prefer` or `required`. `accept` and `prefer` take both plain and encrypted
+        /// connections; `accept` connects to peers in plain, `prefer` encrypted. Move all nodes one step before the next.
+        pub(crate) mode: Mode = Mode::Off; reloadable = true,
+        /// PEM file with the node's certificate chain. It must name the hosts by which others reach the node. The node
+        /// rereads this file and the next two when they change.
+        pub(crate) certificate: PathBuf = PathBuf::new(); reloadable = true,
+        /// PEM file with the certificate's key.
+        pub(crate) key: PathBuf = PathBuf::new(); reloadable = true,
+        /// PEM file with the trusted authorities. List several during a rotation. Any certificate that they sign passes as
+        /// a node unless `peer_allowed_hostnames` is set, so let them sign only nodes.
+        pub(crate) authority: PathBuf = PathBuf::new(); reloadable = true,
+        /// Names of which a peer's certificate must have one. Write `n1.example.com`, or `*.nodes.example.com` for any
+        /// first label, as with etcd's --peer-cert-allowed-hostname. Empty accepts every certificate of the authority.
+        pub(crate) peer_allowed_hostnames: List = List::new(); reloadable = true,
+    }
 }
 
 impl Tls {
     /// Checks the values alone; the message starts with the name of the offending field.
     pub(super) fn validate(&self) -> Result<(), String> {
-        if let Some(name) = self.peer_allowed_hostnames.0.iter().find(|name| !is_peer_hostname(name)) {
+        if let Some(name) = self.peer_allowed_hostnames.iter().find(|name| !is_peer_hostname(name)) {
             return Err(format!(
                 "peer_allowed_hostnames must hold names as n1.example.com or *.nodes.example.com, not \"{name}\""
             ));
@@ -37,19 +45,25 @@ impl Tls {
     pub(crate) fn settings(&self) -> Settings {
         let Self { certificate, key, authority, peer_allowed_hostnames, .. } = self.clone();
         let files = Files { certificate, key, authority };
-        Settings { files, peer_hostnames: peer_allowed_hostnames.into() }
+        Settings { files, peer_hostnames: peer_allowed_hostnames }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::config::Config;
+    use crate::config::schema::{Field, fields};
 
     /// Names of nodes come as a list or as a line, and what can be no name is refused by the field's.
     #[test]
     fn hostnames_of_peers() {
-        let read =
-            |text: &str| toml::from_str::<Tls>(&format!("peer_allowed_hostnames = {text}")).expect("a list");
+        let read = |text: &str| {
+            let mut config = Config::default();
+            let is_wanted = |field: &Field| field.path == "tls.peer_allowed_hostnames";
+            let field = fields(config.clone()).into_iter().find(is_wanted).unwrap();
+            field.set(&mut config, text.parse().unwrap()).unwrap();
+            config.tls
+        };
         let line = read("'n1.example.com, *.nodes.example.com'");
         assert_eq!(line, read("['n1.example.com', '*.nodes.example.com']"));
         assert_eq!(line.settings().peer_hostnames, ["n1.example.com", "*.nodes.example.com"]);

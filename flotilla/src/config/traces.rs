@@ -2,7 +2,6 @@
 
 use crate::exporting::Destination;
 use reqwest::Url;
-use serde::{Deserialize, Serialize};
 
 /// Where collectors take traces unless a URL says otherwise.
 const PATH: &str = "/v1/traces";
@@ -10,21 +9,16 @@ const PATH: &str = "/v1/traces";
 /// The longest name of a service, in bytes.
 const SERVICE_BYTES_MAX: usize = 255;
 
-/// Each field's meaning stands in the sample.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub(crate) struct Traces {
-    /// The collector's URL; empty for no traces.
-    pub(crate) endpoint: String,
-    /// What collectors call the cluster.
-    pub(crate) service: String,
-    /// The part of the requests without a context that are traced, from 0 to 1.
-    pub(crate) share: f64,
-}
-
-impl Default for Traces {
-    fn default() -> Self {
-        Self { endpoint: String::new(), service: "flotilla".into(), share: 0.01 }
+proto::settings! {
+    #[derive(Clone, Debug, PartialEq)]
+    pub(crate) struct Traces {
+        /// URL of an OTLP/HTTP collector; empty disables tracing. For example `http://127.0.0.1:4318`; a URL without a path
+        /// gets /v1/traces.
+        pub(crate) endpoint: String = String::new(),
+        /// The cluster's service name in traces. 1 to 255 bytes.
+        pub(crate) service: String = "flotilla".into(),
+        /// Sampling ratio, 0 to 1. It applies to requests without a trace context; the others follow their caller's decision.
+        pub(crate) share: f64 = 0.01,
     }
 }
 

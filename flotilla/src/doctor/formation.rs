@@ -53,7 +53,7 @@ pub(super) fn of_cluster(unready: &[(String, String)]) -> Vec<Finding> {
 
 /// Probes the addresses in `members` or `join` as the node of `config` would; nothing for a node that is alone.
 pub(super) async fn of_machine(config: &Config) -> PeerFindings {
-    let is_alone = config.members.0.len() <= 1 && config.join.0.is_empty();
+    let is_alone = config.members.0.len() <= 1 && config.join.is_empty();
     // The check of the certificates reports files that cannot be used.
     let (false, Ok(tls)) = (is_alone, Tls::new(config.tls.mode, config.tls.settings())) else {
         return PeerFindings::default();

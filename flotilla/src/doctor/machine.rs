@@ -309,7 +309,7 @@ mod tests {
         for (names, level) in [("*.nodes.test", Level::Ok), ("n2.nodes.test", Level::Warning)] {
             let authority = certificate.clone();
             let (certificate, key, mode) = (certificate.clone(), key.clone(), ::tls::Mode::Required);
-            let peer_allowed_hostnames = names.parse().expect("a list");
+            let peer_allowed_hostnames = vec![names.into()];
             let tls = config::Tls { mode, certificate, key, authority, peer_allowed_hostnames };
             let members = "1=n1.nodes.test:1/n1.nodes.test:2".parse().expect("members");
             let config = Config { tls, members, ..Config::default() };

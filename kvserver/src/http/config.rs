@@ -4,14 +4,8 @@
 //! itself. Nothing here may be unbounded.
 
 use crate::http::origin::check_allowed;
-use proto::Limits;
+use proto::{Limits, OutOfRange, SettingRange};
 use std::time::Duration;
-
-/// hyper's parser cannot work with less.
-const HEADER_BYTES_MIN: usize = 8 << 10;
-
-/// hyper refuses request targets beyond this, whatever the header limit.
-const HEADER_BYTES_MAX: usize = 64 << 10;
 
 /// Room in a request's head for everything but the key.
 const HEADER_BYTES_BESIDE_KEY: usize = 4 << 10;
@@ -20,63 +14,49 @@ const HEADER_BYTES_BESIDE_KEY: usize = 4 << 10;
 /// (`SESSION_IDLE_MIN_MS` in `machine/bounds.rs`; `stamps.rs` holds one against the other).
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(300);
 
-/// Limits and times of a front end.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Config {
-    /// Further names by which clients reach this node, without ports (none): `*.domain` allows all below a domain, `*`
-    /// any. A node answers to its addresses, to the names of its cluster's nodes, and to names that nobody can buy;
-    /// any other may be a web page's that misuses a browser.
-    pub allowed_hosts: Vec<String>,
-    /// The most connections served at once (4,096). Beyond them idle ones are closed for those who come; where none is
-    /// idle, who comes is answered 503. Each takes about 10 kB while idle and one file descriptor.
-    pub connections_max: usize,
-    /// The most requests worked on at once (2,048). More are answered 429. Health and metrics are exempt.
-    pub requests_in_flight_max: usize,
-    /// The most bytes of request bodies held at once (256 MiB). More are answered 429.
-    pub body_bytes_in_flight_max: usize,
-    /// The largest head of a request, target and headers together, in bytes (32 KiB). A percent-encoded key takes
-    /// up to three times its length there.
-    pub header_bytes_max: usize,
-    /// The longest time for a request's head to arrive once it has begun, in milliseconds (10,000).
-    pub header_read_timeout_ms: u64,
-    /// The longest time for a request's body to arrive, in milliseconds (30,000). Raise it for slow links.
-    pub body_read_timeout_ms: u64,
-    /// How long a connection may stay without a byte in either direction, in milliseconds (75,000). Keep it above
-    /// the time for which clients keep unused connections, so that they close first.
-    pub idle_timeout_ms: u64,
-    /// The time to answer in for requests that do not say, in milliseconds (10,000).
-    pub timeout_ms_default: u64,
-    /// The longest time to answer in that a request may ask for, in milliseconds (60,000; at most 300,000).
-    pub timeout_ms_max: u64,
-    /// The most operations in one JSON batch (1,000).
-    pub batch_operations_max: usize,
-    /// The most bytes of values that a JSON batch is answered (8 MiB).
-    pub answer_bytes_max: usize,
-    /// The most bytes of keys and values on one page of a listing (1 MiB); one record always fits.
-    pub page_bytes_max: u32,
-    /// A request that takes at least so long is named in the log, with the time of each of its stages, in milliseconds
-    /// (1,000); 0 names none.
-    pub slow_ms: u64,
-}
+/// The longest that a front end may be configured to wait for a client, in ms.
+const WAIT_MS_MAX: u64 = 3_600_000;
 
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            allowed_hosts: Vec::new(),
-            connections_max: 4_096,
-            requests_in_flight_max: 2_048,
-            body_bytes_in_flight_max: 256 << 20,
-            header_bytes_max: 32 << 10,
-            header_read_timeout_ms: 10_000,
-            body_read_timeout_ms: 30_000,
-            idle_timeout_ms: 75_000,
-            timeout_ms_default: 10_000,
-            timeout_ms_max: 60_000,
-            batch_operations_max: 1_000,
-            answer_bytes_max: 8 << 20,
-            page_bytes_max: 1 << 20,
-            slow_ms: 1_000,
-        }
+proto::settings! {
+    /// Limits and times of a front end.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Config {
+        /// Further host names by which clients reach this node, without ports: `kv.example.org`, `*.example.org` for a
+        /// whole domain, `*` for any. A node always answers to its addresses, to the names of its cluster's nodes, to names
+        /// without a dot, and below localhost, local, internal, home.arpa and svc. It refuses other names with 403, because
+        /// a web page could use them for DNS rebinding. List the names of your proxies and DNS entries here.
+        pub allowed_hosts: Vec<String> = Vec::new(),
+        /// Most client connections. At the limit the node closes an idle connection for a new one, or answers 503 if none
+        /// is idle. Each takes about 10 kB while idle and a file descriptor; the log says if `ulimit -Hn` allows fewer.
+        pub connections_max: usize = 4_096; range = 1..=1 << 20,
+        /// Most requests in progress; more are answered 429. Health checks and metrics are exempt.
+        pub requests_in_flight_max: usize = 2_048; range = 1..=1 << 20,
+        /// Most bytes of request bodies held at once; more are answered 429. At least twice `limits.batch_bytes_max` plus
+        /// 65536. Lower it if memory is short.
+        pub body_bytes_in_flight_max: usize = 256 << 20,
+        /// Largest request head, target and headers together, in bytes. It must hold a percent-encoded key: at least three
+        /// times `limits.key_bytes_max` plus 4096.
+        // hyper's parser cannot work with less, and refuses longer targets whatever this says.
+        pub header_bytes_max: usize = 32 << 10; range = 8 << 10..=64 << 10,
+        /// Timeout for a request's head once it has begun, in ms. Raise it for slow links.
+        pub header_read_timeout_ms: u64 = 10_000; range = 1..=WAIT_MS_MAX,
+        /// Timeout for a request's body, in ms. Raise it for slow links.
+        pub body_read_timeout_ms: u64 = 30_000; range = 1..=WAIT_MS_MAX,
+        /// The node closes a connection without traffic after this long, in ms. Keep it above the clients' own idle
+        /// timeout, so that they close first.
+        pub idle_timeout_ms: u64 = 75_000; range = 1..=WAIT_MS_MAX,
+        /// Timeout of a request that names none, in ms. At most `timeout_ms_max`.
+        pub timeout_ms_default: u64 = 10_000; range = 1..,
+        /// Longest timeout that a request may ask for, in ms.
+        pub timeout_ms_max: u64 = 60_000; range = 1..=TIMEOUT_MAX.as_millis() as u64,
+        /// Most operations in one JSON batch.
+        pub batch_operations_max: usize = 1_000; range = 1..=1 << 20,
+        /// Most bytes of values in the reply to a JSON batch. At least `limits.value_bytes_max`.
+        pub answer_bytes_max: usize = 8 << 20; range = ..=32 << 20,
+        /// Most bytes of keys and values on one page of a listing; one record always fits.
+        pub page_bytes_max: u32 = 1 << 20; range = 1..=32 << 20,
+        /// The node logs a request that takes at least this long, in ms, with the time of each stage. 0 logs none.
+        pub slow_ms: u64 = 1_000,
     }
 }
 
@@ -92,48 +72,25 @@ pub struct ConfigError {
     pub value: u64,
 }
 
+impl From<OutOfRange> for ConfigError {
+    fn from(OutOfRange { field, range, value, .. }: OutOfRange) -> Self {
+        Self { field, why: format!("must be {range}"), value }
+    }
+}
+
 impl Config {
     /// Checks the fields against each other and against the node's limits.
     ///
     /// # Errors
     /// [`ConfigError`] naming the first field that does not hold.
     pub fn validate(&self, limits: &Limits) -> Result<(), ConfigError> {
-        let header_bytes_min = HEADER_BYTES_MIN.max(3 * limits.key_bytes_max + HEADER_BYTES_BESIDE_KEY);
-        let body_bytes_max = json_bytes_max(limits);
-        let ranges = [
-            ("connections_max", self.connections_max as u64, 1, 1 << 20),
-            ("requests_in_flight_max", self.requests_in_flight_max as u64, 1, 1 << 20),
-            (
-                "body_bytes_in_flight_max",
-                self.body_bytes_in_flight_max as u64,
-                body_bytes_max as u64,
-                u64::MAX,
-            ),
-            (
-                "header_bytes_max",
-                self.header_bytes_max as u64,
-                header_bytes_min as u64,
-                HEADER_BYTES_MAX as u64,
-            ),
-            ("header_read_timeout_ms", self.header_read_timeout_ms, 1, 3_600_000),
-            ("body_read_timeout_ms", self.body_read_timeout_ms, 1, 3_600_000),
-            ("idle_timeout_ms", self.idle_timeout_ms, 1, 3_600_000),
-            ("timeout_ms_default", self.timeout_ms_default, 1, self.timeout_ms_max),
-            ("timeout_ms_max", self.timeout_ms_max, 1, TIMEOUT_MAX.as_millis() as u64),
-            ("batch_operations_max", self.batch_operations_max as u64, 1, 1 << 20),
-            ("answer_bytes_max", self.answer_bytes_max as u64, limits.value_bytes_max as u64, 32 << 20),
-            ("page_bytes_max", u64::from(self.page_bytes_max), 1, 32 << 20),
-        ];
-        let outside = ranges.into_iter().find(|(_, value, min, max)| !(min..=max).contains(&value));
-        match outside {
-            None => Ok(()),
-            Some((field, value, min, u64::MAX)) => {
-                Err(ConfigError { field, why: format!("must be at least {min}"), value })
-            }
-            Some((field, value, min, max)) => {
-                Err(ConfigError { field, why: format!("must lie between {min} and {max}"), value })
-            }
-        }
+        let at_least = |field, value: usize, min: usize| SettingRange::new(min..).check(field, value);
+        self.check_ranges()?;
+        at_least("body_bytes_in_flight_max", self.body_bytes_in_flight_max, json_bytes_max(limits))?;
+        let header_bytes_min = 3 * limits.key_bytes_max + HEADER_BYTES_BESIDE_KEY;
+        at_least("header_bytes_max", self.header_bytes_max, header_bytes_min)?;
+        at_least("answer_bytes_max", self.answer_bytes_max, limits.value_bytes_max)?;
+        Ok(SettingRange::new(1..=self.timeout_ms_max).check("timeout_ms_default", self.timeout_ms_default)?)
     }
 
     /// Checks the names that are allowed.

@@ -5,87 +5,65 @@ use std::time::Duration;
 /// The most requests of one append stream that any sender may have under way; part of the protocol.
 pub(crate) const STREAM_REQUESTS_MAX: usize = 1_024;
 
-/// No frame, on no lane, may be configured larger than this.
+/// The least and the most that a lane's largest frame may be, in bytes; the latter also bounds windows and queues.
+const FRAME_BYTES_MIN: usize = 4 << 10;
 const FRAME_BYTES_LIMIT: usize = 64 << 20;
 
-/// Timing and bounds of the connections between nodes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TransportConfig {
-    /// The longest time for a peer's name to be looked up, for a connection to be made, and for its greeting to be
-    /// answered, each, in milliseconds (1,000). Raise it where a round trip takes a good part of it.
-    pub connect_timeout_ms: u64,
-    /// The first pause after a failed attempt to connect, in milliseconds (10); it doubles, with jitter.
-    pub reconnect_ms_min: u64,
-    /// The longest such pause, in milliseconds (200): how long a peer that is back may go unnoticed.
-    pub reconnect_ms_max: u64,
-    /// A connection on which an answer is due and nothing at all arrives for this long is given up, in
-    /// milliseconds (2,000). A peer that is slow but there answers pings and keeps it.
-    pub silence_timeout_ms: u64,
-    /// An append stream or snapshot that makes no progress for this long ends, in milliseconds (5,000), even
-    /// though the peer is there. Raise it where disks stall for longer.
-    pub progress_timeout_ms: u64,
-    /// A connection without traffic is closed after this long, in milliseconds (60,000); it is made again on
-    /// demand.
-    pub idle_timeout_ms: u64,
-    /// The most bytes of appends under way to one peer, all groups together (8 MiB): what a stalled peer can
-    /// make this node hold. Raise it on long fat links.
-    pub window_bytes: usize,
-    /// The most bytes of appends under way in one group's stream (2 MiB), so that one group cannot take the
-    /// whole window.
-    pub stream_window_bytes: usize,
-    /// The most requests under way in one group's stream (256).
-    pub stream_requests_max: usize,
-    /// Appends larger than this are sent in several requests (1 MiB); a single larger entry travels alone.
-    pub append_bytes: usize,
-    /// The largest frame on the entries and bulk lanes (8 MiB): above the largest entry and snapshot piece.
-    pub frame_bytes_max: usize,
-    /// The largest frame on the heartbeat lane (64 KiB).
-    pub heartbeat_frame_bytes_max: usize,
-    /// The largest frame on the request lane (4 MiB): above the largest batch.
-    pub request_frame_bytes_max: usize,
-    /// The most bytes of one snapshot sent and not yet acknowledged (4 MiB).
-    pub snapshot_window_bytes: usize,
-    /// The most snapshots that are sent to one peer, or taken from one, at the same time (2).
-    pub snapshots_max: usize,
-    /// The longest time for a received snapshot to be installed, in milliseconds (600,000).
-    pub install_timeout_ms: u64,
-    /// The most calls under way to one peer (4,096); more are refused unsent.
-    pub calls_max: usize,
-    /// The most bytes that wait to be written on one lane (16 MiB), beyond which calls are refused unsent.
-    pub queue_bytes_max: usize,
-    /// The most calls of one connection carried out at the same time (1,024); more are answered as overloaded.
-    pub calls_in_progress_max: usize,
-    /// The most connections accepted at the same time (1,024).
-    pub connections_max: usize,
-    /// About how many bytes of waiting frames leave in one write (256 KiB).
-    pub write_bytes: usize,
-}
-
-impl Default for TransportConfig {
-    fn default() -> Self {
-        Self {
-            connect_timeout_ms: 1_000,
-            reconnect_ms_min: 10,
-            reconnect_ms_max: 200,
-            silence_timeout_ms: 2_000,
-            progress_timeout_ms: 5_000,
-            idle_timeout_ms: 60_000,
-            window_bytes: 8 << 20,
-            stream_window_bytes: 2 << 20,
-            stream_requests_max: 256,
-            append_bytes: 1 << 20,
-            frame_bytes_max: 8 << 20,
-            heartbeat_frame_bytes_max: 64 << 10,
-            request_frame_bytes_max: 4 << 20,
-            snapshot_window_bytes: 4 << 20,
-            snapshots_max: 2,
-            install_timeout_ms: 600_000,
-            calls_max: 4_096,
-            queue_bytes_max: 16 << 20,
-            calls_in_progress_max: 1_024,
-            connections_max: 1_024,
-            write_bytes: 256 << 10,
-        }
+proto::settings! {
+    /// Timing and bounds of the connections between nodes.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct TransportConfig {
+        /// Timeout for each of name lookup, connect and handshake with a peer, in ms. Raise it if a round trip takes a
+        /// large part of it.
+        pub connect_timeout_ms: u64 = 1_000; range = 1..,
+        /// First backoff after a failed connect, in ms; it doubles, with jitter. At most `reconnect_ms_max`.
+        pub reconnect_ms_min: u64 = 10; range = 1..,
+        /// Longest backoff, in ms: how long a returned peer may go unnoticed.
+        pub reconnect_ms_max: u64 = 200,
+        /// The node drops a connection that owes a reply and stays silent this long, in ms. A slow peer keeps its
+        /// connection by answering pings. Raise it on networks that drop all packets for seconds.
+        pub silence_timeout_ms: u64 = 2_000; range = 4..,
+        /// An append stream or snapshot transfer ends after this long without progress, in ms, even if the peer answers.
+        /// Raise it if disks stall for longer.
+        pub progress_timeout_ms: u64 = 5_000; range = 1..,
+        /// The node closes an unused connection after this long, in ms, and reconnects on demand. Lower it if firewalls
+        /// forget connections sooner.
+        pub idle_timeout_ms: u64 = 60_000; range = 1..,
+        /// Most bytes of appends in flight to one peer, of all groups together: the memory that a stalled peer can pin.
+        /// Raise it on links with a high bandwidth-delay product.
+        pub window_bytes: usize = 8 << 20; range = 1..=FRAME_BYTES_LIMIT,
+        /// Most bytes of appends in flight for one group, so that no group takes the whole window. At most `window_bytes`.
+        pub stream_window_bytes: usize = 2 << 20; range = 1..,
+        /// Most append requests in flight for one group.
+        pub stream_requests_max: usize = 256; range = 1..=STREAM_REQUESTS_MAX,
+        /// Size at which appends are split into several requests, in bytes; a larger entry is sent alone. At most half of
+        /// `frame_bytes_max`.
+        pub append_bytes: usize = 1 << 20; range = 1..,
+        /// Largest frame on the entries and bulk lanes, in bytes. It must exceed the largest entry and snapshot piece, and
+        /// be the same on every node.
+        pub frame_bytes_max: usize = 8 << 20; range = FRAME_BYTES_MIN..=FRAME_BYTES_LIMIT,
+        /// Largest frame on the heartbeat lane, in bytes. It must be the same on every node.
+        pub heartbeat_frame_bytes_max: usize = 64 << 10; range = FRAME_BYTES_MIN..=FRAME_BYTES_LIMIT,
+        /// Largest frame on the request lane, in bytes. It must exceed the largest batch, fit `queue_bytes_max`, and be
+        /// the same on every node.
+        pub request_frame_bytes_max: usize = 4 << 20; range = FRAME_BYTES_MIN..=FRAME_BYTES_LIMIT,
+        /// Most unacknowledged bytes of one snapshot transfer. Raise it on links with a high bandwidth-delay product.
+        pub snapshot_window_bytes: usize = 4 << 20; range = 1..=FRAME_BYTES_LIMIT,
+        /// Most concurrent snapshot transfers to or from one peer. Raise it to repair many small groups sooner, at the
+        /// cost of disk bandwidth.
+        pub snapshots_max: usize = 2; range = 1..,
+        /// Timeout for installing a received snapshot, in ms, as `raft.snapshot_install_timeout_ms`.
+        pub install_timeout_ms: u64 = 600_000; range = 1..,
+        /// Most calls in flight to one peer; more are refused unsent. Raise it for very many concurrent clients.
+        pub calls_max: usize = 4_096; range = 1..,
+        /// Most bytes that wait to be written on one lane; further calls are refused unsent.
+        pub queue_bytes_max: usize = 16 << 20; range = ..=FRAME_BYTES_LIMIT,
+        /// Most calls of one connection that run concurrently; more are answered as overloaded.
+        pub calls_in_progress_max: usize = 1_024; range = 1..,
+        /// Most connections accepted from other nodes; fewer if the limit on open files is low.
+        pub connections_max: usize = 1_024; range = 1..,
+        /// Approximate bytes of queued frames per socket write.
+        pub write_bytes: usize = 256 << 10; range = 1..,
     }
 }
 
@@ -95,7 +73,7 @@ impl TransportConfig {
     /// # Errors
     /// A sentence that names the field.
     pub fn validate(&self) -> Result<(), String> {
-        self.validate_present()?;
+        self.check_ranges()?;
         let at_most = |field: &str, value: usize, bound: &str, most: usize| {
             if value <= most {
                 Ok(())
@@ -109,58 +87,14 @@ impl TransportConfig {
             "reconnect_ms_max",
             self.reconnect_ms_max as usize,
         )?;
-        at_most(
-            "stream_requests_max",
-            self.stream_requests_max,
-            "the protocol's bound",
-            STREAM_REQUESTS_MAX,
-        )?;
         at_most("stream_window_bytes", self.stream_window_bytes, "window_bytes", self.window_bytes)?;
         at_most("append_bytes", self.append_bytes, "half of frame_bytes_max", self.frame_bytes_max / 2)?;
-        for (field, value) in [
-            ("frame_bytes_max", self.frame_bytes_max),
-            ("heartbeat_frame_bytes_max", self.heartbeat_frame_bytes_max),
-            ("request_frame_bytes_max", self.request_frame_bytes_max),
-            ("window_bytes", self.window_bytes),
-            ("snapshot_window_bytes", self.snapshot_window_bytes),
-            ("queue_bytes_max", self.queue_bytes_max),
-        ] {
-            at_most(field, value, "the limit", FRAME_BYTES_LIMIT)?;
-        }
         at_most(
             "request_frame_bytes_max",
             self.request_frame_bytes_max,
             "queue_bytes_max",
             self.queue_bytes_max,
         )
-    }
-
-    fn validate_present(&self) -> Result<(), String> {
-        let least = [
-            ("connect_timeout_ms", self.connect_timeout_ms, 1),
-            ("reconnect_ms_min", self.reconnect_ms_min, 1),
-            ("silence_timeout_ms", self.silence_timeout_ms, 4),
-            ("progress_timeout_ms", self.progress_timeout_ms, 1),
-            ("idle_timeout_ms", self.idle_timeout_ms, 1),
-            ("window_bytes", self.window_bytes as u64, 1),
-            ("stream_window_bytes", self.stream_window_bytes as u64, 1),
-            ("stream_requests_max", self.stream_requests_max as u64, 1),
-            ("append_bytes", self.append_bytes as u64, 1),
-            ("frame_bytes_max", self.frame_bytes_max as u64, 4 << 10),
-            ("heartbeat_frame_bytes_max", self.heartbeat_frame_bytes_max as u64, 4 << 10),
-            ("request_frame_bytes_max", self.request_frame_bytes_max as u64, 4 << 10),
-            ("snapshot_window_bytes", self.snapshot_window_bytes as u64, 1),
-            ("snapshots_max", self.snapshots_max as u64, 1),
-            ("install_timeout_ms", self.install_timeout_ms, 1),
-            ("calls_max", self.calls_max as u64, 1),
-            ("calls_in_progress_max", self.calls_in_progress_max as u64, 1),
-            ("connections_max", self.connections_max as u64, 1),
-            ("write_bytes", self.write_bytes as u64, 1),
-        ];
-        match least.iter().find(|(_, value, least)| value < least) {
-            Some((field, value, least)) => Err(format!("{field} must be at least {least}, not {value}")),
-            None => Ok(()),
-        }
     }
 
     pub(crate) fn connect_timeout(&self) -> Duration {

@@ -3,8 +3,10 @@
 use crate::clock::ClockSkew;
 use crate::guard::Guard;
 use crate::pause::WallClock;
+use crate::settings::CustomSetting;
 use crate::sockets::{Sockets, SystemSockets};
 use client::Transport;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use traces::Tracer;
@@ -13,6 +15,8 @@ use traces::Tracer;
 #[derive(Clone)]
 pub struct Environment {
     pub(crate) guard: Option<Arc<Guard>>,
+    /// By the services' names.
+    pub(crate) custom_settings: BTreeMap<String, Vec<CustomSetting>>,
     pub(crate) tracer: Tracer,
     pub(crate) wall_clock: WallClock,
     pub(crate) clock_skew: ClockSkew,
@@ -26,6 +30,12 @@ impl Environment {
     #[must_use]
     pub fn with_guard(self, guard: Arc<Guard>) -> Self {
         Self { guard: Some(guard), ..self }
+    }
+
+    /// The operator's values of custom settings, by the services' names. Each must have passed [`CustomSetting::validate`].
+    #[must_use]
+    pub fn with_custom_settings(self, custom_settings: BTreeMap<String, Vec<CustomSetting>>) -> Self {
+        Self { custom_settings, ..self }
     }
 
     /// `tracer` decides which requests at doors are traced.
@@ -64,6 +74,7 @@ impl Default for Environment {
     fn default() -> Self {
         Self {
             guard: None,
+            custom_settings: BTreeMap::new(),
             tracer: Tracer::default(),
             wall_clock: Arc::new(service_recipes::now_ms),
             clock_skew: ClockSkew::default(),

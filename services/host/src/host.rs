@@ -11,7 +11,7 @@ use crate::guard::Guard;
 use crate::log_tail::LogTail;
 use crate::pause::{PauseDetector, Paused};
 use crate::playground::Playground;
-use crate::settings::{DoorSettings, Settings};
+use crate::settings::{CustomSetting, DoorSettings, Settings};
 use crate::sockets::Sockets;
 use access::Caller;
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use proto::{NodeId, Right};
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
 use std::fmt;
+use std::str::FromStr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use tls::Tls;
 use tokio::sync::watch;
@@ -130,6 +131,16 @@ impl Host {
     /// The service's name.
     pub fn name(&self) -> &'static str {
         self.service.name
+    }
+
+    /// The value of one of the service's [custom settings](crate::Service::custom_settings).
+    ///
+    /// # Panics
+    /// If `declared` was made for another type than `T`.
+    pub fn setting<T: FromStr>(&self, declared: &CustomSetting) -> T {
+        let mut configured = self.node.environment.custom_settings.get(self.name()).into_iter().flatten();
+        let value = &configured.find(|custom| custom.setting == declared.setting).unwrap_or(declared).value;
+        value.parse().unwrap_or_else(|_| panic!("{} was validated as another type", declared.setting.name))
     }
 
     /// The cluster's nodes, with the addresses where they answer HTTP.

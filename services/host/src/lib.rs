@@ -90,7 +90,7 @@ pub use proto::{NodeId, PROGRAM_HEADER, Right};
 pub use routes::{BODY_BYTES_MAX, Routes};
 pub use service::{Parts, Service};
 pub use services::Services;
-pub use settings::{DoorSettings, Settings};
+pub use settings::{CustomSetting, DoorSettings, Settings};
 pub use sockets::{DatagramSocket, Sockets, StreamListener, StreamSocket};
 pub use status::PartStatus;
 pub use task::{Task, with_state};

@@ -4,7 +4,7 @@ use crate::command::Command;
 use crate::door::Door;
 use crate::host::{Host, Page};
 use crate::routes::Routes;
-use crate::settings::Settings;
+use crate::settings::{CustomSetting, Settings};
 use crate::task::Task;
 use service_cli::CliCommand;
 use std::any::Any;
@@ -28,6 +28,11 @@ pub trait Service: Send + Sync + 'static {
     /// The settings that hold where the operator says nothing.
     fn settings(&self) -> Settings {
         Settings::default()
+    }
+
+    /// The settings that it has beyond those of every service.
+    fn custom_settings(&self) -> Vec<CustomSetting> {
+        Vec::new()
     }
 
     /// What `flotilla <name> …` does, if it takes only words.

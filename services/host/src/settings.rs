@@ -1,14 +1,12 @@
 //! What an operator says of a service: whether a node runs it, where its doors listen, and how much they let in.
 
+use proto::Setting;
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+use std::fmt::Display;
+use std::str::FromStr;
 
-/// More connections than this are a slip of the pen.
-const CONNECTIONS_MAX: usize = 1 << 20;
-
-/// No message at a door is longer, in bytes.
-const MESSAGE_BYTES_MAX: usize = 16 << 20;
-
-/// Nobody waits longer than a day, in ms.
+/// The longest timeout of a port: a day, in ms.
 const TIMEOUT_MS_MAX: u64 = 24 * 3_600_000;
 
 /// How a node runs a service.
@@ -20,21 +18,61 @@ pub struct Settings {
     pub doors: Option<DoorSettings>,
 }
 
-/// Where a service's doors listen, and their bounds.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct DoorSettings {
-    /// `host:port` for all doors of the service, or `door=host:port` for each, with commas between them. A door that is
-    /// not named beside others stays closed.
-    pub listen: String,
-    /// The most connections, or datagrams at work, at each door. Who comes beyond them is turned away.
-    pub connections_max: usize,
-    /// The longest line or datagram, in bytes.
-    pub message_bytes_max: usize,
-    /// How long the first bytes after a connection may take to come, and the rest of a line that has begun, in ms.
-    pub message_timeout_ms: u64,
-    /// How long a connection may stay without a byte in either direction, in ms.
-    pub idle_timeout_ms: u64,
+proto::settings! {
+    /// Where a service's doors listen, and their bounds.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields)]
+    pub struct DoorSettings {
+        /// Address to listen on, as host:port. A service with several ports also takes name=host:port for each, with commas
+        /// between them; ports that are not named stay closed.
+        pub listen: String = String::new(),
+        /// Most connections, or datagrams in progress, per port. More are refused.
+        pub connections_max: usize = 1_024; range = 1..=1 << 20,
+        /// Longest line, command or datagram, in bytes. It does not apply to HTTP.
+        pub message_bytes_max: usize = 4_096; range = 1..=16 << 20,
+        /// Timeout for a connection's first bytes and for one message, in ms.
+        pub message_timeout_ms: u64 = 30_000; range = 1..=TIMEOUT_MS_MAX,
+        /// Timeout of a connection without traffic, in ms.
+        pub idle_timeout_ms: u64 = 600_000; range = 1..=TIMEOUT_MS_MAX,
+    }
+}
+
+/// A setting that only one service has: `services.<service>.<name>`. The service lists it in
+/// [`Service::custom_settings`](crate::Service::custom_settings) and reads it with [`Host::setting`](crate::Host::setting).
+#[derive(Clone, Debug)]
+pub struct CustomSetting {
+    /// Its name and description.
+    pub setting: Setting,
+    /// The default, until the operator sets it.
+    pub value: Cow<'static, str>,
+    check: fn(&str) -> Result<(), String>,
+}
+
+impl CustomSetting {
+    /// A setting that accepts what parses as a `T`. `T`'s error follows the setting's name in the message to the operator,
+    /// so it should begin like `must be`.
+    pub const fn new<T: FromStr<Err: Display>>(
+        name: &'static str,
+        default: &'static str,
+        description: &'static str,
+    ) -> Self {
+        let check = |text: &str| text.parse::<T>().map(drop).map_err(|error| error.to_string());
+        Self { setting: Setting::new(name, description), value: Cow::Borrowed(default), check }
+    }
+
+    /// Checks that the value parses.
+    ///
+    /// # Errors
+    /// The setting's name, and what it must be.
+    pub fn validate(&self) -> Result<(), String> {
+        (self.check)(&self.value).map_err(|why| format!("{} {why}", self.setting.name))
+    }
+}
+
+impl PartialEq for CustomSetting {
+    fn eq(&self, other: &Self) -> bool {
+        (self.setting, &self.value) == (other.setting, &other.value)
+    }
 }
 
 impl Default for Settings {
@@ -47,13 +85,7 @@ impl Default for Settings {
 impl Settings {
     /// For a service with doors: off until an operator asks for it, then listening at `listen`.
     pub fn listening(listen: &str) -> Self {
-        let doors = DoorSettings {
-            listen: listen.to_owned(),
-            connections_max: 1_024,
-            message_bytes_max: 4_096,
-            message_timeout_ms: 30_000,
-            idle_timeout_ms: 600_000,
-        };
+        let doors = DoorSettings { listen: listen.to_owned(), ..DoorSettings::default() };
         Self { is_enabled: false, doors: Some(doors) }
     }
 }
@@ -88,16 +120,7 @@ impl DoorSettings {
                 None => return Err(format!("listen must be host:port or door=host:port, not \"{address}\"")),
             }
         }
-        let bounds = [
-            ("connections_max", self.connections_max as u64, CONNECTIONS_MAX as u64),
-            ("message_bytes_max", self.message_bytes_max as u64, MESSAGE_BYTES_MAX as u64),
-            ("message_timeout_ms", self.message_timeout_ms, TIMEOUT_MS_MAX),
-            ("idle_timeout_ms", self.idle_timeout_ms, TIMEOUT_MS_MAX),
-        ];
-        match bounds.into_iter().find(|(_, value, max)| !(1..=*max).contains(value)) {
-            Some((field, value, max)) => Err(format!("{field} must be 1 to {max}, not {value}")),
-            None => Ok(()),
-        }
+        Ok(self.check_ranges()?)
     }
 }
 

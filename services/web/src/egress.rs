@@ -33,7 +33,7 @@ static NOT_PUBLIC: LazyLock<Vec<IpNet>> = LazyLock::new(|| {
 ///
 /// It is written as addresses, `address:port` pairs and CIDR ranges, separated by commas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ProxyAllow(Vec<(IpNet, Option<u16>)>);
+pub(crate) struct ProxyAllow(Vec<(IpNet, Option<u16>)>);
 
 impl ProxyAllow {
     pub(crate) fn loopback() -> Self {

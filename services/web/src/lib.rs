@@ -39,17 +39,15 @@ mod visitor;
 mod walk;
 mod warnings;
 
-pub use egress::ProxyAllow;
-
 use axum::Json;
 use axum::extract::State;
-use egress::Egress;
+use egress::{Egress, ProxyAllow};
 use proxy::Proxy;
 use publish::Publisher;
 use serve::{Peer, Source, Visit};
 use service_host::{
-    Command, Connection, Door, Failure, Host, Page, Parts, Problem, Right, Routes, Service, Settings, Task,
-    with_state,
+    Command, Connection, CustomSetting, Door, Failure, Host, Page, Parts, Problem, Right, Routes, Service,
+    Settings, Task, with_state,
 };
 use sites::Sites;
 use std::io;
@@ -69,13 +67,12 @@ pub struct Web;
 /// The space in which sites are, which is also the service's name.
 pub const SPACE: &str = "web";
 
-impl Web {
-    /// The service with proxy rules that may also reach the addresses in `allow`. [`Web`] itself lets them reach public
-    /// addresses only.
-    pub fn with_proxy_allow(allow: ProxyAllow) -> impl Service {
-        ConfiguredWeb(allow)
-    }
-}
+const PROXY_ALLOW: CustomSetting = CustomSetting::new::<ProxyAllow>(
+    "proxy_allow",
+    "",
+    "Addresses, address:port pairs and CIDR ranges that the proxy rules of sites may reach beside public addresses, as
+     \"127.0.0.1:3000, 10.1.0.0/16\". Every token that may publish a site reaches all of them.",
+);
 
 impl Service for Web {
     fn name(&self) -> &'static str {
@@ -100,29 +97,13 @@ impl Service for Web {
         Some(command.alone(page::serve_folder))
     }
 
-    fn parts(&self, host: &Host) -> Parts {
-        ConfiguredWeb(ProxyAllow::default()).parts(host)
-    }
-}
-
-/// [`Web`] with the operator's setting.
-struct ConfiguredWeb(ProxyAllow);
-
-impl Service for ConfiguredWeb {
-    fn name(&self) -> &'static str {
-        Web.name()
-    }
-
-    fn settings(&self) -> Settings {
-        Web.settings()
-    }
-
-    fn command(&self) -> Option<Command> {
-        Web.command()
+    fn custom_settings(&self) -> Vec<CustomSetting> {
+        vec![PROXY_ALLOW]
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let proxy = Arc::new(Proxy::new(Egress::new(self.0.clone(), Some(host.client().clone()))));
+        let proxy =
+            Arc::new(Proxy::new(Egress::new(host.setting(&PROXY_ALLOW), Some(host.client().clone()))));
         let sites = Arc::new(Sites::new(host.space()));
         let answered = Arc::new(AtomicU64::new(0));
         let loading = sites.clone();

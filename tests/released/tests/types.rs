@@ -60,9 +60,21 @@ fn children(folder: &Path) -> Vec<PathBuf> {
 }
 
 fn shapes_in(source: &str) -> BTreeSet<String> {
-    let trees = trees(&mut tokens(source).into_iter());
+    shapes_of(&trees(&mut tokens(source).into_iter()))
+}
+
+fn shapes_of(trees: &[Tree]) -> BTreeSet<String> {
     let ends_item = |tree: &Tree| matches!(tree, Tree::Group('{', _) | Tree::Leaf(Token::Sign(';')));
-    trees.split_inclusive(ends_item).filter_map(shape).collect()
+    let shapes = trees.split_inclusive(ends_item).flat_map(|item| match item {
+        // `settings!` declares the struct within it.
+        [.., called, Tree::Leaf(Token::Sign('!')), Tree::Group('{', body)]
+            if name(called) == Some("settings") =>
+        {
+            shapes_of(body)
+        }
+        _ => shape(item).into_iter().collect(),
+    });
+    shapes.collect()
 }
 
 /// A token, or all that stands between a bracket and its partner.
@@ -115,11 +127,12 @@ fn members(item: &[Tree]) -> Vec<&[Tree]> {
         Tree::Group('(' | '{', body) => Some(&body[..]),
         _ => None,
     });
-    // Commas between angle brackets separate type arguments; the `>` of `->` closes nothing.
+    // Commas between angle brackets separate type arguments; the `>` of `->` closes nothing, and `<<` opens nothing.
     let (mut depth, mut previous) = (0, ' ');
     let is_separator = |tree: &Tree| {
         let sign = if let Tree::Leaf(Token::Sign(sign)) = tree { *sign } else { ' ' };
         depth += i32::from(sign == '<') - i32::from(sign == '>' && previous != '-');
+        depth -= 2 * i32::from(sign == '<' && previous == '<');
         previous = sign;
         sign == ',' && depth == 0
     };
