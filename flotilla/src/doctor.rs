@@ -12,21 +12,20 @@ mod service_user;
 use crate::arguments::parse_timeout;
 use crate::config::LoadedConfig;
 use crate::error::Error;
-use crate::figures::Figures;
 use crate::output::OutputFormat;
-use crate::status::{Asker, get, get_bytes};
+use crate::status::survey::{HttpReader, Surveyor};
 use crate::terminal::say;
 use cluster::{Ahead, Answers};
+use cluster_health::NodeReader;
 use finding::{Finding, Level};
 use formation::OwnAddress;
-use kvserver::service::{ClusterView, MapJson, NodeStatus};
+use kvserver::service::{ClusterView, NodeStatus};
 use raftstore::{Clock, SystemClock};
 use service_cli::Nodes;
 use service_cli::readyz::unready;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
-use tokio::task::JoinSet;
 
 /// How often a node is asked for the time: the quickest answer says it best.
 const CLOCK_LOOKS: usize = 3;
@@ -71,32 +70,21 @@ pub(crate) struct DoctorArgs {
 
 /// Examines a cluster.
 pub(crate) async fn of_cluster(args: DoctorArgs) -> Result<ExitCode, Error> {
-    let asker = Asker::new(&args.nodes, args.timeout)?;
-    let looked = asker.look().await;
-    let members = looked.iter().flat_map(|(view, _)| &view.nodes).map(|node| node.http.clone());
-    let addresses: BTreeSet<String> = members.chain(asker.seeds.iter().cloned()).collect();
+    let surveyor = Surveyor::new(&args.nodes, args.timeout)?;
+    let (reader, survey) = (&surveyor.reader, surveyor.survey().await);
+    let members = survey.iter().flat_map(|survey| &survey.cluster.nodes).map(|node| node.http.clone());
+    let addresses: BTreeSet<String> = members.chain(surveyor.seeds.iter().cloned()).collect();
     let mut findings = formation::of_cluster(&unready(addresses).await?);
-    let (view, reports) = match looked {
+    let survey = match survey {
         // Before a cluster has formed, its nodes know no token and answer nothing else.
         Err(_) if !findings.is_empty() => return tell(&findings, args.output),
-        looked => looked?,
+        survey => survey?,
     };
-    let mut asking = JoinSet::new();
-    for report in reports.iter().filter(|report| report.status.is_some()) {
-        let (http, address, id) = (asker.http.clone(), report.address.clone(), report.id);
-        asking.spawn(async move { Some((id?, answers(&http, &address).await)) });
-    }
-    let answers: BTreeMap<u64, Answers> = asking.join_all().await.into_iter().flatten().collect();
-    let mut map: Option<MapJson> = None;
-    for report in reports.iter().filter(|report| report.status.is_some()) {
-        if let Ok(told) = get::<MapJson>(&asker.http, &report.address, "/v1/cluster/map").await {
-            map = Some(told);
-            break;
-        }
-    }
+    let answers = survey.read_each(|address| async move { Some(answers(reader, address).await) }).await;
+    let map = reader.first_map(survey.addresses()).await;
     // A cluster that has not formed has no groups that could be served.
-    let has_groups = view.epoch > 0 || findings.is_empty();
-    let examined = cluster::examine(reports, &view.groups, map.as_ref(), &answers);
+    let has_groups = survey.cluster.epoch > 0 || findings.is_empty();
+    let examined = cluster::examine(&survey, map.as_ref(), &answers);
     findings.extend(examined.into_iter().filter(|finding| has_groups || finding.check != "groups"));
     tell(&findings, args.output)
 }
@@ -109,8 +97,7 @@ pub(crate) async fn of_machine(
 ) -> Result<ExitCode, Error> {
     // Where it listens everywhere, it is asked on this machine's own address.
     let address = config.http_listen.replace("0.0.0.0:", "127.0.0.1:").replace("[::]:", "[::1]:");
-    let asker = Asker::new(&address.clone().into(), OWN_TIME_MAX)?;
-    let running = get::<NodeStatus>(&asker.http, &address, "/v1/status").await.ok();
+    let running = Surveyor::new(&address.clone().into(), OWN_TIME_MAX)?.reader.status(&address).await.ok();
     let mut findings: Vec<Finding> = warnings
         .into_iter()
         .map(|warning| Finding::warning("settings", warning, "correct or remove the setting that is named"))
@@ -142,21 +129,17 @@ fn tell(findings: &[Finding], output: OutputFormat) -> Result<ExitCode, Error> {
 }
 
 /// What a node answers beside its status.
-async fn answers(http: &reqwest::Client, address: &str) -> Answers {
-    let page = get_bytes(http, address, "/metrics").await.unwrap_or_default();
-    let view = get::<ClusterView>(http, address, "/v1/cluster").await.ok();
+async fn answers(reader: &HttpReader, address: &str) -> Answers {
+    let metrics = reader.metrics(address).await.unwrap_or_default();
+    let limits = reader.get::<ClusterView>(address, "/v1/cluster").await.ok().map(|view| view.limits);
     let mut clock: Option<Ahead> = None;
     for _ in 0..CLOCK_LOOKS {
         let before = SystemClock.now_ms();
-        let Ok(status) = get::<NodeStatus>(http, address, "/v1/status").await else { continue };
+        let Ok(status) = reader.status(address).await else { continue };
         let looked = ahead(before, status.clock_ms, SystemClock.now_ms());
         clock = clock.into_iter().chain(looked).min_by_key(|ahead| ahead.within_ms);
     }
-    Answers {
-        clock,
-        figures: Figures::parse(&String::from_utf8_lossy(&page)),
-        limits: view.map(|view| view.limits),
-    }
+    Answers { clock, metrics, limits }
 }
 
 /// By how much a clock is ahead that showed `told` between `before` and `after` by this machine's; none where the node did

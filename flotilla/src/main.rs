@@ -13,12 +13,10 @@ mod doctor;
 mod drain;
 mod error;
 mod exporting;
-mod figures;
 mod group;
 mod help;
 #[cfg(test)]
 mod hostile;
-mod idle_nodes;
 mod kv;
 mod likeness;
 mod logging;

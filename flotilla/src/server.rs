@@ -12,11 +12,11 @@ use crate::running;
 use crate::secured::Secured;
 use crate::services::Surroundings;
 use crate::signals::Signals;
-use crate::status::get;
+use crate::status::survey::HttpReader;
 use crate::supervisor::Supervisor;
 use crate::terminal::say;
 use access::{AuditedSpaces, Authenticator, Mode, NODE_PREFIX, Token};
-use kvserver::service::MapJson;
+use cluster_health::NodeReader;
 use kvserver::{NodeConfig, Parts, fresh_token};
 use proto::NodeId;
 use raftstore::{SledDisk, TcpNetwork};
@@ -263,14 +263,9 @@ async fn direct(error: Error, seeds: &[String]) -> Error {
         error => return error,
     };
     let asking = async {
-        let http = credentials::own().http().build().ok()?;
-        for seed in seeds {
-            if let Ok(map) = get::<MapJson>(&http, seed, "/v1/cluster/map").await {
-                let own = map.nodes.iter().find(|node| node.http == *seed);
-                return own.or(map.nodes.first()).map(|node| node.peer.clone());
-            }
-        }
-        None
+        let map = HttpReader(credentials::own().http().build().ok()?).first_map(seeds.to_vec()).await?;
+        let seed = seeds.iter().find_map(|seed| map.nodes.iter().find(|node| node.http == *seed));
+        seed.or(map.nodes.first()).map(|node| node.peer.clone())
     };
     match timeout(DIRECTIONS_TIME, asking).await {
         Ok(Some(peer)) => kind(format!("{why}; other nodes are served at another address: --join {peer}")),

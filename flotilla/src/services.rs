@@ -10,8 +10,7 @@ use client::Credentials;
 use in_process::InProcessTransport;
 use kvserver::{Mount, NodeConfig};
 use service_host::{
-    Access, ClockSkew, CustomSetting, Environment, LogTail, NodeContext, Playground, Service, Services,
-    Settings,
+    Access, ClockSkew, CustomSetting, Environment, LogTail, NodeContext, Playground, Services, Settings,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -5,18 +5,16 @@ mod scene;
 
 use crate::arguments::parse_timeout;
 use crate::error::Error;
-use crate::figures::Figures;
 use crate::output::OutputFormat;
 use crate::signals::Signals;
-use crate::status::{Asker, get_bytes};
+use crate::status::survey::Surveyor;
 use crate::terminal::{draw, say};
+use cluster_health::NodeReader;
 use scene::{Moment, Scene};
 use service_cli::Nodes;
-use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 /// Puts the cursor where the last picture began, and clears what is below.
@@ -56,12 +54,12 @@ pub(crate) struct TopArgs {
 
 /// Runs the command.
 pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Error> {
-    let asker = Asker::new(&args.nodes, args.timeout)?;
-    let mut before = look(&asker).await?;
+    let surveyor = Surveyor::new(&args.nodes, args.timeout)?;
+    let mut before = look(&surveyor).await?;
     let is_live = !args.once && args.output == OutputFormat::Text && std::io::stdout().is_terminal();
     if !is_live {
         sleep_until(before.at + args.interval).await;
-        let scene = Scene::between(&before, &look(&asker).await?);
+        let scene = Scene::between(&before, &look(&surveyor).await?);
         say(&match args.output {
             OutputFormat::Text => scene.to_text(),
             OutputFormat::Json => scene.to_json(),
@@ -71,11 +69,14 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Error> {
     let mut signals = Signals::catch()?;
     draw(OPEN_PAGE, "")?;
     let shown = async {
-        draw(OVER_THE_LAST, &format!("looks at {} nodes for {:?}", before.reports.len(), args.interval))?;
+        draw(
+            OVER_THE_LAST,
+            &format!("looks at {} nodes for {:?}", before.survey.reports.len(), args.interval),
+        )?;
         loop {
             sleep_until(before.at + args.interval).await;
             // Who has lost all nodes for a moment is told so, and goes on.
-            match look(&asker).await {
+            match look(&surveyor).await {
                 Ok(after) => {
                     draw(OVER_THE_LAST, &Scene::between(&before, &after).to_text())?;
                     before = after;
@@ -96,17 +97,8 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Error> {
 }
 
 /// What all nodes say now.
-async fn look(asker: &Asker) -> Result<Moment, Error> {
-    let (cluster, reports) = asker.look().await?;
-    let mut asking = JoinSet::new();
-    for report in reports.iter().filter(|report| report.status.is_some()) {
-        let (http, address, id) = (asker.http.clone(), report.address.clone(), report.id);
-        asking.spawn(async move {
-            let page = get_bytes(&http, &address, "/metrics").await.ok()?;
-            Some((id?, Figures::parse(&String::from_utf8_lossy(&page))))
-        });
-    }
-    let at = Instant::now();
-    let figures: BTreeMap<u64, Figures> = asking.join_all().await.into_iter().flatten().collect();
-    Ok(Moment { at, cluster, reports, figures })
+async fn look(surveyor: &Surveyor) -> Result<Moment, Error> {
+    let (survey, at) = (surveyor.survey().await?, Instant::now());
+    let metrics = survey.read_each(|address| surveyor.reader.metrics(address)).await;
+    Ok(Moment { at, survey, metrics })
 }

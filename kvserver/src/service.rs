@@ -3,7 +3,6 @@
 //! It must never know of HTTP: `api` converts requests to a [`Request`] and replies back, so that a test can put a fake in the
 //! node's place and the services can send the same value directly.
 
-mod admin;
 mod backup;
 mod last_change;
 mod leadership;
@@ -12,14 +11,11 @@ mod spaces;
 mod tokens;
 mod transaction;
 mod upgrade;
-mod view;
 mod watch;
 
-pub use admin::{
-    ChangedJson, GroupJson, MapJson, MoveJson, NodeJson, PlanJson, PlannedMoveJson, SetbackJson,
-    SettingsJson, ShardMapJson,
-};
 pub use backup::{BACKUP_PIECE_BYTES_MAX, BackupAsk, BackupQuestion, BackupWord, HOLD_MS_MAX};
+pub use cluster_health::map::*;
+pub use cluster_health::status::*;
 pub use last_change::LastChangeJson;
 pub use leadership::{LeaderJson, TransferError};
 pub use metrics::{MetricKind, MetricsText, MoreMetrics};
@@ -33,10 +29,6 @@ pub use spaces::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJso
 pub use tokens::{AuditJson, DeedJson, MadeTokenJson, NewTokenJson, TokenJson, TokensJson};
 pub use transaction::{BULK_ACTIONS_MAX, BULK_BYTES_MAX, TRANSACTION_ACTIONS_MAX, Transaction};
 pub use upgrade::{NodeBuildJson, UpgradeJson};
-pub use view::{
-    ClusterGroup, ClusterLimits, ClusterNode, ClusterView, DiskRoomStatus, EndedMoveStatus, FollowerStatus,
-    GroupStatus, LeaseStatus, MoveStatus, NodeStatus, Role, SnapshotStatus, WatchStatus,
-};
 pub use watch::Wanted;
 pub(crate) use watch::{WATCH_BEGIN_TIME, first_changes};
 

@@ -1,7 +1,8 @@
 //! A cluster as `flotilla dev` runs it, whose nodes are harmed one by one.
 
 use super::*;
-use crate::status::get;
+use crate::status::survey::HttpReader;
+use cluster_health::NodeReader;
 use kvserver::service::{GroupStatus, NodeStatus, Role};
 use service_host::{Action, NodeState};
 use std::collections::BTreeSet;
@@ -66,7 +67,7 @@ impl Trial {
 
     /// The group of data as node `node` sees it.
     async fn group(&self, node: u16) -> Option<GroupStatus> {
-        let status: NodeStatus = get(&self.http, &self.args.http(node), "/v1/status").await.ok()?;
+        let status: NodeStatus = HttpReader(self.http.clone()).status(&self.args.http(node)).await.ok()?;
         status.groups.into_iter().find(|group| group.id == 1)
     }
 

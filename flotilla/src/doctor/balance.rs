@@ -1,8 +1,8 @@
 //! Compares the nodes with each other: which one is much slower than the rest, and which has no work.
 
 use super::finding::Finding;
-use crate::figures::Figures;
-use crate::idle_nodes;
+use crate::status::summary::{IDLE, IDLE_ADVICE};
+use cluster_health::Metrics;
 use kvserver::service::{GroupJson, MapJson};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,9 +23,9 @@ struct Latency {
 
 impl Latency {
     /// `None` for a node that has just started or runs an earlier build.
-    fn of(figures: &Figures) -> Option<Self> {
+    fn of(metrics: &Metrics) -> Option<Self> {
         let ms = |resource| {
-            let mut samples = figures.of("flotilla_node_latency_seconds");
+            let mut samples = metrics.samples("flotilla_node_latency_seconds");
             samples.find(|sample| sample.label("resource") == resource).map(|sample| sample.value * 1e3)
         };
         let (disk_ms, cpu_ms, network_ms) = (ms("disk")?, ms("cpu")?, ms("network")?);
@@ -58,11 +58,11 @@ impl fmt::Display for Latency {
 
 /// The findings on latency and idle nodes, from each node's metrics.
 pub(super) fn examine<'a>(
-    metrics: impl Iterator<Item = (u64, &'a Figures)>,
+    metrics: impl Iterator<Item = (u64, &'a Metrics)>,
     map: Option<&MapJson>,
 ) -> Vec<Finding> {
     let latencies: BTreeMap<u64, Latency> =
-        metrics.filter_map(|(node, figures)| Some((node, Latency::of(figures)?))).collect();
+        metrics.filter_map(|(node, metrics)| Some((node, Latency::of(metrics)?))).collect();
     let mut findings: Vec<Finding> =
         latencies.keys().filter_map(|node| slow_node(*node, &latencies, map)).collect();
     if findings.is_empty() && latencies.len() > 1 {
@@ -70,10 +70,8 @@ pub(super) fn examine<'a>(
         let (least, most) = (totals().fold(f64::MAX, f64::min), totals().fold(0.0, f64::max));
         findings.push(Finding::ok("latency", format!("no node stands out: {least:.1} to {most:.1} ms")));
     }
-    let idle = map.map(idle_nodes::find).unwrap_or_default().into_iter();
-    findings.extend(
-        idle.map(|node| Finding::warning("placement", idle_nodes::describe(node), idle_nodes::ADVICE)),
-    );
+    let idle = map.map(MapJson::idle_nodes).unwrap_or_default().into_iter();
+    findings.extend(idle.map(|node| Finding::warning("placement", format!("n{node} {IDLE}"), IDLE_ADVICE)));
     findings
 }
 
@@ -111,7 +109,7 @@ mod tests {
             let line = |(resource, ms): (&str, f64)| {
                 format!("flotilla_node_latency_seconds{{resource=\"{resource}\"}} {}\n", ms / 1e3)
             };
-            Figures::parse(&["disk", "cpu", "network"].into_iter().zip(ms).map(line).collect::<String>())
+            Metrics::parse(&["disk", "cpu", "network"].into_iter().zip(ms).map(line).collect::<String>())
         };
         let map = serde_json::json!({"epoch": 7, "shards": 4, "shard_runs": [], "moves": [], "setbacks": [],
             "settings": {"moves_paused": false, "moves_max": 2, "replicas": 3, "dead_after_ms": 90_000},

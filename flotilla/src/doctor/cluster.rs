@@ -2,10 +2,11 @@
 
 use super::finding::Finding;
 use super::{balance, certificates};
-use crate::figures::Figures;
-use crate::status::{Report, Summary};
+use crate::status::summary::lagging;
+use crate::status::survey::{Report, Survey};
 use crate::terminal::human_bytes;
-use kvserver::service::{ClusterGroup, ClusterLimits, MapJson, NodeStatus};
+use cluster_health::{ClusterHealth, Metrics, Shortage};
+use kvserver::service::{ClusterLimits, MapJson, NodeStatus};
 use service_cli::Remedy;
 use service_host::{CLOCK_SKEW_MS_MAX, ClockSkew};
 use std::collections::BTreeMap;
@@ -29,27 +30,25 @@ pub(crate) struct Ahead {
 pub(crate) struct Answers {
     /// None where it does not tell the time.
     pub(crate) clock: Option<Ahead>,
-    pub(crate) figures: Figures,
+    pub(crate) metrics: Metrics,
     pub(crate) limits: Option<ClusterLimits>,
 }
 
 /// Everything that is known of a cluster: `answers` by node.
 pub(crate) fn examine(
-    reports: Vec<Report>,
-    groups: &[ClusterGroup],
+    survey: &Survey,
     map: Option<&MapJson>,
     answers: &BTreeMap<u64, Answers>,
 ) -> Vec<Finding> {
-    let mut findings = reach(&reports, map);
-    let node_count = reports.len();
-    let statuses: Vec<NodeStatus> = reports.iter().filter_map(|report| report.status.clone()).collect();
-    findings.extend(serving(&Summary::of(reports, groups)));
-    findings.extend(balance::examine(answers.iter().map(|(node, answers)| (*node, &answers.figures)), map));
-    findings.push(clocks(answers, node_count));
+    let mut findings = reach(&survey.reports, map);
+    let statuses: Vec<NodeStatus> = survey.statuses().cloned().collect();
+    findings.push(serving(&survey.health()));
+    findings.extend(balance::examine(answers.iter().map(|(node, answers)| (*node, &answers.metrics)), map));
+    findings.push(clocks(answers, survey.reports.len()));
     findings.extend(statuses.iter().map(room));
-    findings.extend(answers.iter().filter_map(|(node, answers)| syncs(*node, &answers.figures)));
-    findings.extend(answers.iter().filter_map(|(node, answers)| files(*node, &answers.figures)));
-    findings.extend(answers.iter().filter_map(|(node, answers)| certificate(*node, &answers.figures)));
+    findings.extend(answers.iter().filter_map(|(node, answers)| syncs(*node, &answers.metrics)));
+    findings.extend(answers.iter().filter_map(|(node, answers)| files(*node, &answers.metrics)));
+    findings.extend(answers.iter().filter_map(|(node, answers)| certificate(*node, &answers.metrics)));
     findings.extend(settings(&statuses, answers));
     findings
 }
@@ -100,19 +99,21 @@ fn hearing(reports: &[Report], map: Option<&MapJson>) -> Finding {
 }
 
 /// Whether every group can be read and written, and has all its replicas.
-fn serving(summary: &Summary) -> Vec<Finding> {
-    let (failing, behind) = summary.ailing();
+fn serving(ClusterHealth { groups, .. }: &ClusterHealth) -> Finding {
+    let failing: Vec<String> =
+        groups.iter().filter(|it| !it.serves()).map(|it| format!("g{}", it.id)).collect();
     if !failing.is_empty() {
-        let saw = format!("not served: {}", failing.join(", "));
         let advice = "start the nodes that are down: a group needs a majority of its replicas; wipe no directory meanwhile";
-        return vec![Finding::bad("groups", saw, advice)];
+        return Finding::bad("groups", format!("not served: {}", failing.join(", ")), advice);
     }
+    let behind: Vec<String> =
+        groups.iter().filter_map(|it| Some(format!("g{}: {}", it.id, lagging(it)?))).collect();
     if !behind.is_empty() {
         let advice =
             "a replica that catches up needs no help; one that is away leaves its group without a spare";
-        return vec![Finding::warning("groups", format!("behind: {}", behind.join("; ")), advice)];
+        return Finding::warning("groups", format!("behind: {}", behind.join("; ")), advice);
     }
-    vec![Finding::ok("groups", "all are served, and no replica is behind")]
+    Finding::ok("groups", "all are served, and no replica is behind")
 }
 
 /// How far each clock is ahead of those of a majority of `node_count` nodes, in milliseconds, for the clocks that are not among them.
@@ -139,7 +140,7 @@ fn clocks(answers: &BTreeMap<u64, Answers>, node_count: usize) -> Finding {
     let clocks: Vec<(u64, Ahead)> = clocks.collect();
     let skews = outliers(&clocks, node_count).unwrap_or_else(|| {
         let own_skew_ms =
-            |answers: &Answers| Some((answers.figures.sum("flotilla_clock_skew_seconds")? * 1e3) as i64);
+            |answers: &Answers| Some((answers.metrics.sum("flotilla_clock_skew_seconds")? * 1e3) as i64);
         answers.iter().filter_map(|(node, answers)| Some((*node, own_skew_ms(answers)?))).collect()
     });
     let describe = |(node, skew_ms)| Some(format!("n{node}'s clock is {}", ClockSkew::describe(skew_ms)?));
@@ -164,27 +165,26 @@ fn clocks(answers: &BTreeMap<u64, Answers>, node_count: usize) -> Finding {
 /// What a node has room for, by its own word.
 fn room(status: &NodeStatus) -> Finding {
     let node = status.id;
-    if !status.refuses_data.is_empty() {
-        let saw = format!("n{node} takes no new data: {}", status.refuses_data.join("; "));
-        return Finding::bad(
-            "room",
-            saw,
-            "delete keys, or give the node more: it takes writes again by itself",
-        );
+    let mut saw = format!("n{node} takes {} of memory", human_bytes(status.memory_rss_bytes));
+    if let Some(room) = status.disk_room {
+        let left = human_bytes(room.room_bytes.saturating_sub(room.needed_bytes));
+        saw += &format!(", and has {left} of disk left for new data");
     }
-    let memory = format!("n{node} takes {} of memory", human_bytes(status.memory_rss_bytes));
-    let Some(room) = status.disk_room else { return Finding::ok("room", memory) };
-    let left = human_bytes(room.room_bytes.saturating_sub(room.needed_bytes));
-    let saw = format!("{memory}, and has {left} of disk left for new data");
-    match room.low {
-        true => Finding::warning("room", saw, "make room on the disk before new data is refused"),
-        false => Finding::ok("room", saw),
+    match Shortage::of(status) {
+        Some(Shortage::RefusesData(reasons)) => {
+            let advice = "delete keys, or give the node more: it takes writes again by itself";
+            Finding::bad("room", format!("n{node} takes no new data: {}", reasons.join("; ")), advice)
+        }
+        Some(Shortage::DiskLow(_)) => {
+            Finding::warning("room", saw, "make room on the disk before new data is refused")
+        }
+        None => Finding::ok("room", saw),
     }
 }
 
 /// How long the log's syncs took since the node started.
-fn syncs(node: u64, figures: &Figures) -> Option<Finding> {
-    let times = figures.times("flotilla_log_sync_seconds", |_| true);
+fn syncs(node: u64, metrics: &Metrics) -> Option<Finding> {
+    let times = metrics.histogram("flotilla_log_sync_seconds", |_| true);
     let (usual, slowest) = (times.quantile(0.5)?, times.quantile(0.99)?);
     let saw = format!("n{node}'s syncs take {usual:.1?}, 1 of 100 more than {slowest:.1?}");
     Some(match slowest > SYNC_TIME_MAX {
@@ -196,8 +196,8 @@ fn syncs(node: u64, figures: &Figures) -> Option<Finding> {
     })
 }
 
-fn files(node: u64, figures: &Figures) -> Option<Finding> {
-    let (open, max) = (figures.sum("process_open_fds")?, figures.sum("process_max_fds")?);
+fn files(node: u64, metrics: &Metrics) -> Option<Finding> {
+    let (open, max) = (metrics.sum("process_open_fds")?, metrics.sum("process_max_fds")?);
     let saw = format!("n{node} has {open} of {max} files and sockets open");
     Some(match open > max * FILES_SHARE_MAX {
         true => Finding::warning(
@@ -210,11 +210,11 @@ fn files(node: u64, figures: &Figures) -> Option<Finding> {
 }
 
 /// Until when a node's certificates are good, by its own clock; none where it shows none.
-fn certificate(node: u64, figures: &Figures) -> Option<Finding> {
-    let expires = figures.sum("flotilla_certificate_expires_timestamp_seconds")?;
-    let left = expires - figures.sum("flotilla_clock_seconds")?;
+fn certificate(node: u64, metrics: &Metrics) -> Option<Finding> {
+    let expires = metrics.sum("flotilla_certificate_expires_timestamp_seconds")?;
+    let left = expires - metrics.sum("flotilla_clock_seconds")?;
     // Nodes of older builds do not tell.
-    let not_before = figures.sum("flotilla_certificate_not_before_timestamp_seconds");
+    let not_before = metrics.sum("flotilla_certificate_not_before_timestamp_seconds");
     let lifetime = expires - not_before.unwrap_or(f64::NEG_INFINITY);
     left.is_finite().then(|| certificates::judge(&format!("n{node}"), left, lifetime))
 }
@@ -268,7 +268,7 @@ mod tests {
 
     fn answers(ms: i64, page: &str) -> Answers {
         let clock = Some(Ahead { ms, within_ms: 5 });
-        Answers { clock, figures: Figures::parse(page), limits: Some(ClusterLimits::default()) }
+        Answers { clock, metrics: Metrics::parse(page), limits: Some(ClusterLimits::default()) }
     }
 
     /// Clocks are compared with each other, not with this machine's, and what cannot be told apart is no finding.
@@ -306,12 +306,12 @@ mod tests {
         assert_eq!((room(&low).level, room(&full).level), (Level::Warning, Level::Bad));
         let page = "process_open_fds 95\nprocess_max_fds 100\nflotilla_log_sync_seconds_bucket{le=\"0.5\"} 9\n\
                     flotilla_log_sync_seconds_bucket{le=\"+Inf\"} 9\n";
-        let figures = Figures::parse(page);
-        for finding in [syncs(1, &figures), files(1, &figures)] {
+        let metrics = Metrics::parse(page);
+        for finding in [syncs(1, &metrics), files(1, &metrics)] {
             let finding = finding.expect("the page tells");
             assert!(finding.level == Level::Warning && finding.advice.is_some(), "{finding:?}");
         }
-        assert_eq!((syncs(1, &Figures::default()), files(1, &Figures::default())), (None, None));
+        assert_eq!((syncs(1, &Metrics::default()), files(1, &Metrics::default())), (None, None));
     }
 
     /// Certificates are judged by the node's own clock, and only where there are any.
@@ -321,7 +321,7 @@ mod tests {
             let page = format!(
                 "flotilla_clock_seconds 1000000.5\nflotilla_certificate_expires_timestamp_seconds {expires}\n"
             );
-            certificate(1, &Figures::parse(&page)).map(|finding| finding.level)
+            certificate(1, &Metrics::parse(&page)).map(|finding| finding.level)
         };
         assert_eq!(
             (level("9000000"), level("1600000"), level("+Inf")),

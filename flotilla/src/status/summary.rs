@@ -1,141 +1,43 @@
-//! What all nodes' reports add up to: pure data in, a table or JSON out.
+//! Prints a cluster's health for `flotilla status`, as tables or JSON. `top` and `doctor` share its words for groups.
 
-use crate::cause::Cause;
-use crate::idle_nodes;
+use super::survey::{Report, Survey};
 use crate::terminal::{columns, human_bytes, human_time};
-use kvserver::service::{ClusterGroup, GroupStatus, MoveStatus, NodeStatus, Role, SpaceJson};
+use cluster_health::status::{MoveStatus, NodeStatus, Role};
+use cluster_health::{ClusterHealth, GroupHealth, GroupState, ReplicaHealth, Shortage};
+use kvserver::service::SpaceJson;
 use serde::Serialize;
 use service_host::ClockSkew;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-/// How long ago a replica may have heard from a leader that is believed to lead without a word of its own: several
-/// heartbeats.
-const HEARSAY_MS_MAX: u64 = 1_000;
-
-/// The controller's own group.
-const CONTROLLER: u64 = 0;
-
-/// One node's answer, or why there is none.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct Report {
-    /// The node's id, by its own word or else by the cluster's.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) id: Option<u64>,
-    pub(crate) address: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) status: Option<NodeStatus>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) error: Option<Cause>,
-}
+/// What is the case with an idle node, after its name, and how to give it work.
+pub(crate) const IDLE: &str = "holds no data and only forwards requests";
+pub(crate) const IDLE_ADVICE: &str =
+    "`flotilla group add` gives it a share, and `flotilla node drain` moves another node's replicas to it";
 
 /// The cluster at a glance.
-#[derive(Debug, Serialize)]
-pub(crate) struct Summary {
-    cluster: String,
-    nodes: Vec<Report>,
-    groups: Vec<Group>,
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Summary {
+    pub(super) cluster: String,
+    pub(super) nodes: Vec<Report>,
+    #[serde(flatten)]
+    pub(super) health: ClusterHealth,
     /// The moves under way, by shard, as the nodes say that drive them.
-    moves: Vec<MoveStatus>,
+    pub(super) moves: Vec<MoveStatus>,
     /// `default` first; none where no node told them.
-    spaces: Vec<SpaceJson>,
+    pub(super) spaces: Vec<SpaceJson>,
     /// By node, how far its clock is at least ahead of most nodes'; negative if it is behind.
-    clock_skew_ms: BTreeMap<u64, i64>,
+    pub(super) clock_skew_ms: BTreeMap<u64, i64>,
     /// The nodes that are up and hold no data.
-    idle_nodes: Vec<u64>,
-}
-
-/// One group, as the replica with the best knowledge sees it.
-#[derive(Debug, PartialEq, Serialize)]
-struct Group {
-    id: u64,
-    state: State,
-    /// The leader, where its own node answered and says so of the newest term, or where it cannot be reached from here and a
-    /// replica has just heard from it.
-    leader: Option<u64>,
-    term: u64,
-    committed_index: u64,
-    keys: u64,
-    bytes: u64,
-    log_bytes: u64,
-    /// All that are known of, by node.
-    replicas: Vec<Replica>,
-}
-
-/// Whether a group answers requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-enum State {
-    /// Its leader says that it serves, or a replica that has just heard from one that cannot be reached from here.
-    Serving,
-    /// Its leader says that it does not: no quorum confirmed it of late, or since it was elected; or it has not
-    /// recovered yet what it held before its start, or the group has no shards yet. `/readyz` of its node says which.
-    NotServing,
-    /// No node that answered leads it, or has just heard from one that does.
-    NoLeader,
-}
-
-/// One replica of a group.
-#[derive(Debug, PartialEq, Serialize)]
-struct Replica {
-    node: u64,
-    /// What it is by its own word; none where its node does not answer.
-    role: Option<Role>,
-    /// How many entries it lacks of the newest known log; none where it is unknown how far it has come.
-    lag_entries: Option<u64>,
+    pub(super) idle_nodes: Vec<u64>,
 }
 
 impl Summary {
-    /// Adds up `reports`; `members` says which nodes hold a replica of which group, as far as a node answered
-    /// that.
-    pub(crate) fn of(reports: Vec<Report>, members: &[ClusterGroup]) -> Self {
-        let statuses = || reports.iter().filter_map(|report| report.status.as_ref());
-        let cluster = statuses().map(|status| status.cluster.clone()).next().unwrap_or_default();
-        let mut views: BTreeMap<u64, Vec<(u64, &GroupStatus)>> = BTreeMap::new();
-        for status in statuses() {
-            for group in &status.groups {
-                views.entry(group.id).or_default().push((status.id, group));
-            }
-        }
-        // None of a group's nodes may have answered.
-        for group in members {
-            views.entry(group.id).or_default();
-        }
-        let members =
-            |id| members.iter().find(|group| group.id == id).map_or(&[][..], |group| &group.replicas);
-        let groups = views.into_iter().map(|(id, views)| Group::of(id, &views, members(id))).collect();
-        let mut moves: Vec<MoveStatus> = statuses().flat_map(|status| status.moves.clone()).collect();
+    /// What the statuses alone show: without spaces, clocks and idle nodes.
+    pub(super) fn of(survey: Survey) -> Self {
+        let cluster = survey.statuses().next().map(|status| status.cluster.clone()).unwrap_or_default();
+        let mut moves: Vec<MoveStatus> = survey.statuses().flat_map(|status| status.moves.clone()).collect();
         moves.sort_by_key(|of| (of.shard, of.id));
-        Self {
-            cluster,
-            groups,
-            moves,
-            nodes: reports,
-            spaces: Vec::new(),
-            clock_skew_ms: BTreeMap::new(),
-            idle_nodes: Vec::new(),
-        }
-    }
-
-    /// The same with what a node told of the spaces.
-    pub(super) fn with_spaces(self, spaces: Vec<SpaceJson>) -> Self {
-        Self { spaces, ..self }
-    }
-
-    /// The same with what the nodes told of their clocks.
-    pub(super) fn with_clock_skews(self, clock_skew_ms: BTreeMap<u64, i64>) -> Self {
-        Self { clock_skew_ms, ..self }
-    }
-
-    /// The same with the nodes that hold no data.
-    pub(super) fn with_idle_nodes(self, idle_nodes: Vec<u64>) -> Self {
-        Self { idle_nodes, ..self }
-    }
-
-    /// Whether every group serves, the controller's own among them where a node that answers holds it, and there is one
-    /// that holds data.
-    pub(crate) fn all_serve(&self) -> bool {
-        let has_data = self.groups.iter().any(|group| group.id != CONTROLLER);
-        has_data && self.groups.iter().all(|group| group.state == State::Serving)
+        Self { cluster, health: survey.health(), moves, nodes: survey.reports, ..Self::default() }
     }
 
     /// A table of nodes, one of groups, one of spaces where there are others than `default`, and one of moves where any is
@@ -144,15 +46,13 @@ impl Summary {
         let mut nodes =
             vec![row(["NODE", "ADDRESS", "VERSION", "UPTIME", "DISK", "MEMORY", "REPLICAS", "LEADS"])];
         nodes.extend(self.nodes.iter().map(Report::row));
-        let mut words: String =
-            self.nodes.iter().filter_map(|report| report.status.as_ref()).map(shortages).collect();
+        let mut words: String = self.health.shortages.iter().map(shortage_lines).collect();
         words.extend(self.clock_skew_ms.iter().filter_map(|(node, skew_ms)| {
             Some(format!("n{node}: clock is {}\n", ClockSkew::describe(*skew_ms)?))
         }));
-        let idle = self.idle_nodes.iter().map(|node| idle_nodes::describe(*node));
-        words.extend(idle.map(|idle| format!("{idle}: {}\n", idle_nodes::ADVICE)));
+        words.extend(self.idle_nodes.iter().map(|node| format!("n{node} {IDLE}: {IDLE_ADVICE}\n")));
         let mut text =
-            format!("cluster {}\n\n{}{words}\n{}", self.cluster, columns(&nodes), self.groups_table());
+            format!("cluster {}\n\n{}{words}\n{}", self.cluster, columns(&nodes), groups_table(&self.health));
         if self.spaces.len() > 1 {
             text += &format!("\n{}", crate::space::table(&self.spaces));
         }
@@ -163,40 +63,41 @@ impl Summary {
         }
         text
     }
-
-    /// A line for each group.
-    pub(crate) fn groups_table(&self) -> String {
-        let mut groups =
-            vec![row(["GROUP", "STATE", "LEADER", "TERM", "COMMITTED", "KEYS", "BYTES", "LOG", "LAGGING"])];
-        groups.extend(self.groups.iter().map(Group::row));
-        columns(&groups)
-    }
-
-    /// The groups that do not serve, as `g1`, and those with a replica that is not up to date, each with what is wrong.
-    pub(crate) fn ailing(&self) -> (Vec<String>, Vec<String>) {
-        let (serving, others): (Vec<&Group>, Vec<&Group>) =
-            self.groups.iter().partition(|group| group.state == State::Serving);
-        let behind = serving.into_iter().filter_map(|group| {
-            let complaints: Vec<String> = group.replicas.iter().filter_map(Replica::complaint).collect();
-            (!complaints.is_empty()).then(|| format!("g{}: {}", group.id, complaints.join(", ")))
-        });
-        (others.into_iter().map(|group| format!("g{}", group.id)).collect(), behind.collect())
-    }
 }
 
-/// A line for whatever a node is short of, or soon will be.
-fn shortages(status: &NodeStatus) -> String {
-    let refusals = status.refuses_data.iter();
-    let mut lines: String =
-        refusals.map(|why| format!("n{} takes no new data: {why}\n", status.id)).collect();
-    if let Some(room) = status.disk_room.filter(|room| room.low && lines.is_empty()) {
-        let [left, needed, total] = [room.room_bytes, room.needed_bytes, room.total_bytes].map(human_bytes);
-        lines = format!(
-            "n{}: disk is filling up: {left} are left of {total}, with {needed} new data is refused\n",
-            status.id
-        );
+/// A line for each group.
+pub(crate) fn groups_table(health: &ClusterHealth) -> String {
+    let mut groups =
+        vec![row(["GROUP", "STATE", "LEADER", "TERM", "COMMITTED", "KEYS", "BYTES", "LOG", "LAGGING"])];
+    groups.extend(health.groups.iter().map(group_row));
+    columns(&groups)
+}
+
+/// The replicas of `group` that are behind or away, as `n2 by 7, n3 (unreachable)`; none if all are well.
+pub(crate) fn lagging(group: &GroupHealth) -> Option<String> {
+    let complaints: Vec<String> = group.replicas.iter().filter_map(complaint).collect();
+    (!complaints.is_empty()).then(|| complaints.join(", "))
+}
+
+/// `g0 g1`, or `-` for none.
+pub(crate) fn group_names(groups: &[u64]) -> String {
+    let names: Vec<String> = groups.iter().map(|group| format!("g{group}")).collect();
+    if names.is_empty() { "-".into() } else { names.join(" ") }
+}
+
+fn shortage_lines((node, shortage): (&u64, &Shortage)) -> String {
+    match shortage {
+        Shortage::RefusesData(reasons) => {
+            reasons.iter().map(|why| format!("n{node} takes no new data: {why}\n")).collect()
+        }
+        Shortage::DiskLow(room) => {
+            let [left, needed, total] =
+                [room.room_bytes, room.needed_bytes, room.total_bytes].map(human_bytes);
+            format!(
+                "n{node}: disk is filling up: {left} are left of {total}, with {needed} new data is refused\n"
+            )
+        }
     }
-    lines
 }
 
 fn move_row(of: &MoveStatus) -> Vec<String> {
@@ -213,107 +114,37 @@ fn move_row(of: &MoveStatus) -> Vec<String> {
     ]
 }
 
-impl Group {
-    /// `views`: what each node that answers says of the group, with the node's id. `members`: the nodes that are
-    /// said to hold a replica.
-    fn of(id: u64, views: &[(u64, &GroupStatus)], members: &[u64]) -> Self {
-        let term = views.iter().map(|(_, view)| view.term).max().unwrap_or(0);
-        let leads = |(node, view): &&(u64, &GroupStatus)| {
-            view.role == Role::Leader && view.term == term && view.leader == Some(*node)
-        };
-        let leader = views.iter().find(leads);
-        let heard_of = if leader.is_none() { heard_of(views, term) } else { None };
-        let newest = views.iter().max_by_key(|(_, view)| (view.applied_index, view.committed_index));
-        let best = leader.or(newest).map(|(_, view)| *view).cloned().unwrap_or_default();
-        Self {
-            id,
-            state: match leader {
-                Some((_, view)) if view.serving => State::Serving,
-                Some(_) => State::NotServing,
-                None if heard_of.is_some() => State::Serving,
-                None => State::NoLeader,
-            },
-            leader: leader.map(|(node, _)| *node).or(heard_of),
-            term,
-            committed_index: best.committed_index,
-            keys: best.keys,
-            bytes: best.bytes,
-            log_bytes: best.log_bytes,
-            replicas: replicas(views, leader.map(|(_, view)| *view), members),
-        }
-    }
-
-    fn row(&self) -> Vec<String> {
-        // The controller's has no keys.
-        let data = |text: String| if self.id == CONTROLLER { "-".to_owned() } else { text };
-        let lagging: Vec<String> = self.replicas.iter().filter_map(Replica::complaint).collect();
-        let state = match self.state {
-            State::Serving => "serving",
-            State::NotServing => "NOT SERVING",
-            State::NoLeader => "NO LEADER",
-        };
-        vec![
-            format!("g{}", self.id),
-            state.into(),
-            self.leader.map_or("-".into(), |node| format!("n{node}")),
-            self.term.to_string(),
-            self.committed_index.to_string(),
-            data(self.keys.to_string()),
-            data(human_bytes(self.bytes)),
-            human_bytes(self.log_bytes),
-            if lagging.is_empty() { "-".into() } else { lagging.join(", ") },
-        ]
-    }
-}
-
-/// A leader whose node did not answer here, though a replica has heard from it a moment ago: behind a tunnel or a
-/// translation of addresses the nodes reach each other, and only some of them are reached from outside. One that has just
-/// died is believed to live for as long, which is less than it takes to elect another.
-fn heard_of(views: &[(u64, &GroupStatus)], term: u64) -> Option<u64> {
-    let is_fresh = |view: &&GroupStatus| {
-        view.term == term && view.serving && view.lag_ms.is_some_and(|lag| lag <= HEARSAY_MS_MAX)
+fn group_row(group: &GroupHealth) -> Vec<String> {
+    let data = |text: String| if group.is_controller() { "-".to_owned() } else { text };
+    let state = match group.state {
+        GroupState::Serving => "serving",
+        GroupState::NotServing => "NOT SERVING",
+        GroupState::NoLeader => "NO LEADER",
     };
-    let leader = views.iter().map(|(_, view)| *view).find(is_fresh)?.leader?;
-    views.iter().all(|(node, _)| *node != leader).then_some(leader)
+    vec![
+        format!("g{}", group.id),
+        state.into(),
+        group.leader.map_or("-".into(), |node| format!("n{node}")),
+        group.term.to_string(),
+        group.committed_index.to_string(),
+        data(group.keys.to_string()),
+        data(human_bytes(group.bytes)),
+        human_bytes(group.log_bytes),
+        lagging(group).unwrap_or_else(|| "-".into()),
+    ]
 }
 
-/// Every known replica. A leader knows how far its followers have come, once they have answered it; otherwise
-/// each that answers here is compared with the longest log among them.
-fn replicas(views: &[(u64, &GroupStatus)], leader: Option<&GroupStatus>, members: &[u64]) -> Vec<Replica> {
-    let followers = leader.map(|view| view.followers.as_slice()).unwrap_or_default();
-    let answering = views.iter().map(|(node, _)| *node);
-    let nodes: BTreeSet<u64> = answering
-        .chain(followers.iter().map(|follower| follower.node))
-        .chain(members.iter().copied())
-        .collect();
-    let longest = views.iter().map(|(_, view)| view.last_index).max().unwrap_or(0);
-    let replica = |node| {
-        let own = views.iter().find(|(answering, _)| *answering == node).map(|(_, view)| *view);
-        // A new leader shows a follower that it has not heard of yet at 0, as if it lacked the whole log.
-        let heard_of = followers.iter().find(|follower| follower.node == node && follower.matched_index > 0);
-        let known = heard_of.map(|follower| follower.lag_entries);
-        let lag_entries = known.or_else(|| Some(longest.saturating_sub(own?.last_index)));
-        Replica { node, role: own.map(|view| view.role), lag_entries }
+/// What is wrong with `replica`. An unreachable one is named even without lag: it may have lost its data since.
+fn complaint(replica: &ReplicaHealth) -> Option<String> {
+    let behind =
+        replica.lag_entries.filter(|lag| *lag > 0).map(|lag| format!(" by {lag}")).unwrap_or_default();
+    let away = match replica.role {
+        None => " (unreachable)",
+        Some(Role::Stopped) => " (stopped)",
+        Some(_) => "",
     };
-    nodes.into_iter().map(replica).collect()
-}
-
-impl Replica {
-    /// What is wrong with it, where anything is. One that is out of reach is named even if it lacked nothing when it
-    /// was last heard of: nothing says that it still has it.
-    fn complaint(&self) -> Option<String> {
-        let behind = match self.lag_entries {
-            Some(lag) if lag > 0 => format!(" by {lag}"),
-            _ => String::new(),
-        };
-        let away = match self.role {
-            None => " (unreachable)",
-            Some(Role::Stopped) => " (stopped)",
-            Some(_) => "",
-        };
-        let is_well = behind.is_empty() && away.is_empty();
-        (!is_well).then(|| format!("n{}{behind}{away}", self.node))
-    }
+    let is_well = behind.is_empty() && away.is_empty();
+    (!is_well).then(|| format!("n{}{behind}{away}", replica.node))
 }
 
 impl Report {
@@ -330,12 +161,6 @@ impl Report {
 }
 
 fn status_row(address: &str, status: &NodeStatus) -> Vec<String> {
-    let leads: Vec<String> = status
-        .groups
-        .iter()
-        .filter(|group| group.role == Role::Leader && group.serving)
-        .map(|group| format!("g{}", group.id))
-        .collect();
     vec![
         format!("n{}", status.id),
         address.to_owned(),
@@ -344,7 +169,7 @@ fn status_row(address: &str, status: &NodeStatus) -> Vec<String> {
         human_bytes(status.disk_bytes),
         human_bytes(status.memory_rss_bytes),
         status.groups.len().to_string(),
-        if leads.is_empty() { "-".into() } else { leads.join(" ") },
+        group_names(&status.led_groups()),
     ]
 }
 
@@ -355,7 +180,16 @@ fn row<const N: usize>(cells: [&str; N]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvserver::service::{DiskRoomStatus, FollowerStatus};
+    use cluster_health::status::{ClusterGroup, ClusterView, DiskRoomStatus, FollowerStatus, GroupStatus};
+
+    const CONTROLLER: u64 = 0;
+
+    fn summary_of(reports: Vec<Report>, groups: &[ClusterGroup]) -> Summary {
+        Summary::of(Survey {
+            cluster: ClusterView { groups: groups.to_vec(), ..ClusterView::default() },
+            reports,
+        })
+    }
 
     fn report(node: u64, role: Role, term: u64, leader: Option<u64>) -> Report {
         let followers = match role {
@@ -379,7 +213,7 @@ mod tests {
 
     fn summary(reports: Vec<Report>) -> Summary {
         let group = ClusterGroup { id: 1, replicas: vec![1, 2, 3], ..ClusterGroup::default() };
-        Summary::of(reports, &[group])
+        summary_of(reports, &[group])
     }
 
     /// The leader of the newest term is shown with its laggards, and a node that does not answer as such.
@@ -390,10 +224,18 @@ mod tests {
             report(2, Role::Follower, 7, Some(1)),
             unreachable(3),
         ]);
-        assert!(summary.all_serve());
+        assert!(summary.health.all_serve());
         let text = summary.to_text();
         assert!(text.contains("n3    h3:1     unreachable: connection refused"), "{text}");
         assert!(text.contains("serving") && text.contains("  n3 by 2 (unreachable)\n"), "{text}");
+    }
+
+    /// The JSON keeps its released members and their order.
+    #[test]
+    fn json_is_stable() {
+        let wanted = r#"{"cluster":"","nodes":[{"id":1,"address":"h1:1","error":"connection refused"}],"groups":[{"id":1,"state":"no_leader","leader":null,"term":0,"committed_index":0,"keys":0,"bytes":0,"log_bytes":0,"replicas":[{"node":1,"role":null,"lag_entries":null}]}],"moves":[],"spaces":[],"clock_skew_ms":{},"idle_nodes":[]}"#;
+        let group = ClusterGroup { id: 1, replicas: vec![1], ..ClusterGroup::default() };
+        assert_eq!(serde_json::to_string(&summary_of(vec![unreachable(1)], &[group])).unwrap(), wanted);
     }
 
     /// A node that takes no new data says so below the nodes, with the reason, and one that soon will not as well.
@@ -415,9 +257,11 @@ mod tests {
     fn spaces_are_shown() {
         let of = |names: &[&str]| {
             let space = |name: &&str| SpaceJson { name: (*name).to_owned(), ..SpaceJson::default() };
-            summary(vec![report(1, Role::Leader, 7, Some(1))])
-                .with_spaces(names.iter().map(space).collect())
-                .to_text()
+            Summary {
+                spaces: names.iter().map(space).collect(),
+                ..summary(vec![report(1, Role::Leader, 7, Some(1))])
+            }
+            .to_text()
         };
         assert!(!of(&["default"]).contains("SPACE"));
         assert!(of(&["default", "billing"]).contains("\nSPACE    KEYS"), "{}", of(&["default", "billing"]));
@@ -449,7 +293,7 @@ mod tests {
         let mut alone = report(1, Role::Leader, 7, Some(1));
         alone.status.as_mut().expect("it answers").groups[0].serving = false;
         let summary = summary(vec![alone, unreachable(2), unreachable(3)]);
-        assert!(!summary.all_serve());
+        assert!(!summary.health.all_serve());
         let text = summary.to_text();
         assert!(text.contains("NOT SERVING  n1") && !text.contains("  g1"), "{text}");
         assert!(text.contains("n2 (unreachable), n3 by 2 (unreachable)"), "{text}");
@@ -462,9 +306,9 @@ mod tests {
         let lost = vec![report(2, Role::Follower, 7, Some(1)), unreachable(1)];
         for reports in [deposed, lost] {
             let summary = summary(reports);
-            assert!(!summary.all_serve() && summary.to_text().contains("NO LEADER"), "{summary:?}");
+            assert!(!summary.health.all_serve() && summary.to_text().contains("NO LEADER"), "{summary:?}");
         }
-        assert!(!summary(vec![]).all_serve());
+        assert!(!summary(vec![]).health.all_serve());
     }
 
     /// Where the leader cannot be reached from here, a follower that has just heard from it speaks for the group; one that
@@ -477,12 +321,12 @@ mod tests {
             report
         };
         let heard = summary(vec![unreachable(1), follower(Some(200)), unreachable(3)]);
-        assert!(heard.all_serve() && heard.to_text().contains("serving  n1"), "{heard:?}");
-        for lag_ms in [None, Some(HEARSAY_MS_MAX + 1)] {
-            assert!(!summary(vec![unreachable(1), follower(lag_ms)]).all_serve());
+        assert!(heard.health.all_serve() && heard.to_text().contains("serving  n1"), "{heard:?}");
+        for lag_ms in [None, Some(GroupHealth::HEARSAY_MS_MAX + 1)] {
+            assert!(!summary(vec![unreachable(1), follower(lag_ms)]).health.all_serve());
         }
         let denied = summary(vec![report(1, Role::Follower, 7, None), follower(Some(200))]);
-        assert!(!denied.all_serve(), "{denied:?}");
+        assert!(!denied.health.all_serve(), "{denied:?}");
     }
 
     /// A group none of whose nodes answers is shown as such, beside those that serve, and is not counted as serving.
@@ -490,8 +334,8 @@ mod tests {
     fn a_group_out_of_reach() {
         let reports = vec![report(1, Role::Leader, 7, Some(1)), unreachable(2), unreachable(3)];
         let group = |id, replicas| ClusterGroup { id, replicas, ..ClusterGroup::default() };
-        let summary = Summary::of(reports, &[group(1, vec![1]), group(2, vec![2, 3])]);
-        assert!(!summary.all_serve());
+        let summary = summary_of(reports, &[group(1, vec![1]), group(2, vec![2, 3])]);
+        assert!(!summary.health.all_serve());
         let text = summary.to_text();
         assert!(text.contains("g1     serving"), "{text}");
         let lost = text.lines().last().expect("there are groups");
@@ -517,16 +361,16 @@ mod tests {
             summary(vec![report])
         };
         let led = with(Role::Leader, Some(1));
-        assert!(led.all_serve());
+        assert!(led.health.all_serve());
         let text = led.to_text();
         let line = text.lines().find(|line| line.starts_with("g0")).expect("it is shown");
         let cells: Vec<&str> = line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect();
         assert_eq!(cells, ["g0", "serving", "n1", "4", "0", "-", "-", "0 B", "-"]);
         let unled = with(Role::Candidate, None);
-        assert!(!unled.all_serve() && unled.to_text().contains("g0     NO LEADER"), "{unled:?}");
+        assert!(!unled.health.all_serve() && unled.to_text().contains("g0     NO LEADER"), "{unled:?}");
         let mut alone = led;
-        alone.groups.retain(|group| group.id == CONTROLLER);
-        assert!(!alone.all_serve());
+        alone.health.groups.retain(|group| group.id == CONTROLLER);
+        assert!(!alone.health.all_serve());
     }
 
     /// Without a leader, each replica that answers is compared with the longest log among them.
@@ -542,7 +386,7 @@ mod tests {
     #[test]
     fn moves_are_shown() {
         let mut reports = vec![report(1, Role::Leader, 2, Some(1)), report(2, Role::Follower, 2, Some(1))];
-        assert!(!Summary::of(reports.clone(), &[]).to_text().contains("MOVE"));
+        assert!(!summary_of(reports.clone(), &[]).to_text().contains("MOVE"));
         let (shard, from, to, id, phase) = (7, 1, 2, 9, "copying".to_owned());
         let (copied_bytes, remaining_bytes) = (3 << 20, 5 << 20);
         let moving = MoveStatus {
@@ -557,7 +401,7 @@ mod tests {
             took_ms: 2_000,
         };
         reports[1].status.as_mut().unwrap().moves.push(moving);
-        let text = Summary::of(reports, &[]).to_text();
+        let text = summary_of(reports, &[]).to_text();
         let line = text.lines().find(|line| line.starts_with("s7")).unwrap();
         let cells: Vec<&str> = line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect();
         assert_eq!(cells, ["s7", "g1", "g2", "copying", "3.0 MiB", "5.0 MiB", "1.5 MiB/s", "2s"]);

@@ -1,9 +1,9 @@
 //! What happened between two looks at a cluster: pure data in, tables or JSON out.
 
-use crate::figures::{Figures, Sample, Times};
-use crate::status::{Report, Summary};
+use crate::status::summary::{group_names, groups_table};
+use crate::status::survey::{Report, Survey};
 use crate::terminal::{columns, human_bytes};
-use kvserver::service::{ClusterView, Role};
+use cluster_health::{Histogram, Metrics, Sample};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,21 +12,12 @@ use tokio::time::Instant;
 /// The busiest shards that are shown.
 const SHARDS_SHOWN: usize = 10;
 
-/// The histograms of requests and of the log's syncs.
-const REQUESTS: &str = "flotilla_http_request_seconds";
-const SYNCS: &str = "flotilla_log_sync_seconds";
-
-/// Paths that look at a cluster, or stay open: what goes there is no load of requests.
-const NO_WORK: [&str; 6] =
-    ["/v1/status", "/v1/cluster", "/v1/console", "/v1/services", "/v1/watch", "/v1/bus"];
-
 /// One look at all nodes.
 pub(super) struct Moment {
     pub(super) at: Instant,
-    pub(super) cluster: ClusterView,
-    pub(super) reports: Vec<Report>,
+    pub(super) survey: Survey,
     /// What each node counts, by id.
-    pub(super) figures: BTreeMap<u64, Figures>,
+    pub(super) metrics: BTreeMap<u64, Metrics>,
 }
 
 /// See the module.
@@ -69,7 +60,7 @@ struct Node {
     connections: f64,
 }
 
-/// A node without figures.
+/// A node without metrics.
 #[derive(Debug, Serialize)]
 struct DownNode {
     /// None for a seed whose id is not known.
@@ -101,12 +92,11 @@ struct Shard {
 }
 
 impl Load {
-    fn of(times: &Times, seconds: f64) -> Self {
-        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+    fn of(times: &Histogram, seconds: f64) -> Self {
         Self {
             per_second: times.count() / seconds,
-            median_us: times.quantile(0.5).map(micros),
-            p99_us: times.quantile(0.99).map(micros),
+            median_us: times.quantile_us(0.5),
+            p99_us: times.quantile_us(0.99),
         }
     }
 
@@ -114,14 +104,6 @@ impl Load {
         let time = |us: Option<u64>| us.map_or("-".into(), |us| format!("{:.1?}", Duration::from_micros(us)));
         [rate(self.per_second), time(self.median_us), time(self.p99_us)]
     }
-}
-
-/// Whether requests of this route work with keys, or for a service.
-fn is_work(sample: &Sample) -> bool {
-    let route = sample.label("route");
-    route.starts_with("/v1/")
-        && !route.ends_with("/watch")
-        && !NO_WORK.iter().any(|look| route.starts_with(look))
 }
 
 /// What a counter grew by; all of it where the node has started in between.
@@ -132,26 +114,27 @@ fn growth(before: f64, after: f64) -> f64 {
 impl Scene {
     pub(super) fn between(before: &Moment, after: &Moment) -> Self {
         let seconds = (after.at - before.at).as_secs_f64().max(0.001);
-        let mut all = Times::default();
-        let nodes = after.reports.iter().filter_map(|report| {
+        let mut all = Histogram::default();
+        let nodes = after.survey.reports.iter().filter_map(|report| {
             let id = report.status.as_ref()?.id;
-            let (earlier, figures) = (before.figures.get(&id), after.figures.get(&id)?);
+            let (earlier, metrics) = (before.metrics.get(&id), after.metrics.get(&id)?);
             // What a node did before it was first seen is not of this time.
-            let earlier = earlier.unwrap_or(figures);
-            let requests = since(REQUESTS, is_work, earlier, figures);
-            all.add_all(&requests);
-            Node::between(report, Load::of(&requests, seconds), (earlier, figures), seconds)
+            let earlier = earlier.unwrap_or(metrics);
+            let requests = metrics.requests().since(&earlier.requests());
+            all.merge(&requests);
+            Node::between(report, Load::of(&requests, seconds), (earlier, metrics), seconds)
         });
         let nodes: Vec<Node> = nodes.collect();
-        let down = after.reports.iter().filter(|report| nodes.iter().all(|node| Some(node.id) != report.id));
+        let down =
+            after.survey.reports.iter().filter(|report| nodes.iter().all(|node| Some(node.id) != report.id));
         let down = down.map(DownNode::of).collect();
         Self {
-            cluster: after.cluster.cluster.clone(),
+            cluster: after.survey.cluster.cluster.clone(),
             requests: Load::of(&all, seconds),
             nodes,
             down,
             shards: hottest(before, after, seconds),
-            groups: Summary::of(after.reports.clone(), &after.cluster.groups).groups_table(),
+            groups: groups_table(&after.survey.health()),
         }
     }
 
@@ -195,18 +178,13 @@ impl Scene {
     }
 }
 
-/// What a histogram counted between two looks.
-fn since(name: &str, keep: fn(&Sample) -> bool, earlier: &Figures, figures: &Figures) -> Times {
-    figures.times(name, keep).since(&earlier.times(name, keep))
-}
-
 /// The shards on which most was done, the busiest first.
 fn hottest(before: &Moment, after: &Moment, seconds: f64) -> Vec<Shard> {
     let mut grown: BTreeMap<u32, (f64, f64)> = BTreeMap::new();
-    for (id, figures) in &after.figures {
-        let Some(earlier) = before.figures.get(id) else { continue };
+    for (id, metrics) in &after.metrics {
+        let Some(earlier) = before.metrics.get(id) else { continue };
         let then = operations(earlier);
-        for ((shard, is_read), count) in operations(figures) {
+        for ((shard, is_read), count) in operations(metrics) {
             let earlier = then.get(&(shard, is_read)).copied().unwrap_or_default();
             let (reads, writes) = grown.entry(shard).or_default();
             *(if is_read { reads } else { writes }) += growth(earlier, count);
@@ -215,7 +193,7 @@ fn hottest(before: &Moment, after: &Moment, seconds: f64) -> Vec<Shard> {
     let mut busy: Vec<(u32, (f64, f64))> =
         grown.into_iter().filter(|(_, (reads, writes))| reads + writes > 0.0).collect();
     busy.sort_by(|(_, one), (_, other)| (other.0 + other.1).total_cmp(&(one.0 + one.1)));
-    let runs = &after.cluster.shard_groups;
+    let runs = &after.survey.cluster.shard_groups;
     let group = |shard: u32| runs.iter().find(|(first, last, _)| (*first..=*last).contains(&shard));
     let shard = |(id, (reads, writes)): (u32, (f64, f64))| Shard {
         id,
@@ -227,8 +205,8 @@ fn hottest(before: &Moment, after: &Moment, seconds: f64) -> Vec<Shard> {
 }
 
 /// A node's operations so far, by shard and whether they were reads.
-fn operations(figures: &Figures) -> BTreeMap<(u32, bool), f64> {
-    let samples = figures.of("flotilla_shard_operations_total");
+fn operations(metrics: &Metrics) -> BTreeMap<(u32, bool), f64> {
+    let samples = metrics.samples("flotilla_shard_operations_total");
     let of = |sample: &Sample| {
         Some(((sample.label("shard").parse().ok()?, sample.label("kind") == "read"), sample.value))
     };
@@ -240,26 +218,25 @@ impl Node {
     fn between(
         report: &Report,
         requests: Load,
-        (earlier, figures): (&Figures, &Figures),
+        (earlier, metrics): (&Metrics, &Metrics),
         seconds: f64,
     ) -> Option<Self> {
         let status = report.status.as_ref()?;
-        let busy = |figures: &Figures| figures.sum("process_cpu_seconds_total").unwrap_or_default();
-        let leads = status.groups.iter().filter(|group| group.role == Role::Leader && group.serving);
+        let busy = |metrics: &Metrics| metrics.sum("process_cpu_seconds_total").unwrap_or_default();
+        let syncs = |metrics: &Metrics| metrics.histogram("flotilla_log_sync_seconds", |_| true);
         Some(Self {
             id: status.id,
             address: report.address.clone(),
-            leads: leads.map(|group| group.id).collect(),
+            leads: status.led_groups(),
             requests,
-            syncs: Load::of(&since(SYNCS, |_| true, earlier, figures), seconds),
-            processors: growth(busy(earlier), busy(figures)) / seconds,
+            syncs: Load::of(&syncs(metrics).since(&syncs(earlier)), seconds),
+            processors: growth(busy(earlier), busy(metrics)) / seconds,
             memory_bytes: status.memory_rss_bytes,
-            connections: figures.sum("flotilla_http_connections").unwrap_or_default(),
+            connections: metrics.sum("flotilla_http_connections").unwrap_or_default(),
         })
     }
 
     fn row(&self) -> Vec<String> {
-        let leads: Vec<String> = self.leads.iter().map(|group| format!("g{group}")).collect();
         let mut row = vec![format!("n{}", self.id), self.address.clone()];
         row.extend(self.requests.cells());
         row.extend(self.syncs.cells());
@@ -267,7 +244,7 @@ impl Node {
             format!("{:.2}", self.processors),
             human_bytes(self.memory_bytes),
             self.connections.to_string(),
-            if leads.is_empty() { "-".into() } else { leads.join(" ") },
+            group_names(&self.leads),
         ]);
         row
     }
@@ -292,7 +269,7 @@ fn rate(per_second: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvserver::service::NodeStatus;
+    use kvserver::service::{ClusterView, NodeStatus};
 
     fn moment(at: Instant, page: &str) -> Moment {
         let status = NodeStatus { id: 1, ..NodeStatus::default() };
@@ -302,7 +279,11 @@ mod tests {
             shard_groups: vec![(0, 7, 1), (8, 9, 2)],
             ..ClusterView::default()
         };
-        Moment { at, cluster, reports: vec![report], figures: [(1, Figures::parse(page))].into() }
+        Moment {
+            at,
+            survey: Survey { cluster, reports: vec![report] },
+            metrics: [(1, Metrics::parse(page))].into(),
+        }
     }
 
     /// A node that does not answer has its row, with the reason.
@@ -310,7 +291,7 @@ mod tests {
     fn a_node_that_is_down_is_shown() {
         let mut moment = moment(Instant::now(), "");
         let error = Some("connection refused".to_owned().into());
-        moment.reports.push(Report { id: Some(2), address: "h:2".into(), status: None, error });
+        moment.survey.reports.push(Report { id: Some(2), address: "h:2".into(), status: None, error });
         let scene = Scene::between(&moment, &moment);
         let text = scene.to_text();
         assert!(text.contains("\nn2    h:2      down or unreachable: connection refused\n"), "{text}");

@@ -3,12 +3,12 @@
 use crate::fields::{Fields, link};
 use crate::frame::{self, Frame};
 use crate::logbook::{Entry, Logbook};
-use crate::lookout::{Lookout, Scene};
+use crate::lookout::{HostReader, Lookout, Scene};
 use crate::pages::{log, overview, shards};
-use crate::reports::SpacesReport;
 use crate::watched::Watched;
 use crate::writer::Line;
 use client::Client;
+use cluster_health::NodeReader;
 use maud::{Markup, html};
 use proto::ShardId;
 use service_host::Host;
@@ -90,12 +90,11 @@ impl Desk {
     pub(crate) async fn spaces(&self, scene: &Scene) -> Vec<String> {
         let own = scene.fleet.nodes.iter().find(|node| node.id == self.host.node());
         let Some(own) = own else { return Vec::new() };
-        let told = match self.host.look(&own.http, "/v1/spaces").await {
-            Ok(told) => serde_json::from_slice::<SpacesReport>(&told).map_err(|error| error.to_string()),
-            Err(error) => Err(error.to_string()),
-        };
-        match told {
-            Ok(SpacesReport { spaces }) => spaces.into_iter().map(|space| space.name).collect(),
+        match HostReader(self.host.clone()).get::<serde_json::Value>(&own.http, "/v1/spaces").await {
+            Ok(list) => {
+                let spaces = list["spaces"].as_array().into_iter().flatten();
+                spaces.filter_map(|space| Some(space["name"].as_str()?.to_owned())).collect()
+            }
             Err(error) => {
                 tracing::debug!(%error, "spaces are not known");
                 Vec::new()

@@ -1,14 +1,12 @@
-//! The cluster as the console shows it, put together from what each node tells. Pure: what is known goes in, and what may
-//! be said of it comes out.
-//!
-//! Nodes see different things. One that was cut off leads its group for a while in its own eyes, and one that stands for
-//! election raises its term again and again. So a group is led by who leads it in its own eyes and was confirmed by a
-//! quorum of late; where several say so, the highest term is the latest.
+//! The cluster as the console shows it: [`ClusterHealth`]'s judgement, combined with the map and with what was done to the
+//! nodes of `flotilla dev`. Pure.
 
-use crate::reports::{MapReport, Membership, NodeReport, ReplicaReport, Role};
+use cluster_health::map::{GroupJson, MapJson};
+use cluster_health::status::{NodeStatus, Role};
+use cluster_health::{ClusterHealth, GroupHealth, ReplicaHealth, Shortage};
 use proto::{GroupId, NodeId};
 use service_host::{NodeState, PlaygroundNode};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// See the [module](self).
@@ -16,11 +14,13 @@ use std::sync::Arc;
 pub(crate) struct Fleet {
     /// The cluster's name; empty where no node answers.
     pub(crate) cluster: String,
-    pub(crate) map: Arc<MapReport>,
+    pub(crate) map: Arc<MapJson>,
     /// By id.
     pub(crate) nodes: Vec<Node>,
     /// Those of data by id, then the controller's.
     pub(crate) groups: Vec<Group>,
+    /// By node.
+    pub(crate) shortages: BTreeMap<u64, Shortage>,
 }
 
 /// A node.
@@ -30,7 +30,7 @@ pub(crate) struct Node {
     /// `host:port`.
     pub(crate) http: String,
     /// What it tells of itself; `None` while it does not answer.
-    pub(crate) report: Option<Arc<NodeReport>>,
+    pub(crate) report: Option<Arc<NodeStatus>>,
     /// What was done to it, where nodes may be played with.
     pub(crate) played: Option<NodeState>,
     /// `up`, `draining` or `dead`, as the map says.
@@ -75,8 +75,8 @@ pub(crate) enum Replica {
 impl Fleet {
     /// Puts together what nodes tell; `reports` holds those of the nodes that answer.
     pub(crate) fn new(
-        map: Arc<MapReport>,
-        reports: &BTreeMap<NodeId, Arc<NodeReport>>,
+        map: Arc<MapJson>,
+        reports: &BTreeMap<NodeId, Arc<NodeStatus>>,
         played: &[PlaygroundNode],
     ) -> Self {
         let nodes = map.nodes.iter().map(|place| {
@@ -88,9 +88,14 @@ impl Fleet {
             Node { id, http: place.http.clone(), report, played, state: place.state.clone() }
         });
         let nodes: Vec<Node> = nodes.collect();
-        let groups = map.groups.iter().chain(&map.controller).map(|group| Group::new(group, &nodes));
+        let members = || map.groups.iter().chain(&map.controller);
+        let statuses = nodes.iter().filter_map(|node| node.report.as_deref());
+        let health = ClusterHealth::of(statuses, members().map(|group| (group.id, &group.replicas[..])));
+        let groups = members().filter_map(|members| {
+            Some(Group::new(health.groups.iter().find(|group| group.id == members.id)?, members, &nodes))
+        });
         let cluster = reports.values().next().map(|report| report.cluster.clone()).unwrap_or_default();
-        Self { cluster, groups: groups.collect(), nodes, map }
+        Self { cluster, groups: groups.collect(), shortages: health.shortages, nodes, map }
     }
 
     /// The groups that hold data.
@@ -125,11 +130,6 @@ impl Node {
     fn is_held(&self) -> bool {
         self.played.is_some_and(|state| state != NodeState::Running)
     }
-
-    /// Why it takes no new data.
-    pub(crate) fn shortage(&self) -> Option<&str> {
-        Some(self.report.as_ref()?.refuses_data.first()?.as_str())
-    }
 }
 
 impl Group {
@@ -138,106 +138,89 @@ impl Group {
         self.voters / 2 + 1
     }
 
-    fn new(members: &Membership, nodes: &[Node]) -> Self {
-        let replica = |node: &Node| {
-            let report = node.report.as_ref()?;
-            Some((node.id, report.groups.iter().find(|replica| replica.id == members.id)?.clone()))
-        };
-        let seen: BTreeMap<NodeId, ReplicaReport> = nodes.iter().filter_map(replica).collect();
+    fn new(health: &GroupHealth, members: &GroupJson, nodes: &[Node]) -> Self {
         let is = |id: NodeId, what: fn(&Node) -> bool| nodes.iter().any(|node| node.id == id && what(node));
-        let (leader, term) = leader(&seen, |node| is(node, Node::is_held));
-        let lags = leader.and_then(|leader| seen.get(&leader)).map(|leader| leader.followers.as_slice());
-        let behind = |node: NodeId| {
-            let lag = lags.unwrap_or_default().iter().find(|follower| follower.node == node.0);
-            // A new leader takes a follower that it has not heard of to lack the whole log.
-            lag.filter(|follower| follower.matched_index > 0).map_or(0, |follower| follower.lag_entries)
+        // A node that is held back leads no group, although the others may not know that yet.
+        let leader = health.leader.map(NodeId).filter(|node| health.serves() && !is(*node, Node::is_held));
+        let shown = |replica: &ReplicaHealth| {
+            let (node, behind) = (NodeId(replica.node), replica.lag_entries.unwrap_or(0));
+            let shown = match replica.role {
+                None if !is(node, |node| node.report.is_some()) => Replica::Silent,
+                None | Some(Role::Stopped) => Replica::Stopped,
+                Some(Role::Leader) if leader == Some(node) => Replica::Leads,
+                Some(Role::Leader) => Replica::Led,
+                Some(Role::Follower) => Replica::Follows { behind },
+                Some(Role::Candidate) => Replica::Stands,
+                Some(Role::Learner) => Replica::Learns { behind },
+            };
+            (node, shown)
         };
-        let on: BTreeSet<NodeId> =
-            members.replicas.iter().map(|node| NodeId(*node)).chain(seen.keys().copied()).collect();
-        let what = |node: NodeId| match seen.get(&node).map(|replica| replica.role) {
-            None if is(node, |node| node.report.is_some()) => Replica::Stopped,
-            None => Replica::Silent,
-            Some(Role::Leader) if leader == Some(node) => Replica::Leads,
-            Some(Role::Leader) => Replica::Led,
-            Some(Role::Follower) => Replica::Follows { behind: behind(node) },
-            Some(Role::Candidate) => Replica::Stands,
-            Some(Role::Learner) => Replica::Learns { behind: behind(node) },
-            Some(Role::Stopped) => Replica::Stopped,
-        };
-        let takes_part = |node: &&u64| match what(NodeId(**node)) {
+        let replicas: BTreeMap<NodeId, Replica> = health.replicas.iter().map(shown).collect();
+        let takes_part = |node: &&u64| match replicas.get(&NodeId(**node)) {
             _ if is(NodeId(**node), |node| node.absence().is_some()) => false,
-            Replica::Stopped | Replica::Silent => false,
-            Replica::Led | Replica::Stands => leader.is_none(),
-            Replica::Leads | Replica::Follows { .. } | Replica::Learns { .. } => true,
+            None | Some(Replica::Stopped | Replica::Silent) => false,
+            Some(Replica::Led | Replica::Stands) => leader.is_none(),
+            Some(Replica::Leads | Replica::Follows { .. } | Replica::Learns { .. }) => true,
         };
+        let (voters, present) = (members.voters.len(), members.voters.iter().filter(takes_part).count());
         Self {
-            id: GroupId(members.id),
-            voters: members.voters.len(),
-            present: members.voters.iter().filter(takes_part).count(),
+            id: GroupId(health.id),
             leader,
-            term,
-            keys: seen.values().map(|replica| replica.keys).max().unwrap_or_default(),
-            replicas: on.into_iter().map(|node| (node, what(node))).collect(),
+            term: health.term,
+            keys: health.keys,
+            replicas,
+            voters,
+            present,
         }
     }
-}
-
-/// Who leads, and in which term. A node that `is_held` back leads nobody, although the others may not know that yet.
-fn leader(seen: &BTreeMap<NodeId, ReplicaReport>, is_held: impl Fn(NodeId) -> bool) -> (Option<NodeId>, u64) {
-    let serving = || seen.iter().filter(|(_, replica)| replica.serving);
-    let leads = serving().filter(|(node, replica)| replica.role == Role::Leader && !is_held(**node));
-    if let Some((node, replica)) = leads.max_by_key(|(_, replica)| replica.term) {
-        return (Some(*node), replica.term);
-    }
-    // One that does not answer here may lead all the same: its followers know.
-    let followed = serving().max_by_key(|(_, replica)| replica.term);
-    let silent = followed
-        .and_then(|(_, replica)| replica.leader.map(NodeId))
-        .filter(|node| !seen.contains_key(node) && !is_held(*node));
-    let last = seen.values().map(|replica| replica.term).max().unwrap_or_default();
-    (silent, followed.map_or(last, |(_, replica)| replica.term))
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::reports::{FollowerReport, Place};
+    use cluster_health::map::NodeJson;
+    use cluster_health::status::{FollowerStatus, GroupStatus};
 
     /// A replica of group 1 as its node tells it.
-    pub(crate) fn replica(role: Role, term: u64, leader: u64, serving: bool) -> ReplicaReport {
-        ReplicaReport {
+    pub(crate) fn replica(role: Role, term: u64, leader: u64, serving: bool) -> GroupStatus {
+        GroupStatus {
             id: 1,
             role,
             term,
             leader: Some(leader),
             serving,
+            lag_ms: serving.then_some(0),
             keys: 7,
-            ..ReplicaReport::default()
+            ..GroupStatus::default()
         }
     }
 
     /// Nodes 1 to 3 with group 1; a node without a replica does not answer.
-    pub(crate) fn fleet(replicas: [Option<ReplicaReport>; 3]) -> Fleet {
+    pub(crate) fn fleet(replicas: [Option<GroupStatus>; 3]) -> Fleet {
         played(replicas, &[])
     }
 
-    fn played(replicas: [Option<ReplicaReport>; 3], played: &[PlaygroundNode]) -> Fleet {
-        let place = |id: u64| Place { id, http: format!("127.0.0.1:710{id}"), state: "up".into() };
-        let group =
-            Membership { id: 1, state: "serving".into(), replicas: vec![1, 2, 3], voters: vec![1, 2, 3] };
-        let map = MapReport {
-            epoch: 7,
-            shards: 4,
-            shard_runs: vec![(0, 3, 1, 1)],
-            nodes: (1..=3).map(place).collect(),
-            groups: vec![group],
-            ..MapReport::default()
+    fn played(replicas: [Option<GroupStatus>; 3], played: &[PlaygroundNode]) -> Fleet {
+        let place = |id: u64| NodeJson {
+            id,
+            http: format!("127.0.0.1:710{id}"),
+            state: "up".into(),
+            ..NodeJson::default()
         };
-        let report =
-            |replica| NodeReport { cluster: "dev".into(), groups: vec![replica], ..NodeReport::default() };
+        let group =
+            GroupJson { id: 1, replicas: vec![1, 2, 3], voters: vec![1, 2, 3], ..GroupJson::default() };
+        let mut map =
+            MapJson { nodes: (1..=3).map(place).collect(), groups: vec![group], ..MapJson::default() };
+        (map.shard_map.shards, map.shard_map.shard_runs) = (4, vec![(0, 3, 1, 1)]);
+        let report = |id, replica| NodeStatus {
+            id,
+            cluster: "dev".into(),
+            groups: vec![replica],
+            ..NodeStatus::default()
+        };
         let reports = (1..)
             .zip(replicas)
-            .filter_map(|(node, replica)| Some((NodeId(node), Arc::new(report(replica?)))));
+            .filter_map(|(node, replica)| Some((NodeId(node), Arc::new(report(node, replica?)))));
         Fleet::new(Arc::new(map), &reports.collect(), played)
     }
 
@@ -289,8 +272,8 @@ pub(crate) mod tests {
     fn followers_behind() {
         let mut leader = replica(Role::Leader, 4, 1, true);
         leader.followers = vec![
-            FollowerReport { node: 2, matched_index: 0, lag_entries: 900 },
-            FollowerReport { node: 3, matched_index: 588, lag_entries: 312 },
+            FollowerStatus { node: 2, matched_index: 0, lag_entries: 900 },
+            FollowerStatus { node: 3, matched_index: 588, lag_entries: 312 },
         ];
         let follower = || Some(replica(Role::Follower, 4, 1, true));
         let fleet = fleet([Some(leader), follower(), follower()]);

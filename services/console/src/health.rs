@@ -2,7 +2,8 @@
 //! from it. What keeps keys from being served comes first, then what may do so next, then work that is under way.
 
 use crate::figures;
-use crate::fleet::{Fleet, Group, Node};
+use crate::fleet::{Fleet, Group};
+use cluster_health::Shortage;
 use proto::GroupId;
 
 /// More names than this are counted instead.
@@ -79,17 +80,21 @@ fn absent(fleet: &Fleet) -> Option<Health> {
 }
 
 fn short(fleet: &Fleet) -> Option<Health> {
-    let refuses = fleet.nodes.iter().find_map(|node| Some((node.id.0, node.shortage()?)));
-    if let Some((node, why)) = refuses {
-        let trouble = format!("Node {node} takes no new data.");
-        return Some(Health::stopped(trouble, format!("Reads and deletes go on: {why}.")));
-    }
-    let room = |node: &Node| node.report.as_ref()?.disk_room.filter(|room| room.low);
-    let (node, room_bytes) = fleet.nodes.iter().find_map(|node| Some((node.id.0, room(node)?.room_bytes)))?;
-    let meaning =
-        format!("{} are left. Without more room it will refuse new data.", figures::bytes(room_bytes));
-    let trouble = Some(format!("Node {node} runs out of disk."));
-    Some(Health { trouble, rest: "All groups serve.".into(), meaning })
+    let is_warning = |(_, shortage): &(&u64, &Shortage)| matches!(shortage, Shortage::DiskLow(_));
+    Some(match fleet.shortages.iter().min_by_key(is_warning)? {
+        (node, Shortage::RefusesData(reasons)) => Health::stopped(
+            format!("Node {node} takes no new data."),
+            format!("Reads and deletes go on: {}.", reasons[0]),
+        ),
+        (node, Shortage::DiskLow(room)) => Health {
+            trouble: Some(format!("Node {node} runs out of disk.")),
+            rest: "All groups serve.".into(),
+            meaning: format!(
+                "{} are left. Without more room it will refuse new data.",
+                figures::bytes(room.room_bytes)
+            ),
+        },
+    })
 }
 
 fn well(fleet: &Fleet) -> Health {
@@ -120,7 +125,7 @@ fn named(what: &str, ids: impl ExactSizeIterator<Item = u64>) -> String {
 mod tests {
     use super::*;
     use crate::fleet::tests::{fleet, replica};
-    use crate::reports::Role;
+    use cluster_health::status::Role;
 
     fn told(fleet: &Fleet) -> (Option<String>, String) {
         let Health { trouble, meaning, .. } = Health::of(fleet);

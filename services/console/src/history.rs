@@ -1,6 +1,6 @@
 //! The last two minutes of requests and latencies, a point each second while somebody watches.
 
-use crate::traffic::Traffic;
+use cluster_health::Histogram;
 use std::collections::{BTreeMap, VecDeque};
 
 /// How far the charts reach back.
@@ -25,21 +25,21 @@ pub(crate) struct Point {
 pub(crate) struct History {
     points: VecDeque<Point>,
     /// The last sample of each node, and its requests a second between the last two.
-    nodes: BTreeMap<u64, (u64, Traffic, Option<f64>)>,
+    nodes: BTreeMap<u64, (u64, Histogram, Option<f64>)>,
     /// What came since the last point.
-    since: Traffic,
+    since: Histogram,
 }
 
 impl History {
     /// Takes in what `node` has answered so far.
-    pub(crate) fn take(&mut self, node: u64, at_ms: u64, traffic: Traffic) {
+    pub(crate) fn take(&mut self, node: u64, at_ms: u64, traffic: Histogram) {
         let mut rate = None;
         if let Some((before_ms, before, _)) = self.nodes.get(&node) {
             let apart_ms = at_ms.saturating_sub(*before_ms);
             if (1..=APART_MAX_MS).contains(&apart_ms) {
                 let new = traffic.since(before);
-                rate = Some(new.count() as f64 * 1000.0 / apart_ms as f64);
-                self.since.add(&new);
+                rate = Some(new.count() * 1000.0 / apart_ms as f64);
+                self.since.merge(&new);
             }
         }
         self.nodes.insert(node, (at_ms, traffic, rate));
@@ -66,7 +66,7 @@ impl History {
 
     /// Whether no node has ever answered a request, as far as one sees.
     pub(crate) fn is_untouched(&self) -> bool {
-        self.nodes.values().all(|(_, traffic, _)| traffic.count() == 0)
+        self.nodes.values().all(|(_, traffic, _)| traffic.count() == 0.0)
     }
 
     pub(crate) fn points(&self) -> impl DoubleEndedIterator<Item = &Point> + Clone {
@@ -78,9 +78,9 @@ impl History {
 mod tests {
     use super::*;
 
-    fn answered(count: u64) -> Traffic {
+    fn answered(count: u64) -> Histogram {
         let series = "flotilla_http_request_seconds_bucket{route=\"/v1/kv\",le=\"+Inf\"}";
-        Traffic::parse(&format!("{series} {count}\n"))
+        cluster_health::Metrics::parse(&format!("{series} {count}\n")).requests()
     }
 
     /// A point is the sum over the nodes that answer; a gap in looking makes no point, and old points go.

@@ -42,10 +42,8 @@ mod lookout;
 mod moments;
 mod notation;
 mod pages;
-mod reports;
 mod sign_in;
 mod site;
-mod traffic;
 mod watched;
 mod writer;
 

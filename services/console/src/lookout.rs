@@ -6,10 +6,11 @@
 use crate::fleet::Fleet;
 use crate::history::History;
 use crate::moments::Moments;
-use crate::reports::{MapReport, NodeReport};
-use crate::traffic::Traffic;
 use crate::watched::{Gatherer, Latest};
 use crate::writer::{Line, Strokes};
+use cluster_health::map::MapJson;
+use cluster_health::status::NodeStatus;
+use cluster_health::{Histogram, NodeReader};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use proto::NodeId;
@@ -53,8 +54,8 @@ pub(crate) struct Lookout {
     host: Host,
     line: Arc<Line>,
     began: Instant,
-    map: Arc<MapReport>,
-    reports: BTreeMap<NodeId, Arc<NodeReport>>,
+    map: Arc<MapJson>,
+    reports: BTreeMap<NodeId, Arc<NodeStatus>>,
     /// How often in a row each node did not answer.
     failures: BTreeMap<NodeId, u32>,
     history: History,
@@ -71,9 +72,9 @@ enum Subject {
 }
 
 enum Sight {
-    Map(MapReport),
-    Status(NodeReport),
-    Traffic(Traffic),
+    Map(MapJson),
+    Status(NodeStatus),
+    Traffic(Histogram),
 }
 
 type Looks = FuturesUnordered<BoxFuture<'static, (Subject, Option<Sight>)>>;
@@ -162,9 +163,9 @@ impl Lookout {
         if !self.under_way.insert(subject) {
             return;
         }
-        let (host, map) = (self.host.clone(), self.map.clone());
+        let (reader, map) = (HostReader(self.host.clone()), self.map.clone());
         looks.push(Box::pin(async move {
-            let sight = timeout(LOOK_MAX, look(&host, &map, subject)).await;
+            let sight = timeout(LOOK_MAX, look(&reader, &map, subject)).await;
             (subject, sight.ok().flatten())
         }));
     }
@@ -172,7 +173,9 @@ impl Lookout {
     fn take(&mut self, subject: Subject, sight: Option<Sight>) {
         self.under_way.remove(&subject);
         match (subject, sight) {
-            (_, Some(Sight::Map(map))) if map.epoch >= self.map.epoch => self.map = Arc::new(map),
+            (_, Some(Sight::Map(map))) if map.shard_map.epoch >= self.map.shard_map.epoch => {
+                self.map = Arc::new(map)
+            }
             (Subject::Status(node), Some(Sight::Status(report))) => {
                 self.failures.remove(&node);
                 self.reports.insert(node, Arc::new(report));
@@ -204,35 +207,34 @@ impl Lookout {
     }
 }
 
-/// Looks at `subject`; `None` where who is asked does not answer, or makes no sense.
-async fn look(host: &Host, map: &MapReport, subject: Subject) -> Option<Sight> {
-    let address = |node: NodeId| map.nodes.iter().find(|place| place.id == node.0).map(|place| &place.http);
-    match subject {
-        Subject::Map => find_map(host, map).await.map(Sight::Map),
-        Subject::Status(node) => {
-            let status = host.look(address(node)?, "/v1/status").await.ok()?;
-            serde_json::from_slice(&status).ok().map(Sight::Status)
-        }
-        Subject::Traffic(node) => {
-            let page = host.look(address(node)?, "/metrics").await.ok()?;
-            Some(Sight::Traffic(Traffic::parse(&String::from_utf8_lossy(&page))))
-        }
+/// Reads other nodes in this node's name.
+pub(crate) struct HostReader(pub(crate) Host);
+
+impl NodeReader for HostReader {
+    type Error = String;
+
+    async fn get_bytes(&self, address: &str, path: &str) -> Result<Vec<u8>, String> {
+        self.0.look(address, path).await.map(Vec::from).map_err(|error| error.to_string())
     }
 }
 
-/// The map as the own node knows it, else as any other does; `known` tells where they are.
-async fn find_map(host: &Host, known: &MapReport) -> Option<MapReport> {
+/// Reads `subject`; `None` if there is no usable answer.
+async fn look(reader: &HostReader, map: &MapJson, subject: Subject) -> Option<Sight> {
+    let address = |node: NodeId| map.nodes.iter().find(|place| place.id == node.0).map(|place| &place.http);
+    Some(match subject {
+        Subject::Map => Sight::Map(reader.first_map(addresses(&reader.0, map).await?).await?),
+        Subject::Status(node) => Sight::Status(reader.status(address(node)?).await.ok()?),
+        Subject::Traffic(node) => Sight::Traffic(reader.metrics(address(node)?).await?.requests()),
+    })
+}
+
+/// The nodes on the `known` map, or else those that the client knows; this node first.
+async fn addresses(host: &Host, known: &MapJson) -> Option<Vec<String>> {
     let mut nodes: Vec<(NodeId, String)> =
         known.nodes.iter().map(|place| (NodeId(place.id), place.http.clone())).collect();
     if nodes.is_empty() {
         nodes = host.nodes().await.ok()?.into_iter().map(|node| (node.id, node.http)).collect();
     }
     nodes.sort_by_key(|(node, _)| *node != host.node());
-    for (_, address) in nodes {
-        let Ok(map) = host.look(&address, "/v1/cluster/map").await else { continue };
-        if let Ok(map) = serde_json::from_slice(&map) {
-            return Some(map);
-        }
-    }
-    None
+    Some(nodes.into_iter().map(|(_, address)| address).collect())
 }

@@ -75,7 +75,7 @@ impl Moments {
 
     fn arrivals(&mut self, fleet: &Fleet) -> Vec<String> {
         let mut now: BTreeMap<GroupId, u64> = fleet.data().map(|group| (group.id, 0)).collect();
-        for (first, last, group, _) in &fleet.map.shard_runs {
+        for (first, last, group, _) in &fleet.map.shard_map.shard_runs {
             *now.entry(GroupId(*group)).or_default() += u64::from(last - first) + 1;
         }
         let before = std::mem::replace(&mut self.shards, now);
@@ -94,7 +94,7 @@ impl Moments {
 mod tests {
     use super::*;
     use crate::fleet::tests::{fleet, replica};
-    use crate::reports::Role;
+    use cluster_health::status::Role;
 
     /// An election is told once, by whom it brought, and what was so from the start is no news.
     #[test]

@@ -82,6 +82,32 @@ async fn the_doctor_finds_who_is_missing() {
     assert!(bad["saw"].as_str().is_some_and(|saw| saw.contains("n3")) && bad["advice"].is_string(), "{bad}");
 }
 
+/// `status`, `doctor` and the console agree on whether all groups serve: with all nodes, without one, and without a quorum.
+#[tokio::test(flavor = "multi_thread")]
+async fn status_doctor_and_console_agree() {
+    let mut cluster = Cluster::start(Shape::default().with_fast_elections()).await;
+    let first = &cluster.nodes()[0].http().to_owned();
+    for (killed, status_code, doctor_says, console_says) in [
+        (None, 0, "all are served", "<h1>All groups serve."),
+        (Some(3), 0, "behind: g0: n3", "Node 3 does not answer.</span> All groups serve."),
+        (Some(2), 1, "not served: g0, g1", "Group 1 has no leader."),
+    ] {
+        if let Some(node) = killed {
+            cluster.node(node).kill().await;
+        }
+        eventually(&format!("all three agree on \"{console_says}\""), || async move {
+            let status = run(["status", "--nodes", first]).await;
+            let doctor = run(["doctor", "--nodes", first]).await;
+            let page =
+                http().get(format!("http://{first}/")).header("accept", "text/html").send().await.ok()?;
+            let doctor = String::from_utf8_lossy(&doctor.stdout);
+            let commands_agree = status.code() == Some(status_code) && doctor.contains(doctor_says);
+            (commands_agree && page.text().await.ok()?.contains(console_says)).then_some(())
+        })
+        .await;
+    }
+}
+
 /// Before its first start a machine is examined for the node that is to run there: what is free passes, a port that is taken
 /// and a wrong setting do not, and nothing is left behind.
 #[tokio::test(flavor = "multi_thread")]

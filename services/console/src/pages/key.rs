@@ -232,8 +232,8 @@ impl Sheet<'_> {
     }
 
     fn facts(&self, fleet: &Fleet) -> Markup {
-        let shard = (fleet.map.shards > 0).then(|| shard_of(self.key, fleet.map.shards));
-        let group = shard.and_then(|shard| fleet.map.group_of(shard.0));
+        let shard = (fleet.map.shard_map.shards > 0).then(|| shard_of(self.key, fleet.map.shard_map.shards));
+        let group = shard.and_then(|shard| fleet.map.shard_map.group_of(shard.0));
         let leader = group.and_then(|group| fleet.group(GroupId(group))?.leader);
         html! {
             dl.facts {

@@ -5,6 +5,7 @@ use crate::health::Health;
 use crate::lookout::Scene;
 use crate::writer::{self, Strokes, WINDOW_MS};
 use crate::{chart, figures};
+use cluster_health::Shortage;
 use maud::{Markup, html};
 use proto::{GroupId, NodeId, shard_of};
 use service_host::NodeState;
@@ -63,8 +64,9 @@ pub(crate) fn view(scene: &Scene, own: NodeId) -> Markup {
 
 /// The writer's line, whose gaps are the times when nothing could be written.
 fn line(fleet: &Fleet, strokes: &Strokes) -> Markup {
-    let shard = (fleet.map.shards > 0).then(|| shard_of(writer::KEY.as_bytes(), fleet.map.shards));
-    let group = shard.and_then(|shard| fleet.group(GroupId(fleet.map.group_of(shard.0)?)));
+    let shard = (fleet.map.shard_map.shards > 0)
+        .then(|| shard_of(writer::KEY.as_bytes(), fleet.map.shard_map.shards));
+    let group = shard.and_then(|shard| fleet.group(GroupId(fleet.map.shard_map.group_of(shard.0)?)));
     let percent = |at_ms: u64| format!("{:.2}%", at_ms as f64 * 100.0 / WINDOW_MS as f64);
     let longest = strokes.gaps().map(|(from, to)| to - from).max();
     let named = named(strokes);
@@ -153,7 +155,7 @@ fn table(scene: &Scene, own: NodeId) -> Markup {
                 thead {
                     tr {
                         td {}
-                        @for node in &fleet.nodes { th scope="col" { (head(node, own)) } }
+                        @for node in &fleet.nodes { th scope="col" { (head(fleet, node, own)) } }
                     }
                 }
                 tbody.load {
@@ -171,11 +173,12 @@ fn table(scene: &Scene, own: NodeId) -> Markup {
 }
 
 /// A node's name, where it answers, and what is to be known of it; the place for that is always there.
-fn head(node: &Node, own: NodeId) -> Markup {
+fn head(fleet: &Fleet, node: &Node, own: NodeId) -> Markup {
     // Long ones break before the port.
     let (host, port) = node.http.rsplit_once(':').unwrap_or((node.http.as_str(), ""));
     let address = html! { (host) wbr; ":" (port) };
-    let shortage = node.shortage().map(|_| "takes no new data");
+    let refuses_data = matches!(fleet.shortages.get(&node.id.0), Some(Shortage::RefusesData(_)));
+    let shortage = refuses_data.then_some("takes no new data");
     html! {
         span.name { "node " (node.id.0) }
         @if node.id == own { span.at { (address) } } @else { a.at href=(format!("//{}/", node.http)) { (address) } }

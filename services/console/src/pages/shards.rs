@@ -3,7 +3,8 @@
 use crate::figures;
 use crate::fleet::{Fleet, Group};
 use crate::lookout::Scene;
-use crate::reports::{Move, MoveReport};
+use cluster_health::map::MoveJson;
+use cluster_health::status::MoveStatus;
 use maud::{Markup, html};
 use proto::ShardId;
 
@@ -17,7 +18,7 @@ pub(crate) fn view(scene: &Scene, sought: Option<ShardId>) -> Markup {
         section.opening {
             h1 { (headline(fleet)) }
             p.below {
-                "A key’s hash says in which of the " (figures::count(fleet.map.shards.into())) " shards it lives, and the map says "
+                "A key’s hash says in which of the " (figures::count(fleet.map.shard_map.shards.into())) " shards it lives, and the map says "
                 "which group serves that shard. It is served while it moves, too."
             }
         }
@@ -30,13 +31,13 @@ pub(crate) fn view(scene: &Scene, sought: Option<ShardId>) -> Markup {
 
 fn headline(fleet: &Fleet) -> String {
     let map = &fleet.map;
-    let misplaced = map.shard_runs.iter().filter(|(_, _, group, next)| group != next);
+    let misplaced = map.shard_map.shard_runs.iter().filter(|(_, _, group, next)| group != next);
     let misplaced: u64 = misplaced.map(|(first, last, ..)| u64::from(last - first) + 1).sum();
     let moving = map.moves.len() as u64;
     match (moving, misplaced.saturating_sub(moving)) {
         (0, 0) => {
             let groups = figures::counted(fleet.data().count() as u64, "group");
-            format!("{} in {groups}.", figures::counted(map.shards.into(), "shard"))
+            format!("{} in {groups}.", figures::counted(map.shard_map.shards.into(), "shard"))
         }
         (0, left) if map.settings.moves_paused => {
             format!("{} to move once moves go on.", figures::counted(left, "shard"))
@@ -51,10 +52,10 @@ fn headline(fleet: &Fleet) -> String {
 
 /// A group's shards. Those that leave are marked, and those that are to come have a place.
 fn water(fleet: &Fleet, group: &Group, sought: Option<ShardId>) -> Markup {
-    let runs = || fleet.map.shard_runs.iter();
+    let runs = || fleet.map.shard_map.shard_runs.iter();
     let own: Vec<u32> = runs().filter(|run| run.2 == group.id.0).flat_map(|run| run.0..=run.1).collect();
     let due = fleet.map.moves.iter().filter(|mv| mv.to == group.id.0);
-    let each = fleet.map.shards.div_ceil(SQUARES_MAX).max(1) as usize;
+    let each = fleet.map.shard_map.shards.div_ceil(SQUARES_MAX).max(1) as usize;
     let leaves = |shard: u32| fleet.map.moves.iter().any(|mv| mv.shard == shard && mv.from == group.id.0);
     let class = |shards: &[u32]| match sought {
         Some(sought) if shards.contains(&sought.0) => "sought",
@@ -92,7 +93,7 @@ fn title(shards: &[u32]) -> String {
 fn moves(fleet: &Fleet) -> Markup {
     let reports =
         || fleet.nodes.iter().filter_map(|node| node.report.as_ref()).flat_map(|report| &report.moves);
-    let report = |mv: &Move| reports().find(|report| report.shard == mv.shard);
+    let report = |mv: &MoveJson| reports().find(|report| report.shard == mv.shard);
     html! {
         section {
             h2 { "On the move" }
@@ -113,9 +114,9 @@ fn moves(fleet: &Fleet) -> Markup {
     }
 }
 
-fn progress(report: Option<&MoveReport>) -> Markup {
-    let waiting = MoveReport { phase: "waiting".into(), ..MoveReport::default() };
-    let MoveReport { phase, copied_bytes, remaining_bytes, .. } = report.unwrap_or(&waiting);
+fn progress(report: Option<&MoveStatus>) -> Markup {
+    let waiting = MoveStatus { phase: "waiting".into(), ..MoveStatus::default() };
+    let MoveStatus { phase, copied_bytes, remaining_bytes, .. } = report.unwrap_or(&waiting);
     let total_bytes = copied_bytes + remaining_bytes;
     let share = *copied_bytes as f64 * 100.0 / total_bytes.max(1) as f64;
     let told = match total_bytes {

@@ -9,9 +9,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The controller's map.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Map", description = "Of an earlier epoch only what is required.")]
 #[schemars(extend("required" = ["epoch", "shards", "shard_runs"]))]
+#[serde(default)]
+#[schemars(!default)]
 pub struct MapJson {
     /// Which group serves which shard.
     #[serde(flatten)]
@@ -32,7 +34,7 @@ pub struct MapJson {
 }
 
 /// Which group serves which shard, at one epoch.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ShardMapJson {
     /// The version of the map.
     pub epoch: u64,
@@ -43,7 +45,7 @@ pub struct ShardMapJson {
 }
 
 /// What operators set for the whole cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SettingsJson {
     /// Whether moves rest.
     pub moves_paused: bool,
@@ -58,7 +60,9 @@ pub struct SettingsJson {
 }
 
 /// A node on the map.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
 pub struct NodeJson {
     /// The node's id.
     pub id: u64,
@@ -76,7 +80,7 @@ pub struct NodeJson {
 }
 
 /// A group on the map.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupJson {
     /// The group's id.
     pub id: u64,
@@ -155,6 +159,23 @@ pub struct PlannedMoveJson {
     pub from: u64,
     /// Where it would go.
     pub to: u64,
+}
+
+impl MapJson {
+    /// The nodes that are up and neither hold nor await a replica of a data group.
+    pub fn idle_nodes(&self) -> Vec<u64> {
+        let uses = |group: &GroupJson, node| group.replicas.contains(&node) || group.voters.contains(&node);
+        let up = self.nodes.iter().filter(|node| node.state == "up").map(|node| node.id);
+        up.filter(|node| !self.groups.iter().any(|group| uses(group, *node))).collect()
+    }
+}
+
+impl ShardMapJson {
+    /// The group that serves `shard`.
+    pub fn group_of(&self, shard: u32) -> Option<u64> {
+        let run = self.shard_runs.iter().find(|(first, last, ..)| (*first..=*last).contains(&shard));
+        run.map(|(_, _, group, _)| *group)
+    }
 }
 
 impl From<&ClusterMap> for MapJson {

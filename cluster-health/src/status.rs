@@ -75,13 +75,16 @@ pub struct NodeStatus {
     /// The cluster's name.
     pub cluster: String,
     /// The release that runs.
+    #[serde(default)]
     pub version: String,
     /// Milliseconds since the node started.
+    #[serde(default)]
     pub uptime_ms: u64,
     /// The time of day by the node's clock, in milliseconds since 1970; 0 where a node of an earlier build does not tell.
     #[serde(default)]
     pub clock_ms: u64,
     /// Bytes that the data directory takes.
+    #[serde(default)]
     pub disk_bytes: u64,
     /// The room on the disk of that directory; none where it has no end, or nothing is set aside on it.
     #[serde(default)]
@@ -90,6 +93,7 @@ pub struct NodeStatus {
     #[serde(default)]
     pub refuses_data: Vec<String>,
     /// Bytes of memory that the process takes (its resident set).
+    #[serde(default)]
     pub memory_rss_bytes: u64,
     /// The replicas on this node, by group.
     pub groups: Vec<GroupStatus>,
@@ -105,6 +109,13 @@ pub struct NodeStatus {
     /// What is watched at this node, 100 at most.
     #[serde(default)]
     pub watches: Vec<WatchStatus>,
+}
+
+impl NodeStatus {
+    /// The groups that the node leads and that serve.
+    pub fn led_groups(&self) -> Vec<u64> {
+        self.groups.iter().filter(|it| it.role == Role::Leader && it.serving).map(|it| it.id).collect()
+    }
 }
 
 /// A lease.
@@ -198,6 +209,8 @@ pub struct EndedMoveStatus {
 
 /// One replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
 pub struct GroupStatus {
     /// The group's id.
     pub id: u64,
@@ -247,6 +260,7 @@ pub enum Role {
     Learner,
     /// Does not run: starting, stopping or failed.
     #[default]
+    #[serde(other)]
     Stopped,
 }
 

@@ -1,23 +1,27 @@
-//! A node's page of metrics, read back by commands that tell people what it means. What is no sample is passed over, for
-//! nodes of other builds have other series.
+//! Parses a node's page of metrics. Skips lines that are no samples, because other releases have other series.
 
 use std::time::Duration;
 
+/// Routes that inspect a cluster or stay open, and so are no load.
+const NO_LOAD: [&str; 6] =
+    ["/v1/status", "/v1/cluster", "/v1/console", "/v1/services", "/v1/watch", "/v1/bus"];
+
 /// All samples of a page.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Figures(Vec<Sample>);
+pub struct Metrics(Vec<Sample>);
 
 /// One line of the page.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Sample {
+pub struct Sample {
     name: String,
     labels: Vec<(String, String)>,
-    pub(crate) value: f64,
+    /// The number.
+    pub value: f64,
 }
 
 impl Sample {
     /// The text of a label, empty where there is none.
-    pub(crate) fn label(&self, name: &str) -> &str {
+    pub fn label(&self, name: &str) -> &str {
         self.labels.iter().find(|(known, _)| known == name).map_or("", |(_, text)| text)
     }
 
@@ -57,27 +61,38 @@ fn quoted(text: &str) -> Option<(String, &str)> {
     None
 }
 
-impl Figures {
-    pub(crate) fn parse(page: &str) -> Self {
+impl Metrics {
+    /// Reads a page in Prometheus' text format.
+    pub fn parse(page: &str) -> Self {
         let samples = page.lines().filter(|line| !line.starts_with('#')).filter_map(Sample::parse);
         Self(samples.collect())
     }
 
     /// Every sample of a series.
-    pub(crate) fn of<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Sample> {
+    pub fn samples<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Sample> {
         self.0.iter().filter(move |sample| sample.name == name)
     }
 
     /// What all samples of a series add up to; none where the page has none.
-    pub(crate) fn sum(&self, name: &str) -> Option<f64> {
-        self.of(name).map(|sample| sample.value).reduce(|sum, value| sum + value)
+    pub fn sum(&self, name: &str) -> Option<f64> {
+        self.samples(name).map(|sample| sample.value).reduce(|sum, value| sum + value)
+    }
+
+    /// The latencies of the requests that work with keys or for a service.
+    pub fn requests(&self) -> Histogram {
+        self.histogram("flotilla_http_request_seconds", |sample| {
+            let route = sample.label("route");
+            route.starts_with("/v1/")
+                && !route.ends_with("/watch")
+                && !NO_LOAD.iter().any(|it| route.starts_with(it))
+        })
     }
 
     /// The samples of a histogram that are to be kept, as one.
-    pub(crate) fn times(&self, name: &str, keep: impl Fn(&Sample) -> bool) -> Times {
+    pub fn histogram(&self, name: &str, keep: impl Fn(&Sample) -> bool) -> Histogram {
         let series = format!("{name}_bucket");
-        let mut times = Times::default();
-        for sample in self.of(&series).filter(|sample| keep(sample)) {
+        let mut times = Histogram::default();
+        for sample in self.samples(&series).filter(|sample| keep(sample)) {
             if let Ok(bound) = sample.label("le").parse() {
                 times.add(bound, sample.value);
             }
@@ -88,9 +103,9 @@ impl Figures {
 
 /// How long things took: for each bound in seconds, ascending, how many took at most that. The last has no end.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Times(Vec<(f64, f64)>);
+pub struct Histogram(Vec<(f64, f64)>);
 
-impl Times {
+impl Histogram {
     fn add(&mut self, bound: f64, count: f64) {
         let at = self.0.partition_point(|(known, _)| *known < bound);
         match self.0.get_mut(at) {
@@ -100,12 +115,12 @@ impl Times {
     }
 
     /// Adds what another node counted.
-    pub(crate) fn add_all(&mut self, others: &Self) {
+    pub fn merge(&mut self, others: &Self) {
         others.0.iter().for_each(|(bound, count)| self.add(*bound, *count));
     }
 
     /// What came after `earlier`; all of it where the node has started in between and counts anew.
-    pub(crate) fn since(&self, earlier: &Self) -> Self {
+    pub fn since(&self, earlier: &Self) -> Self {
         if self.count() < earlier.count() {
             return self.clone();
         }
@@ -114,12 +129,13 @@ impl Times {
         since
     }
 
-    pub(crate) fn count(&self) -> f64 {
+    /// How many observations there are.
+    pub fn count(&self) -> f64 {
         self.0.last().map_or(0.0, |(_, count)| *count)
     }
 
     /// How long the fastest `share` took at most, as evenly spread within a bucket; none where nothing was counted.
-    pub(crate) fn quantile(&self, share: f64) -> Option<Duration> {
+    pub fn quantile(&self, share: f64) -> Option<Duration> {
         let rank = share * self.count();
         let mut lower = (0.0, 0.0);
         for (bound, count) in &self.0 {
@@ -133,6 +149,11 @@ impl Times {
         }
         None
     }
+
+    /// [`quantile`](Self::quantile) in microseconds.
+    pub fn quantile_us(&self, share: f64) -> Option<u64> {
+        self.quantile(share).map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX))
+    }
 }
 
 #[cfg(test)]
@@ -143,17 +164,17 @@ mod tests {
     #[test]
     fn samples() {
         let page = "# HELP a What {it} is.\na{route=\"/v1/kv/{key}\",x=\"q\\\"\\\\\\n,}\"} 7\na 2 1700000000\nb{le=\"1\"\nc\nd x\n";
-        let figures = Figures::parse(page);
-        assert_eq!(figures.0.len(), 2);
-        let first = figures.of("a").next().expect("a sample");
+        let metrics = Metrics::parse(page);
+        assert_eq!(metrics.0.len(), 2);
+        let first = metrics.samples("a").next().expect("a sample");
         assert_eq!(
             (first.label("route"), first.label("x"), first.label("y")),
             ("/v1/kv/{key}", "q\"\\\n,}", "")
         );
-        assert_eq!((figures.sum("a"), figures.sum("b")), (Some(9.0), None));
+        assert_eq!((metrics.sum("a"), metrics.sum("b")), (Some(9.0), None));
     }
 
-    /// Times of several routes and nodes add up, and what came before is taken off, but for a node that counts anew.
+    /// Histogram of several routes and nodes add up, and what came before is taken off, but for a node that counts anew.
     #[test]
     fn quantiles() {
         let page = |fast: u32, slow: u32| {
@@ -163,7 +184,7 @@ mod tests {
             };
             let of =
                 |route| line(route, "0.001", fast) + &line(route, "0.1", all) + &line(route, "+Inf", all);
-            Figures::parse(&(of("a") + &of("b"))).times("t", |sample| sample.label("route") == "a")
+            Metrics::parse(&(of("a") + &of("b"))).histogram("t", |sample| sample.label("route") == "a")
         };
         assert_eq!(page(0, 0).quantile(0.5), None);
         assert_eq!(page(100, 0).quantile(0.5), Some(Duration::from_micros(500)));
@@ -171,7 +192,32 @@ mod tests {
         assert_eq!(later.since(&page(100, 0)).quantile(0.0), Some(Duration::from_millis(1)));
         assert_eq!(page(10, 0).since(&later), page(10, 0));
         let mut both = page(50, 0);
-        both.add_all(&page(50, 0));
+        both.merge(&page(50, 0));
         assert_eq!(both.count(), 100.0);
+    }
+
+    fn requests([fast, slow, all]: [u64; 3]) -> Histogram {
+        let series = |route, le, count| {
+            format!("flotilla_http_request_seconds_bucket{{route=\"{route}\",le=\"{le}\"}} {count}\n")
+        };
+        let page = [
+            "# TYPE flotilla_http_request_seconds histogram\n".into(),
+            series("/v1/kv/{key}", "0.001", fast),
+            series("/v1/kv/{key}", "0.01", slow),
+            series("/v1/kv/{key}", "+Inf", all),
+            series("/v1/status", "+Inf", 1000),
+            series("/healthz", "+Inf", 1000),
+        ];
+        Metrics::parse(&page.concat()).requests()
+    }
+
+    /// Requests are counted with their latency, except those that inspect the cluster.
+    #[test]
+    fn latencies_of_a_page() {
+        let load = requests([80, 100, 100]);
+        assert_eq!(load.count(), 100.0);
+        assert_eq!((load.quantile_us(0.5), load.quantile_us(0.9)), (Some(625), Some(5_500)));
+        assert_eq!(requests([0, 0, 7]).quantile_us(0.5), Some(10_000), "beyond the last bound");
+        assert_eq!(requests([5, 7, 9]).since(&requests([1, 2, 3])).count(), 6.0);
     }
 }

@@ -1,0 +1,217 @@
+//! Judges a cluster by its nodes' statuses. Pure: statuses go in, findings come out.
+//!
+//! Nodes disagree. A leader that was cut off still calls itself leader, and a candidate that was cut off keeps raising its
+//! term. So a group serves only while a quorum has recently confirmed the leader of its newest term.
+
+use crate::status::{DiskRoomStatus, GroupStatus, NodeStatus, Role};
+use proto::GroupId;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What the statuses of a cluster's nodes add up to. Its JSON is part of `flotilla status --output json`.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct ClusterHealth {
+    /// By id, so the controller's comes first.
+    pub groups: Vec<GroupHealth>,
+    /// By node.
+    #[serde(skip)]
+    pub shortages: BTreeMap<u64, Shortage>,
+}
+
+/// One group. Its figures are the leader's, or else those of the replica that has applied the most.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct GroupHealth {
+    /// The group's id.
+    pub id: u64,
+    /// Whether it serves.
+    pub state: GroupState,
+    /// The leader of `term`, confirmed by a quorum or not.
+    pub leader: Option<u64>,
+    /// The newest term.
+    pub term: u64,
+    /// The last index known to be committed.
+    pub committed_index: u64,
+    /// Keys that exist.
+    pub keys: u64,
+    /// Bytes of keys and values.
+    pub bytes: u64,
+    /// Bytes of its log.
+    pub log_bytes: u64,
+    /// All known replicas, by node.
+    pub replicas: Vec<ReplicaHealth>,
+}
+
+/// Whether a group answers requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GroupState {
+    /// Its leader says that it serves, or a replica has just heard from a leader that gave no status.
+    Serving,
+    /// Its leader lacks a recent quorum, is still recovering, or has no shards yet. Its node's `/readyz` says which.
+    NotServing,
+    /// No node that answered leads it, or has just heard from one that does.
+    NoLeader,
+}
+
+/// One replica of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ReplicaHealth {
+    /// Its node.
+    pub node: u64,
+    /// The role that it reports; none without a report.
+    pub role: Option<Role>,
+    /// How many entries it lacks of the newest known log, if that is known.
+    pub lag_entries: Option<u64>,
+}
+
+/// What a node is short of.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Shortage {
+    /// It refuses new data, for these reasons; there is at least one.
+    RefusesData(Vec<String>),
+    /// It will refuse new data soon.
+    DiskLow(DiskRoomStatus),
+}
+
+impl ClusterHealth {
+    /// Judges the `statuses` of the nodes that answered. `members` gives groups with the nodes that should hold their
+    /// replicas, so that silent replicas and groups are found too.
+    pub fn of<'a>(
+        statuses: impl IntoIterator<Item = &'a NodeStatus>,
+        members: impl IntoIterator<Item = (u64, &'a [u64])>,
+    ) -> Self {
+        let mut groups: BTreeMap<u64, (&[u64], Views<'_>)> =
+            members.into_iter().map(|(id, nodes)| (id, (nodes, Views::new()))).collect();
+        let mut shortages = BTreeMap::new();
+        for status in statuses {
+            shortages.extend(Shortage::of(status).map(|shortage| (status.id, shortage)));
+            for group in &status.groups {
+                groups.entry(group.id).or_default().1.insert(status.id, group);
+            }
+        }
+        let groups = groups.into_iter().map(|(id, (members, views))| GroupHealth::of(id, &views, members));
+        Self { groups: groups.collect(), shortages }
+    }
+
+    /// Whether every group serves, the controller's too, and at least one holds data.
+    pub fn all_serve(&self) -> bool {
+        !self.groups.iter().all(GroupHealth::is_controller) && self.groups.iter().all(GroupHealth::serves)
+    }
+}
+
+impl Shortage {
+    /// The worst that `status` reports.
+    pub fn of(status: &NodeStatus) -> Option<Self> {
+        if !status.refuses_data.is_empty() {
+            return Some(Self::RefusesData(status.refuses_data.clone()));
+        }
+        status.disk_room.filter(|room| room.low).map(Self::DiskLow)
+    }
+}
+
+/// What each node that answered reports of one group, by node.
+type Views<'a> = BTreeMap<u64, &'a GroupStatus>;
+
+impl GroupHealth {
+    /// How recently a replica must have heard from a leader that gave no status itself, in ms: several heartbeats. A leader
+    /// that has just died counts as alive for as long, which is less than an election takes.
+    pub const HEARSAY_MS_MAX: u64 = 1_000;
+
+    /// Whether it answers requests.
+    pub fn serves(&self) -> bool {
+        self.state == GroupState::Serving
+    }
+
+    /// Whether it is the controller's group, which holds no keys.
+    pub fn is_controller(&self) -> bool {
+        GroupId(self.id) == GroupId::CONTROLLER
+    }
+
+    fn of(id: u64, views: &Views<'_>, members: &[u64]) -> Self {
+        let term = newest_term(views);
+        let leader = leader_of(views, term);
+        let (state, leader_id) = match (leader, indirect_leader(views, term)) {
+            (Some((node, view)), _) if view.serving => (GroupState::Serving, Some(node)),
+            (Some((node, _)), _) => (GroupState::NotServing, Some(node)),
+            (None, Some(node)) => (GroupState::Serving, Some(node)),
+            (None, None) => (GroupState::NoLeader, None),
+        };
+        let leader = leader.map(|(_, view)| view);
+        let newest = views.values().copied().max_by_key(|view| (view.applied_index, view.committed_index));
+        let GroupStatus { committed_index, keys, bytes, log_bytes, .. } =
+            leader.or(newest).cloned().unwrap_or_default();
+        let replicas = replicas(views, leader, members);
+        Self { id, state, leader: leader_id, term, committed_index, keys, bytes, log_bytes, replicas }
+    }
+}
+
+/// The highest term, but not that of an isolated candidate while a quorum confirms the leader of the others.
+fn newest_term(views: &Views<'_>) -> u64 {
+    let is_isolated = |view: &GroupStatus| view.role == Role::Candidate && !view.serving;
+    let settled = views.values().filter(|view| !is_isolated(view)).map(|view| view.term).max();
+    let confirmed = settled.filter(|term| leader_of(views, *term).is_some_and(|(_, view)| view.serving));
+    confirmed.or_else(|| views.values().map(|view| view.term).max()).unwrap_or(0)
+}
+
+/// The node that reports itself as the leader of `term`.
+fn leader_of<'a>(views: &Views<'a>, term: u64) -> Option<(u64, &'a GroupStatus)> {
+    let mut views = views.iter().map(|(node, view)| (*node, *view));
+    views.find(|(node, view)| view.role == Role::Leader && view.term == term && view.leader == Some(*node))
+}
+
+/// A leader that gave no status although a replica has just heard from it: behind a tunnel or NAT the nodes reach each
+/// other, and only some are reachable from outside.
+fn indirect_leader(views: &Views<'_>, term: u64) -> Option<u64> {
+    let is_fresh = |view: &&&GroupStatus| {
+        view.term == term && view.serving && view.lag_ms.is_some_and(|lag| lag <= GroupHealth::HEARSAY_MS_MAX)
+    };
+    views.values().find(is_fresh)?.leader.filter(|leader| !views.contains_key(leader))
+}
+
+/// Every known replica. A leader knows the lag of the followers that have answered it; any other replica is compared with
+/// the longest log that was reported.
+fn replicas(views: &Views<'_>, leader: Option<&GroupStatus>, members: &[u64]) -> Vec<ReplicaHealth> {
+    let followers = leader.map(|view| view.followers.as_slice()).unwrap_or_default();
+    let nodes: BTreeSet<&u64> =
+        views.keys().chain(followers.iter().map(|it| &it.node)).chain(members).collect();
+    let longest = views.values().map(|view| view.last_index).max().unwrap_or(0);
+    let replica = |node: u64| {
+        let own = views.get(&node);
+        // A new leader shows a follower that has not answered yet at 0, as if it lacked the whole log.
+        let tracked = followers.iter().find(|follower| follower.node == node && follower.matched_index > 0);
+        let lag_entries = tracked.map(|it| it.lag_entries).or_else(|| Some(longest - own?.last_index));
+        ReplicaHealth { node, role: own.map(|view| view.role), lag_entries }
+    };
+    nodes.into_iter().copied().map(replica).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn judge(replicas: [(Role, u64, bool); 3]) -> (GroupState, Option<u64>, u64) {
+        let status = |(id, (role, term, serving))| {
+            let leader = (role == Role::Leader).then_some(id);
+            let group = GroupStatus { id: 1, role, term, serving, leader, ..GroupStatus::default() };
+            NodeStatus { id, groups: vec![group], ..NodeStatus::default() }
+        };
+        let statuses: Vec<NodeStatus> = (1..).zip(replicas).map(status).collect();
+        let group = ClusterHealth::of(&statuses, []).groups.remove(0);
+        (group.state, group.leader, group.term)
+    }
+
+    /// A candidate's higher term deposes a leader only if no quorum confirms that leader; a follower's always does.
+    #[test]
+    fn an_isolated_candidate_deposes_no_leader() {
+        use Role::{Candidate, Follower, Leader};
+        let confirmed = judge([(Leader, 4, true), (Follower, 4, true), (Candidate, 90, false)]);
+        assert_eq!(confirmed, (GroupState::Serving, Some(1), 4));
+        let cut_off = judge([(Leader, 4, false), (Follower, 4, false), (Candidate, 5, false)]);
+        assert_eq!(cut_off, (GroupState::NoLeader, None, 5));
+        let outvoted = judge([(Leader, 4, true), (Follower, 5, false), (Candidate, 5, false)]);
+        assert_eq!(outvoted, (GroupState::NoLeader, None, 5));
+    }
+}

@@ -1,0 +1,289 @@
+//! Collects the reports of a cluster's nodes for `status`, `doctor` and `top`. Asks all nodes at once, each with a deadline, so
+//! that a dead node costs no more than that.
+
+use crate::cause::Cause;
+use crate::credentials;
+use crate::error::Error;
+use cluster_health::status::{ClusterView, NodeStatus};
+use cluster_health::{ClusterHealth, NodeReader};
+use futures_util::future::join_all;
+use serde::Serialize;
+use serde_json::Value;
+use service_cli::nodes::NO_ANSWER_ADVICE;
+use service_cli::readyz::first_unready;
+use service_cli::{Nodes, Remedy};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+
+/// The most nodes that are asked.
+const NODES_MAX: usize = 1 << 10;
+
+/// How much longer than the first seed to answer the others are waited for: one may know a later map, and one that is
+/// dead is to cost no more.
+const OTHERS_TIME: Duration = Duration::from_millis(250);
+
+/// No node's answer is longer.
+const ANSWER_BYTES_MAX: usize = 16 << 20;
+
+/// The cluster, and one report for each of its nodes, by id.
+pub(crate) struct Survey {
+    pub(crate) cluster: ClusterView,
+    pub(crate) reports: Vec<Report>,
+}
+
+/// One node's status, or why there is none.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct Report {
+    /// The node's id, from its status or else from the cluster's map.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) id: Option<u64>,
+    pub(crate) address: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) status: Option<NodeStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) error: Option<Cause>,
+}
+
+impl Survey {
+    pub(crate) fn health(&self) -> ClusterHealth {
+        ClusterHealth::of(self.statuses(), self.cluster.groups.iter().map(|it| (it.id, &it.replicas[..])))
+    }
+
+    pub(crate) fn statuses(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.reports.iter().filter_map(|report| report.status.as_ref())
+    }
+
+    /// The addresses that answered.
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.reports.iter().filter(|it| it.status.is_some()).map(|it| it.address.clone()).collect()
+    }
+
+    /// Calls `read` concurrently with the address of each node that answered, and returns what it finds, by node.
+    pub(crate) async fn read_each<'a, T, F: Future<Output = Option<T>>>(
+        &'a self,
+        read: impl Fn(&'a str) -> F,
+    ) -> BTreeMap<u64, T> {
+        let reads = self.reports.iter().filter_map(|it| Some((it.status.as_ref()?.id, read(&it.address))));
+        let (nodes, reads): (Vec<u64>, Vec<F>) = reads.unzip();
+        nodes
+            .into_iter()
+            .zip(join_all(reads).await)
+            .filter_map(|(node, found)| Some((node, found?)))
+            .collect()
+    }
+}
+
+/// Surveys the cluster that `seeds` belong to.
+pub(crate) struct Surveyor {
+    pub(crate) reader: HttpReader,
+    pub(crate) seeds: BTreeSet<String>,
+}
+
+impl Surveyor {
+    /// Begins with `nodes`, or those of `flotilla dev`, and waits `timeout` for each answer.
+    pub(crate) fn new(nodes: &Nodes, timeout: Duration) -> Result<Self, Error> {
+        let http = credentials::own().http().timeout(timeout).build();
+        let http = http.map_err(|error| Error::Failed(format!("cannot make HTTP requests: {error}")))?;
+        let seeds = BTreeSet::from_iter(nodes.seeds()?);
+        match seeds.len() {
+            ..=NODES_MAX => Ok(Self { reader: HttpReader(http), seeds }),
+            more => Err(Error::Usage(format!("--nodes names more than {NODES_MAX} nodes: {more}"))),
+        }
+    }
+
+    /// Asks the seeds for the members, and then all of them for their status. Fails if none answers.
+    pub(crate) async fn survey(&self) -> Result<Survey, Error> {
+        let cluster = cluster(&self.reader, &self.seeds).await;
+        let reports =
+            by_address(&cluster, &self.seeds).into_iter().map(|(address, id)| self.report(address, id));
+        let reports = one_for_each(&cluster, join_all(reports).await);
+        let Some(unreachable) = all_unreachable(&reports) else { return Ok(Survey { cluster, reports }) };
+        let unready = first_unready(self.seeds.clone()).await?;
+        Err(Error::Failed(unready.unwrap_or_else(|| format!("no node answered: {unreachable}"))))
+    }
+
+    async fn report(&self, address: String, id: Option<u64>) -> Report {
+        match self.reader.status(&address).await {
+            Ok(status) => Report { id: Some(status.id), address, status: Some(status), error: None },
+            Err(error) => Report { id, address, status: None, error: Some(error) },
+        }
+    }
+}
+
+/// Reads nodes with this process's credentials.
+#[derive(Clone)]
+pub(crate) struct HttpReader(pub(crate) reqwest::Client);
+
+impl NodeReader for HttpReader {
+    type Error = Cause;
+
+    async fn get_bytes(&self, address: &str, path: &str) -> Result<Vec<u8>, Cause> {
+        let http = &self.0;
+        let mut response = match http.get(credentials::own().url(address, path)).send().await {
+            Ok(response) => response,
+            Err(error) => return Err(Cause::of(http, address, error).await),
+        };
+        let status = response.status();
+        let mut body = Vec::new();
+        loop {
+            match response.chunk().await {
+                Ok(Some(chunk)) if body.len() + chunk.len() > ANSWER_BYTES_MAX => {
+                    return Err(format!("answered more than {ANSWER_BYTES_MAX} bytes").into());
+                }
+                Ok(Some(chunk)) => body.extend_from_slice(&chunk),
+                Ok(None) => break,
+                Err(error) => return Err(Cause::of(http, address, error).await),
+            }
+        }
+        if let Some(cause) = Cause::https_required(status, &body) {
+            return Err(cause);
+        }
+        if !status.is_success() {
+            let problem: Value = serde_json::from_slice(&body).unwrap_or_default();
+            let detail = problem["detail"].as_str().map(|detail| format!(": {detail}")).unwrap_or_default();
+            return Err(Cause {
+                why: format!("answered {status}{detail}"),
+                remedy: Remedy::of_status(status),
+            });
+        }
+        Ok(body)
+    }
+}
+
+/// The cluster as the seed with the latest map describes it, of those that answer not long after the first;
+/// an empty one where none does. One that was cut off, or has not caught up, would name nodes that are gone
+/// and leave out those that came.
+async fn cluster(reader: &HttpReader, seeds: &BTreeSet<String>) -> ClusterView {
+    let mut asking = JoinSet::new();
+    for seed in seeds {
+        let (reader, seed) = (reader.clone(), seed.clone());
+        asking.spawn(async move { reader.get::<ClusterView>(&seed, "/v1/cluster").await });
+    }
+    let mut latest: Option<ClusterView> = None;
+    let mut until = None;
+    loop {
+        let answer = match until {
+            None => asking.join_next().await,
+            Some(until) => timeout_at(until, asking.join_next()).await.unwrap_or(None),
+        };
+        match answer {
+            None => return latest.unwrap_or_default(),
+            Some(Ok(Ok(cluster))) => {
+                until = until.or_else(|| Some(Instant::now() + OTHERS_TIME));
+                latest = latest.into_iter().chain([cluster]).max_by_key(|cluster| cluster.epoch);
+            }
+            Some(Ok(Err(_)) | Err(_)) => {}
+        }
+    }
+}
+
+/// The members of the cluster by address, with their ids, and the seeds that the cluster does not know by
+/// that address: another name of a member, perhaps the only one by which it is reached from here, or of no
+/// member.
+fn by_address(cluster: &ClusterView, seeds: &BTreeSet<String>) -> BTreeMap<String, Option<u64>> {
+    let nodes = cluster.nodes.iter().take(NODES_MAX).map(|node| (node.http.clone(), Some(node.id)));
+    // A seed that is a member's address is known by its id.
+    seeds.iter().map(|seed| (seed.clone(), None)).chain(nodes).collect()
+}
+
+/// One report for each node, by id; those whose id is not known last, by address. Of several the one that has an answer,
+/// best by the address at which the cluster knows the node. Where the members are known, whatever is none is left out: a
+/// seed that does not answer, or a node of another cluster.
+fn one_for_each(cluster: &ClusterView, mut reports: Vec<Report>) -> Vec<Report> {
+    let is_member = |report: &Report| {
+        let of_ours = report.status.as_ref().is_none_or(|status| status.cluster == cluster.cluster);
+        of_ours && cluster.nodes.iter().any(|node| report.id == Some(node.id))
+    };
+    reports.retain(|report| cluster.nodes.is_empty() || is_member(report));
+    reports.sort_by_key(|report| {
+        let is_known = cluster.nodes.iter().any(|node| node.http == report.address);
+        (report.id.unwrap_or(u64::MAX), report.status.is_none(), !is_known, report.address.clone())
+    });
+    reports.dedup_by(|later, first| later.id.is_some() && later.id == first.id);
+    reports
+}
+
+/// Why none of them has answered, where that is so, and what to do.
+fn all_unreachable(reports: &[Report]) -> Option<String> {
+    let errors =
+        reports.iter().filter_map(|report| Some(format!("{}: {}", report.address, report.error.as_ref()?)));
+    let errors: Vec<String> = errors.collect();
+    let remedies = reports.iter().filter_map(|report| report.error.as_ref()?.remedy);
+    let remedies: BTreeSet<&str> = remedies.map(Remedy::advice).collect();
+    let advice = match remedies.is_empty() {
+        true => NO_ANSWER_ADVICE.to_owned(),
+        false => remedies.into_iter().collect::<Vec<_>>().join("; "),
+    };
+    (errors.len() == reports.len()).then(|| format!("{}; {advice}", errors.join("; ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kvserver::service::ClusterNode;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    /// A node that answers once, however it is asked, that the map is at `epoch`; its address.
+    async fn node_at(tasks: &mut JoinSet<()>, epoch: u64) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = listener.local_addr().expect("a bound address").to_string();
+        tasks.spawn(async move {
+            let (mut stream, _) = listener.accept().await.expect("the command connects");
+            let mut head = [0; 1 << 12];
+            let read = stream.read(&mut head).await.expect("a request");
+            assert!(head[..read].starts_with(b"GET /v1/cluster "));
+            let view = ClusterView { epoch, ..ClusterView::default() };
+            let body = serde_json::to_string(&view).expect("plain data");
+            let length = body.len();
+            let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{body}");
+            stream.write_all(answer.as_bytes()).await.expect("it listens");
+        });
+        address
+    }
+
+    /// A node is shown once, by an address that answers; what is no member only where no member is known.
+    #[test]
+    fn each_node_is_shown_once() {
+        let report = |id: Option<u64>, address: &str, cluster: Option<&str>| Report {
+            id,
+            address: address.to_owned(),
+            status: cluster
+                .map(|cluster| NodeStatus { cluster: cluster.to_owned(), ..NodeStatus::default() }),
+            error: cluster.is_none().then(|| "connection refused".to_owned().into()),
+        };
+        let shown = |cluster: &ClusterView, reports: &[Report]| -> Vec<String> {
+            one_for_each(cluster, reports.to_vec()).into_iter().map(|report| report.address).collect()
+        };
+        // n1 is known by an inner address, and reached through a tunnel; n2 by both of its.
+        let node = |id, http: &str| ClusterNode { id, http: http.to_owned() };
+        let nodes = vec![node(1, "inner:1"), node(2, "n2:1")];
+        let cluster = ClusterView { cluster: "c".to_owned(), nodes, ..ClusterView::default() };
+        let reports = [
+            report(Some(1), "inner:1", None),
+            report(Some(1), "localhost:9", Some("c")),
+            report(None, "stranger:1", None),
+            report(Some(2), "alias:1", Some("c")),
+            report(Some(2), "n2:1", Some("c")),
+            report(Some(2), "stranger:1", Some("d")),
+            report(Some(3), "removed:1", Some("c")),
+        ];
+        assert_eq!(shown(&cluster, &reports), ["localhost:9", "n2:1"]);
+        assert_eq!(shown(&ClusterView::default(), &reports[2..3]), ["stranger:1"]);
+    }
+
+    /// Of several descriptions of the cluster the one by the latest map counts, whichever comes first.
+    #[tokio::test]
+    async fn the_latest_map_counts() {
+        let (mut tasks, mut seeds) = (JoinSet::new(), BTreeSet::new());
+        for epoch in [3, 9, 7] {
+            seeds.insert(node_at(&mut tasks, epoch).await);
+        }
+        assert_eq!(
+            cluster(&HttpReader(credentials::own().http().build().expect("a client")), &seeds).await.epoch,
+            9
+        );
+    }
+}
