@@ -80,10 +80,11 @@ pub(crate) fn mount(
             .with_guard(guard)
             .with_clock_skew(clock_skew)
             .with_custom_settings(custom_settings);
-        let (services, router) = Services::assemble_with(environment, context, wanted);
+        let authenticator = context.access.authenticator.clone();
+        let (services, routes) = Services::assemble_with(environment, context, wanted);
         // A start that was given up needs no services.
         drop(tell.send(services));
-        router
+        service_host::into_router(routes, authenticator)
     };
     Ok((Box::new(mount), told))
 }

@@ -28,8 +28,10 @@ pub struct RouteDoc {
     pub responses: BTreeMap<u16, ResponseDoc>,
     /// Members that the route adds to the top level of the document; their names start with `x-`.
     pub extensions: Vec<(&'static str, Value)>,
+    /// The schema of the path's placeholders: a struct, a tuple or a single value.
+    pub(crate) path: Option<fn() -> Value>,
     /// The schemas of structs whose fields are further query parameters.
-    pub(crate) queries: Vec<fn(&mut Schemas) -> Value>,
+    pub(crate) queries: Vec<fn() -> Value>,
 }
 
 impl RouteDoc {
@@ -48,15 +50,26 @@ impl RouteDoc {
         Self { tag, ..self }
     }
 
+    /// Adds a member to the top level of the document.
+    pub fn extension(mut self, name: &'static str, value: Value) -> Self {
+        self.extensions.push((name, value));
+        self
+    }
+
     /// Adds parameters.
     pub fn parameters(mut self, parameters: &[Parameter]) -> Self {
         self.parameters.extend(parameters);
         self
     }
 
+    /// Takes the types of the path's placeholders from `T`, as in axum's `Path<T>`.
+    pub fn path<T: JsonSchema>(self) -> Self {
+        Self { path: Some(Schemas::inline::<T>), ..self }
+    }
+
     /// Adds a query parameter for each field of the struct `T`.
     pub fn query<T: JsonSchema>(mut self) -> Self {
-        self.queries.push(|_| Schemas::inline::<T>());
+        self.queries.push(Schemas::inline::<T>);
         self
     }
 
@@ -175,6 +188,9 @@ impl Content {
 
     /// Any JSON object.
     pub const OBJECT: Self = Self { schema: |_| json!({"type": "object"}), ..Self::text("application/json") };
+
+    /// The fields of an HTML form.
+    pub const FORM: Self = Self { media_type: "application/x-www-form-urlencoded", ..Self::OBJECT };
 
     /// Text of a media type.
     pub const fn text(media_type: &'static str) -> Self {

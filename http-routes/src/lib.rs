@@ -20,6 +20,7 @@ mod permission;
 mod problem;
 mod relative_url;
 mod schemas;
+mod signature;
 mod table;
 
 pub use axum_router::{ServiceRoute, from_router, into_router, paths_of};
@@ -28,4 +29,5 @@ pub use openapi::openapi;
 pub use permission::{Permission, SIGN_IN, sign_in_redirect};
 pub use problem::{Problem, VERSION, etag};
 pub use relative_url::{relative_url, with_relative_urls};
+pub use signature::{DocumentedHandler, DocumentedInput, DocumentedOutput, ResponseBody};
 pub use table::{Lookup, PathEntry, Route, RouteTable};

@@ -2,7 +2,7 @@
 
 use crate::doc::{Content, Header, Location, Parameter, ResponseDoc, RouteDoc};
 use crate::pattern::Pattern;
-use crate::schemas::{SchemaDirection, Schemas, portable};
+use crate::schemas::{SchemaDirection, Schemas, portable, without_null};
 use crate::table::RouteTable;
 use axum::http::Method;
 use serde_json::{Map, Value, json};
@@ -32,6 +32,9 @@ const REQUEST_ID_HEADER: Header = Header::new(
 const HEAD_TOO_LARGE: ResponseDoc =
     ResponseDoc::new(431, "The path, the query and the headers together are too large. No document says so.")
         .shared("HeadTooLarge");
+
+/// Any other response of a service, which may pass on every error of the store.
+const SERVICE_ERROR: ResponseDoc = ResponseDoc::problem(500, "The request failed.").shared("ServiceError");
 
 /// The OpenAPI 3.1 document of the documented routes of `table`.
 pub fn openapi<H>(table: &RouteTable<H>) -> Value {
@@ -89,6 +92,7 @@ impl Components {
         }
         if !doc.tag.is_empty() {
             operation["tags"] = json!([doc.tag]);
+            operation["responses"]["default"] = self.response(&SERVICE_ERROR, method);
         }
         if let Some((content, is_required)) = doc.body {
             operation["requestBody"] = json!({"required": is_required, "content": self.content(content)});
@@ -101,14 +105,16 @@ impl Components {
         let (in_path, others): (Vec<&Parameter>, _) =
             doc.parameters.iter().partition(|parameter| parameter.location == Location::Path);
         let mut parameters = Vec::new();
-        for name in pattern.names() {
+        let path = doc.path.map_or(json!({"type": "string"}), |schema| schema());
+        for (index, name) in pattern.names().enumerate() {
+            let schema = path["properties"].get(name).or(path["prefixItems"].get(index)).unwrap_or(&path);
             parameters.push(match in_path.iter().find(|parameter| parameter.name == name) {
                 Some(parameter) => self.parameter(parameter),
-                None => parameter_object(name, Location::Path, json!({"type": "string"}), true),
+                None => parameter_object(name, Location::Path, schema.clone(), true),
             });
         }
         for query in &doc.queries {
-            let schema = query(&mut self.schemas);
+            let schema = query();
             for (name, field) in schema["properties"].as_object().into_iter().flatten() {
                 let is_required = schema["required"].as_array().is_some_and(|all| all.contains(&json!(name)));
                 parameters.push(parameter_object(name, Location::Query, field.clone(), is_required));
@@ -169,7 +175,7 @@ impl Components {
 
 /// A parameter as OpenAPI writes it; the description moves out of `schema`.
 fn parameter_object(name: &str, location: Location, schema: Value, is_required: bool) -> Value {
-    let mut schema = portable(schema, SchemaDirection::Request);
+    let mut schema = portable(without_null(schema), SchemaDirection::Request);
     let description = schema.as_object_mut().and_then(|keywords| keywords.remove("description"));
     let mut object = json!({"name": name, "in": location, "schema": schema});
     if is_required {

@@ -58,6 +58,18 @@ impl Permission {
         }
     }
 
+    /// What a service's route demands, as a sentence for its documentation; empty if it demands nothing.
+    pub fn describe(self) -> String {
+        let (right, target) = match self {
+            Self::Public | Self::Open { .. } => return String::new(),
+            Self::Anything(right) | Self::Keys(right) => (right, "some keys".to_owned()),
+            Self::Cluster(right) => (right, "the cluster".to_owned()),
+            Self::Service { name, right, reaches_all_keys: false } => (right, format!("the service {name}")),
+            Self::Service { name, right, .. } => (right, format!("the service {name} and all keys")),
+        };
+        format!("A token needs the right {} for {target}.", format!("{right:?}").to_lowercase())
+    }
+
     /// Whether a request goes into the audit log: every change by an admin does.
     #[inline]
     pub fn is_audited(self, method: &Method) -> bool {

@@ -5,7 +5,8 @@
 
 use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
-use serde_json::{Map, Value};
+use schemars::transform::ReplaceBoolSchemas;
+use serde_json::{Map, Value, json};
 
 /// Where the document has its named schemas.
 pub(crate) const PATH: &str = "/components/schemas";
@@ -31,8 +32,12 @@ pub(crate) struct Schemas {
 impl Schemas {
     /// Adds the schemas of `T` and of the types in it, and returns a reference to the first.
     pub(crate) fn refer<T: JsonSchema>(&mut self, direction: SchemaDirection) -> Value {
-        let settings =
-            SchemaSettings::draft2020_12().with(|settings| settings.definitions_path = PATH.into());
+        // Generators expect `{}` for any value, not `true`.
+        let mut any_as_object = ReplaceBoolSchemas::default();
+        any_as_object.skip_additional_properties = true;
+        let settings = SchemaSettings::draft2020_12()
+            .with(|settings| settings.definitions_path = PATH.into())
+            .with_transform(any_as_object);
         let mut generator = match direction {
             SchemaDirection::Request => settings.for_deserialize().into_generator(),
             SchemaDirection::Response => settings.for_serialize().into_generator(),
@@ -91,6 +96,22 @@ pub(crate) fn portable(mut schema: Value, direction: SchemaDirection) -> Value {
     schema
 }
 
+/// The schema of `T` from that of `Option<T>`: a parameter may be missing, but is never null.
+pub(crate) fn without_null(mut schema: Value) -> Value {
+    if let Some([inner, _]) = schema["anyOf"].as_array().map(Vec::as_slice) {
+        let mut inner = inner.clone();
+        inner["description"] = json!(schema["description"].as_str().unwrap_or_default());
+        return inner;
+    }
+    if let Some([kind, _]) = schema["type"].as_array().map(Vec::as_slice) {
+        schema["type"] = kind.clone();
+    }
+    if let Some(Value::Array(words)) = schema.get_mut("enum") {
+        words.retain(|word| !word.is_null());
+    }
+    schema
+}
+
 fn rewrite(schema: &mut Value, direction: SchemaDirection) {
     match schema {
         Value::Array(schemas) => schemas.iter_mut().for_each(|schema| rewrite(schema, direction)),
@@ -109,6 +130,13 @@ fn rewrite(schema: &mut Value, direction: SchemaDirection) {
             describe_default(keywords, direction);
             tuple_as_array(keywords);
             constants_as_enum(keywords);
+            flatten_variants(keywords);
+            // A later release may add fields to a response.
+            if direction == SchemaDirection::Response
+                && keywords.get("additionalProperties") == Some(&json!(false))
+            {
+                keywords.remove("additionalProperties");
+            }
         }
         _ => {}
     }
@@ -145,15 +173,11 @@ fn describe_default(keywords: &mut Map<String, Value>, direction: SchemaDirectio
     }
 }
 
-/// A tuple of one type becomes an array of fixed length.
+/// A tuple becomes an array of fixed length, whose items have no type if theirs differ.
 fn tuple_as_array(keywords: &mut Map<String, Value>) {
-    if let Some(Value::Array(items)) = keywords.get("prefixItems")
-        && let [first, rest @ ..] = &items[..]
-        && rest.iter().all(|item| item == first)
-    {
-        let first = first.clone();
-        keywords.remove("prefixItems");
-        keywords.insert("items".into(), first);
+    if let Some(Value::Array(mut items)) = keywords.remove("prefixItems") {
+        items.dedup();
+        keywords.insert("items".into(), if items.len() == 1 { items.remove(0) } else { json!({}) });
     }
 }
 
@@ -165,5 +189,72 @@ fn constants_as_enum(keywords: &mut Map<String, Value>) {
         keywords.remove("oneOf");
         keywords.insert("type".into(), "string".into());
         keywords.insert("enum".into(), words.into());
+    }
+}
+
+/// An enum whose variants are objects becomes one object with the fields of all, and any other enum a value without a type. The
+/// description lists the variants.
+fn flatten_variants(keywords: &mut Map<String, Value>) {
+    let is_optional = keywords.get("anyOf").is_some_and(|choices| choices[1]["type"] == "null");
+    let keyword = if keywords.contains_key("oneOf") || is_optional { "oneOf" } else { "anyOf" };
+    let Some(Value::Array(variants)) = keywords.remove(keyword) else { return };
+    let forms: Vec<String> = variants.iter().map(variant_form).collect();
+    let description = keywords.get("description").and_then(Value::as_str).unwrap_or_default();
+    let description = format!("{description} One of: {}.", forms.join("; "));
+    keywords.insert("description".into(), description.trim_start().into());
+    if variants.iter().any(|variant| variant.get("properties").is_none()) {
+        return;
+    }
+    keywords.insert("type".into(), "object".into());
+    let fields = keywords.entry("properties").or_insert(json!({}));
+    for (name, field) in variants.iter().filter_map(|variant| variant["properties"].as_object()).flatten() {
+        fields[name] = match field.get("const") {
+            Some(tag) => {
+                let earlier = fields[name]["enum"].as_array().into_iter().flatten();
+                json!({"type": "string", "enum": earlier.chain([tag]).collect::<Vec<_>>()})
+            }
+            None => field.clone(),
+        };
+    }
+}
+
+/// A variant in short, such as `"words"` or `{state: "failed", failure}`.
+fn variant_form(variant: &Value) -> String {
+    let Some(fields) = variant["properties"].as_object() else {
+        return variant
+            .get("const")
+            .or(variant.get("enum"))
+            .map_or_else(|| variant["type"].as_str().unwrap_or("object").to_owned(), Value::to_string);
+    };
+    let form = |(name, field): (&String, &Value)| {
+        field.get("const").map_or(name.clone(), |tag| format!("{name}: {tag}"))
+    };
+    format!("{{{}}}", fields.iter().map(form).collect::<Vec<_>>().join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An enum with fields becomes one object, and a mixed one any value; both list their variants.
+    #[test]
+    fn enums_are_flattened() {
+        let tagged = json!({"oneOf": [
+            {"properties": {"state": {"const": "waiting"}}},
+            {"properties": {"state": {"const": "failed"}, "why": {"type": "string"}}},
+        ]});
+        let flat = json!({
+            "type": "object",
+            "description": r#"One of: {state: "waiting"}; {state: "failed", why}."#,
+            "properties": {"state": {"type": "string", "enum": ["waiting", "failed"]}, "why": {"type": "string"}},
+        });
+        assert_eq!(portable(tagged, SchemaDirection::Response), flat);
+        let mixed = json!({"oneOf": [{"const": "words"}, {"properties": {"grep": {}}}]});
+        assert_eq!(
+            portable(mixed, SchemaDirection::Request),
+            json!({"description": r#"One of: "words"; {grep}."#})
+        );
+        let optional = json!({"anyOf": [{"$ref": "#/a"}, {"type": "null"}]});
+        assert_eq!(portable(optional.clone(), SchemaDirection::Request), optional);
     }
 }

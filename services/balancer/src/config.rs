@@ -1,6 +1,7 @@
 //! What operators say: which requests go where, and how programs are chosen there. It is one document, so that all of it changes at
 //! one moment.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ pub struct Config {
 }
 
 /// Which requests go to a pool.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Route {
     /// The host that is asked, or `*.example.test` for all below one; any, where it is not said.
@@ -49,7 +50,7 @@ fn everywhere() -> String {
 }
 
 /// How one of a pool's programs is chosen.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Choice {
     /// The one with less to do of two that are drawn.
@@ -106,7 +107,7 @@ impl From<Key> for String {
 }
 
 /// How a program is told where a connection comes from, before anything else.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ProxyProtocol {
     /// In a line of text.

@@ -6,6 +6,7 @@
 use crate::config::{Choice, Config, Key, Pool, ProxyProtocol, Route};
 use crate::health::{CheckField, HealthCheck};
 use crate::trusts::TrustedRange;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -65,24 +66,32 @@ impl Config {
     }
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default, expecting = "an object")]
-struct ConfigFields {
+#[schemars(rename = "Config")]
+pub(crate) struct ConfigFields {
     routes: Vec<Route>,
     pools: BTreeMap<String, PoolFields>,
     ports: BTreeMap<String, String>,
+    /// Addresses or CIDR ranges of trusted proxies.
+    #[schemars(with = "Vec<String>")]
     trusts: Vec<TrustedRange>,
 }
 
 /// The fields of [`Pool`], with a wider `check`.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default, expecting = "an object")]
+#[schemars(rename = "Pool")]
 struct PoolFields {
     service: Option<String>,
     tag: Option<String>,
     backends: BTreeMap<String, u16>,
+    /// A path, or an object with `path`, `host` and `headers`.
+    #[schemars(with = "Option<serde_json::Value>")]
     check: Option<CheckField>,
     choose: Choice,
+    /// `address`, `path`, `header:NAME` or `cookie:NAME`.
+    #[schemars(with = "String")]
     key: Key,
     http2: bool,
     proxy: Option<ProxyProtocol>,

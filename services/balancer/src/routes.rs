@@ -1,18 +1,19 @@
 //! `/v1/balancer`: the configuration and its revisions, and how this node's balancer fares.
 
 use crate::balancer::Balancer;
-use crate::document::FORMAT;
+use crate::document::{ConfigFields, FORMAT};
 use crate::store::Revisions;
 use crate::table::Pool;
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::header::{CONTENT_TYPE, ETAG, HeaderMap, IF_MATCH};
+use axum::http::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName, IF_MATCH};
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use client::{Code, Error};
+use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Value, json};
-use service_host::{Host, Problem, Right, Routes};
+use service_host::Right::{Admin, Read};
+use service_host::{Content, Host, Problem, Routes};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -24,18 +25,24 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 pub(crate) fn routes(balancer: &Arc<Balancer>) -> Routes {
-    let (seen, counted) = (balancer.clone(), balancer.clone());
     Routes::new()
-        .get("/", Right::Read, current)
-        .put("/", Right::Admin, set)
+        .route("GET /", Read, current, "getConfig", "Read the configuration; the ETag is its revision")
+        .returns(Content::response::<ConfigFields>())
+        .route("PUT /", Admin, set, "putConfig", "Replace the configuration; If-Match checks the revision")
+        .json_body::<ConfigFields>()
         .body_bytes_max(BODY_BYTES_MAX)
-        .get("/revisions", Right::Read, revisions)
-        .get("/revisions/{revision}", Right::Read, revision)
-        .post("/revisions/{revision}", Right::Admin, back)
-        .get("/status", Right::Read, async move || Json(Status::of(&seen)))
-        .get("/metrics", Right::Read, async move || {
-            ([(CONTENT_TYPE, METRICS_TYPE)], metrics(&Status::of(&counted)))
-        })
+        .route("GET /revisions", Read, revisions, "listRevisions", "List the stored revisions")
+        .route("GET /revisions/{revision}", Read, revision, "getRevision", "Read a stored configuration")
+        .returns(Content::response::<ConfigFields>())
+        .route("POST /revisions/{revision}", Admin, roll_back, "rollBack", "Restore a stored configuration")
+        .route("GET /status", Read, status, "getStatus", "Show this node's view of the backends")
+        .route("GET /metrics", Read, metrics, "getMetrics", "The status as Prometheus metrics")
+        .extension(balancer)
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Revision {
+    revision: u64,
 }
 
 fn kept(host: &Host) -> Revisions {
@@ -51,13 +58,13 @@ async fn current(State(host): State<Host>) -> Result<Response, Problem> {
     Ok(document(revision, json))
 }
 
-async fn set(State(host): State<Host>, headers: HeaderMap, body: Bytes) -> Result<Json<Value>, Problem> {
+async fn set(State(host): State<Host>, headers: HeaderMap, body: Bytes) -> Result<Json<Revision>, Problem> {
     let expected = headers.get(IF_MATCH).map(|tag| {
         let number = tag.to_str().ok().and_then(|tag| tag.trim_matches('"').parse().ok());
         number.ok_or_else(|| Problem::bad_request("if-match must be the revision that GET told, as \"7\""))
     });
     let revision = kept(&host).set(&body, expected.transpose()?).await?;
-    Ok(Json(json!({ "revision": revision })))
+    Ok(Json(Revision { revision }))
 }
 
 async fn revisions(State(host): State<Host>) -> Result<Json<Vec<u64>>, Problem> {
@@ -73,14 +80,18 @@ async fn revision(State(host): State<Host>, Path(revision): Path<u64>) -> Result
     Ok(document(revision, json))
 }
 
-async fn back(State(host): State<Host>, Path(revision): Path<u64>) -> Result<Json<Value>, Problem> {
+async fn roll_back(State(host): State<Host>, Path(revision): Path<u64>) -> Result<Json<Revision>, Problem> {
     let kept = kept(&host);
     let json = kept.get(revision).await?.ok_or_else(|| unknown(revision))?;
-    Ok(Json(json!({ "revision": kept.set(&json, None).await? })))
+    Ok(Json(Revision { revision: kept.set(&json, None).await? }))
 }
 
-/// How a node's balancer fares.
-#[derive(Serialize)]
+async fn status(balancer: Extension<Arc<Balancer>>) -> Json<Status> {
+    Json(Status::of(&balancer))
+}
+
+/// The state of one node's balancer.
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct Status {
     /// The configuration that it follows.
     pub(crate) revision: u64,
@@ -88,12 +99,14 @@ pub(crate) struct Status {
     format: u64,
     pub(crate) connections: u64,
     /// Answers of its own, by their status.
+    #[schemars(with = "BTreeMap<String, u64>")]
     pub(crate) refused: BTreeMap<u16, u64>,
     pub(crate) pools: BTreeMap<String, Vec<Member>>,
 }
 
-/// How a program fares, as this node sees it.
-#[derive(Serialize)]
+/// One node's view of a backend.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Backend")]
 pub(crate) struct Member {
     pub(crate) backend: String,
     pub(crate) weight: u16,
@@ -145,8 +158,8 @@ fn members(pool: &Pool) -> Vec<Member> {
     pool.members.iter().map(member).collect()
 }
 
-/// The same as Prometheus reads it.
-fn metrics(status: &Status) -> String {
+async fn metrics(balancer: Extension<Arc<Balancer>>) -> ([(HeaderName, &'static str); 1], String) {
+    let status = Status::of(&balancer);
     type Figure = fn(&Member) -> u64;
     let families: [(&str, &str, &str, Figure); 4] = [
         ("up", "gauge", "Whether the program gets requests.", |member| u64::from(member.state == "ready")),
@@ -180,7 +193,7 @@ fn metrics(status: &Status) -> String {
     line(format_args!("# HELP flotilla_balancer_connections_total Connections that came."));
     line(format_args!("# TYPE flotilla_balancer_connections_total counter"));
     line(format_args!("flotilla_balancer_connections_total {}", status.connections));
-    text
+    ([(CONTENT_TYPE, METRICS_TYPE)], text)
 }
 
 /// A label's value as Prometheus reads it.

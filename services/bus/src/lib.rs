@@ -28,10 +28,7 @@ pub use parting::{close_for_shutdown, part};
 pub use pattern::matches;
 pub use queue::{Bounds, ByteBudget, Heard, Policy};
 
-use service_host::{Host, Parts, Right, Routes, Service, Task};
-
-/// The most bytes in the list of all topics, patterns and groups that one node subscribes to.
-const INTEREST_BYTES_MAX: usize = 16 << 20;
+use service_host::{Host, Parts, Service, Task};
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
@@ -52,12 +49,9 @@ impl Service for Messages {
     }
 
     fn parts(&self, _host: &Host) -> Parts {
-        // Only nodes ask this of each other. A feed can join consumer groups, so a token that only reads may not have one.
-        let routes = Routes::new()
-            .get("/feeds/{feed}", Right::Write, routes::listen)
-            .post("/feeds/{feed}", Right::Write, routes::want)
-            .body_bytes_max(INTEREST_BYTES_MAX);
         // The links decide nothing, and a restart would drop the messages that wait in them.
-        Parts::new().routes(routes).task(Task::on_every_node("links", link::keep).surviving_pauses())
+        Parts::new()
+            .routes(routes::routes())
+            .task(Task::on_every_node("links", link::keep).surviving_pauses())
     }
 }

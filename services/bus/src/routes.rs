@@ -10,9 +10,30 @@ use axum::response::Response;
 use bytes::Bytes;
 use client::NodeId;
 use futures_util::stream;
-use service_host::{Host, Problem};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use service_host::Right::Write;
+use service_host::{Host, Problem, Routes};
 use std::io;
 use std::sync::Arc;
+
+/// The most bytes in the list of all topics, patterns and groups that one node subscribes to.
+const INTEREST_BYTES_MAX: usize = 16 << 20;
+
+/// Only nodes call these. A feed can join consumer groups, so a token that only reads may not open one.
+pub(crate) fn routes() -> Routes {
+    Routes::new()
+        .route("GET /feeds/{feed}", Write, listen, "openFeed", "Between nodes: stream this node's messages")
+        .route("POST /feeds/{feed}", Write, want, "setInterests", "Between nodes: replace a feed's interests")
+        .body_bytes_max(INTEREST_BYTES_MAX)
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct FeedQuery {
+    /// The id of the node that listens.
+    node: Option<u64>,
+}
 
 /// Takes the feed away that another node does not listen to any more.
 struct Open(Arc<Bus>, u64);
@@ -23,17 +44,12 @@ impl Drop for Open {
     }
 }
 
-/// `GET /v1/bus/feeds/{feed}?node=2`: what another node wants to hear, for as long as it listens.
-pub(crate) async fn listen(
+async fn listen(
     State(host): State<Host>,
     Path(id): Path<u64>,
-    Query(parameters): Query<Vec<(String, u64)>>,
+    Query(FeedQuery { node }): Query<FeedQuery>,
 ) -> Result<Response, Problem> {
-    if let Some((name, _)) = parameters.iter().find(|(name, _)| name != "node") {
-        return Err(Problem::bad_request(format!("unknown query parameter {name}: this route takes node")));
-    }
-    let listener = parameters.first().map(|(_, node)| NodeId(*node));
-    let (bus, feed) = (Bus::of(&host), Arc::new(Feed::new(listener)));
+    let (bus, feed) = (Bus::of(&host), Arc::new(Feed::new(node.map(NodeId))));
     bus.open_feed(id, feed.clone());
     let frames = stream::unfold((feed, Open(bus, id)), async |(feed, open)| {
         Some((Ok::<_, io::Error>(feed.next().await), (feed, open)))
@@ -43,8 +59,7 @@ pub(crate) async fn listen(
     Ok(Response::new(Body::from_stream(frames)))
 }
 
-/// `POST /v1/bus/feeds/{feed}`: all that another node wants to hear from now on.
-pub(crate) async fn want(State(host): State<Host>, Path(id): Path<u64>, body: Bytes) -> Result<(), Problem> {
+async fn want(State(host): State<Host>, Path(id): Path<u64>, body: Bytes) -> Result<(), Problem> {
     let feed = Bus::of(&host).feed(id).ok_or_else(Problem::unknown_path)?;
     let (mut bytes, mut all) = (Cursor(body), Vec::new());
     while let Some(interest) = Interest::read(&mut bytes) {

@@ -60,15 +60,15 @@ impl Service for Chat {
         let be_there =
             with_state(&rooms, async |rooms, _| Err(presence_writer::run(&rooms.presence).await.into()));
         let [writes, sweep] = rooms.data.tasks();
-        let (talk, lines) = (rooms.clone(), rooms);
         let routes = Routes::new()
-            .get("/socket", Right::Write, move |state, upgrade| socket::open(talk.clone(), state, upgrade))
-            .get("/{asset}", Right::Read, page::asset);
+            .websocket("/socket", Right::Write, socket::open, "openSocket", "Chat over a WebSocket")
+            .route("GET /{asset}", Right::Read, page::asset, "getAsset", "The page's script, style or icon")
+            .extension(&rooms);
         Parts::new()
             .routes(routes)
-            .site(Routes::new().get("/chat", Right::Read, page::show))
+            .site(Routes::new().route("GET /chat", Right::Read, page::show, "getPage", "The chat page"))
             .door(Door::tcp("lines", Right::Write, move |_, connection| {
-                lines::talk(lines.clone(), connection)
+                lines::talk(rooms.clone(), connection)
             }))
             .task(Task::on_every_node("follow", follow))
             // Its writes are conditional, and a restart would rewrite every key on a new lease.

@@ -2,8 +2,8 @@
 
 use crate::person::{Person, Told};
 use crate::rooms::{Rooms, Said};
-use axum::extract::State;
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
+use axum::extract::{Extension, State};
 use axum::response::Response;
 use bytes::Bytes;
 use serde::Deserialize;
@@ -42,9 +42,12 @@ struct Asked {
     who: String,
 }
 
-pub(crate) async fn open(rooms: Arc<Rooms>, State(host): State<Host>, upgrade: WebSocketUpgrade) -> Response {
-    let upgrade = upgrade.max_message_size(COMMAND_BYTES_MAX);
-    upgrade.on_upgrade(move |socket| talk(rooms, host, socket))
+pub(crate) async fn open(
+    Extension(rooms): Extension<Arc<Rooms>>,
+    State(host): State<Host>,
+    upgrade: WebSocketUpgrade,
+) -> Response {
+    upgrade.max_message_size(COMMAND_BYTES_MAX).on_upgrade(move |socket| talk(rooms, host, socket))
 }
 
 async fn talk(rooms: Arc<Rooms>, host: Host, mut socket: WebSocket) {

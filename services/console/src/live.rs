@@ -2,9 +2,12 @@
 //! nothing knows that its node is gone.
 
 use crate::desk::{Desk, View};
+use crate::fields::Fields;
 use crate::frame;
 use crate::logbook::Entry;
 use crate::lookout::Scene;
+use axum::Extension;
+use axum::http::Uri;
 use axum::response::Sse;
 use axum::response::sse::Event;
 use futures_util::Stream;
@@ -30,11 +33,12 @@ struct Watcher {
     events: VecDeque<Event>,
 }
 
-/// The events for the page at `address`.
+/// The events for the page whose address is in the parameter `at`.
 pub(crate) async fn events(
-    desk: Desk,
-    address: String,
+    Extension(desk): Extension<Desk>,
+    uri: Uri,
 ) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
+    let address = Fields::parse(uri.query().unwrap_or_default()).text("at").to_owned();
     let view = View::at(&address);
     let mut scenes = desk.lookout.watch().await;
     scenes.mark_changed();

@@ -3,6 +3,7 @@
 use crate::watched::{Gatherer, Latest};
 use futures_util::future::join_all;
 use proto::NodeId;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{Host, LogLine, LogTail};
 use std::collections::{BTreeMap, VecDeque};
@@ -23,7 +24,8 @@ const PACE: Duration = Duration::from_secs(1);
 const LOOK_MAX: Duration = Duration::from_millis(900);
 
 /// A line, as a node tells it.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "LogLine")]
 pub(crate) struct Told {
     number: u64,
     time_ms: u64,

@@ -4,6 +4,7 @@
 use crate::assets;
 use crate::fields::Fields;
 use access::COOKIE;
+use axum::extract::State;
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, ORIGIN, SET_COOKIE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{Html, IntoResponse, Redirect, Response};
@@ -56,7 +57,7 @@ pub(crate) fn form(to: &str, why: Option<&str>) -> Response {
 }
 
 /// Takes what was sent with the form.
-pub(crate) fn sign_in(host: &Host, headers: &HeaderMap, sent: Bytes) -> Response {
+pub(crate) async fn sign_in(State(host): State<Host>, headers: HeaderMap, sent: Bytes) -> Response {
     let sent = Fields::parse(sent);
     let (token, to) = (sent.text("token").trim(), own_page(sent.text("to")));
     match host.identify(token) {
@@ -64,7 +65,7 @@ pub(crate) fn sign_in(host: &Host, headers: &HeaderMap, sent: Bytes) -> Response
         Ok(_) => return redirect(to).into_response(),
         Err(error) => return form(to, Some(&error.message)),
     }
-    let secure = if came_securely(headers).unwrap_or(host.is_secure()) { "; Secure" } else { "" };
+    let secure = if came_securely(&headers).unwrap_or(host.is_secure()) { "; Secure" } else { "" };
     // Without `Path` a browser limits the cookie to this page's folder: the node's root, or its prefix behind a proxy.
     let cookie = format!("{COOKIE}={token}; Max-Age={KEPT_S}; HttpOnly; SameSite=Lax{secure}");
     let cookie = HeaderValue::try_from(cookie).expect("a token that is known is plain text");
@@ -72,7 +73,7 @@ pub(crate) fn sign_in(host: &Host, headers: &HeaderMap, sent: Bytes) -> Response
 }
 
 /// Forgets the token.
-pub(crate) fn sign_out() -> Response {
+pub(crate) async fn sign_out() -> Response {
     let cookie = HeaderValue::try_from(format!("{COOKIE}=; Max-Age=0; HttpOnly; SameSite=Lax"));
     ([(SET_COOKIE, cookie.expect("plain text"))], redirect(SIGN_IN)).into_response()
 }

@@ -8,15 +8,16 @@ use crate::logbook;
 use crate::pages::key::{self, Answer};
 use crate::pages::{held, keys, log};
 use crate::sign_in;
-use axum::extract::{OriginalUri, Path, Query, RawQuery, State};
+use axum::extract::{Path, Query};
 use axum::http::header::{ACCEPT, CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::{Extension, Json};
 use bytes::Bytes;
 use maud::html;
-use proto::{DEFAULT_SPACE, NodeId, Right};
-use service_host::{Action, Caller, Host, PageRequest, Problem, Routes, SIGN_IN, relative_url};
+use proto::{DEFAULT_SPACE, NodeId};
+use service_host::Right::{Admin, Read, Write};
+use service_host::{Action, Caller, Content, PageRequest, Problem, Routes, SIGN_IN, relative_url};
 
 /// Where a page posts what is to be done to a node of `flotilla dev`.
 const PLAY: &str = "/console/play";
@@ -33,61 +34,38 @@ const ACTIONS: [(&str, Action); 6] = [
 
 /// What people open.
 pub(crate) fn pages(desk: &Desk) -> Routes {
-    let view = |title: &'static str| {
-        let desk = desk.clone();
-        move |OriginalUri(uri): OriginalUri| watch(desk.clone(), title, uri)
-    };
-    let asked = desk.clone();
-    let held = move |OriginalUri(uri): OriginalUri| show_held(asked.clone(), uri);
-    let asked = desk.clone();
-    let list = move |OriginalUri(uri): OriginalUri| list_keys(asked.clone(), uri);
-    let asked = desk.clone();
-    let show = move |OriginalUri(uri): OriginalUri| show_key(asked.clone(), uri);
-    let asked = desk.clone();
-    let change = move |OriginalUri(uri): OriginalUri, caller: Extension<Caller>, sent: Bytes| {
-        change_key(asked.clone(), uri, caller.0, sent)
-    };
-    let asked = desk.clone();
-    let download = move |RawQuery(query): RawQuery| download(asked.clone(), query);
-    let asked = desk.clone();
-    let serve = move |OriginalUri(uri): OriginalUri, caller: Extension<Caller>, headers: HeaderMap| {
-        show_service(asked.clone(), uri, caller.0, is_person(&headers))
-    };
-    let asked = desk.clone();
-    let stream = move |RawQuery(query): RawQuery| {
-        live::events(asked.clone(), Fields::parse(query.unwrap_or_default()).text("at").to_owned())
-    };
-    let asked = desk.clone();
-    let play = move |headers: HeaderMap, sent: Bytes| play(asked.clone(), headers, sent);
+    let view = |title: &'static str| move |desk: Extension<Desk>, uri: Uri| watch(desk, title, uri);
     Routes::new()
-        .get("/", Right::Read, view("Overview"))
-        .get("/shards", Right::Read, view("Shards"))
-        .get("/log", Right::Read, view("Log"))
-        .get("/held", Right::Read, held)
-        .get("/keys", Right::Read, list)
-        .get("/keys/key", Right::Read, show)
-        .post("/keys/key", Right::Write, change)
-        .get("/keys/value", Right::Read, download)
-        .get("/{page}", Right::Read, serve.clone())
-        .get("/{page}/{*rest}", Right::Read, serve)
-        .get("/console/live", Right::Read, stream)
-        .post(PLAY, Right::Admin, play)
-        .get("/console/{asset}", Right::Read, asset)
+        .route("GET /", Read, view("Overview"), "getOverview", "The cluster's nodes, groups and traffic")
+        .route("GET /shards", Read, view("Shards"), "getShards", "The shards and their moves")
+        .route("GET /log", Read, view("Log"), "getLog", "The log lines of all nodes")
+        .route("GET /held", Read, show_held, "getHeld", "Locks, leases and watches")
+        .route("GET /keys", Read, list_keys, "getKeys", "A list of keys")
+        .route("GET /keys/key", Read, show_key, "getKey", "One key and its value")
+        .route("POST /keys/key", Write, change_key, "changeKey", "The form that writes or deletes a key")
+        .route("GET /keys/value", Read, download, "downloadValue", "A value as a file")
+        .returns(Content::BYTES)
+        .route("GET /{page}", Read, show_service, "getServicePage", "A service's page")
+        .route("GET /{page}/{*rest}", Read, show_service, "getServiceSubpage", "A page below a service's")
+        .route("GET /console/live", Read, live::events, "watchPage", "Stream the updates of an open page")
+        .route(&format!("POST {PLAY}"), Admin, play, "play", "Stop, pause or isolate a node of flotilla dev")
+        .route("GET /console/{asset}", Read, asset, "getAsset", "A script, style, font or icon")
+        .returns(Content::BYTES)
         .open()
-        .get(SIGN_IN, Right::Read, ask_token)
+        .route(&format!("GET {SIGN_IN}"), Read, ask_token, "getSignIn", "The form that asks for a token")
         .open()
-        .post(SIGN_IN, Right::Read, async |State(host): State<Host>, headers: HeaderMap, sent: Bytes| {
-            sign_in::sign_in(&host, &headers, sent)
-        })
+        .route(&format!("POST {SIGN_IN}"), Read, sign_in::sign_in, "signIn", "Store a token in a cookie")
         .open()
-        .post("/sign-out", Right::Read, async || sign_in::sign_out())
+        .route("POST /sign-out", Read, sign_in::sign_out, "signOut", "Delete the token's cookie")
         .open()
+        .extension(desk)
 }
 
 /// The query of `GET /v1/console/log`.
-#[derive(serde::Deserialize)]
+#[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct LogQuery {
+    /// Skips the lines up to this number.
     #[serde(default)]
     after: u64,
 }
@@ -96,11 +74,11 @@ struct LogQuery {
 pub(crate) fn routes(desk: &Desk) -> Routes {
     let log = desk.host.log();
     let lines = async move |Query(LogQuery { after }): Query<LogQuery>| Json(logbook::tell(&log, after));
-    Routes::new().get("/log", Right::Read, lines)
+    Routes::new().route("GET /log", Read, lines, "listLogLines", "Read this node's latest log lines")
 }
 
-async fn ask_token(RawQuery(query): RawQuery) -> Response {
-    sign_in::form(Fields::parse(query.unwrap_or_default()).text("to"), None)
+async fn ask_token(uri: Uri) -> Response {
+    sign_in::form(fields(&uri).text("to"), None)
 }
 
 async fn asset(Path(name): Path<String>) -> Response {
@@ -108,7 +86,7 @@ async fn asset(Path(name): Path<String>) -> Response {
 }
 
 /// A page that is renewed while it is open.
-async fn watch(desk: Desk, title: &'static str, uri: Uri) -> Response {
+async fn watch(desk: Extension<Desk>, title: &'static str, uri: Uri) -> Response {
     let (address, fields) = (uri.to_string(), fields(&uri));
     let view = View::at(&address);
     let scene = desk.scene().await;
@@ -123,20 +101,20 @@ async fn watch(desk: Desk, title: &'static str, uri: Uri) -> Response {
     desk.frame(&scene, title, &address, &fields).answer(StatusCode::OK, &still, &live)
 }
 
-async fn show_held(desk: Desk, uri: Uri) -> Response {
+async fn show_held(desk: Extension<Desk>, uri: Uri) -> Response {
     let (scene, fields) = (desk.scene().await, fields(&uri));
     let page = held::page(desk.host.client(), &scene.fleet).await;
     desk.frame(&scene, "Held", &uri.to_string(), &fields).answer(StatusCode::OK, &page, &html! {})
 }
 
-async fn list_keys(desk: Desk, uri: Uri) -> Response {
+async fn list_keys(desk: Extension<Desk>, uri: Uri) -> Response {
     let fields = fields(&uri);
     let scene = desk.scene().await;
     let page = keys::page(&desk.keys(&fields), &desk.spaces(&scene).await, &fields).await;
     desk.frame(&scene, "Keys", &uri.to_string(), &fields).answer(StatusCode::OK, &page, &html! {})
 }
 
-async fn show_key(desk: Desk, uri: Uri) -> Response {
+async fn show_key(desk: Extension<Desk>, uri: Uri) -> Response {
     let (scene, fields) = (desk.scene().await, fields(&uri));
     let answer = key::show(&desk.keys(&fields), &scene.fleet, &fields).await;
     answer_key(answer, &uri, |status, page| {
@@ -145,7 +123,12 @@ async fn show_key(desk: Desk, uri: Uri) -> Response {
 }
 
 /// The console writes with its node's client, so the host checks and audits the write for `caller`.
-async fn change_key(desk: Desk, uri: Uri, caller: Caller, sent: Bytes) -> Response {
+async fn change_key(
+    desk: Extension<Desk>,
+    uri: Uri,
+    Extension(caller): Extension<Caller>,
+    sent: Bytes,
+) -> Response {
     let (scene, fields, sent) = (desk.scene().await, fields(&uri), Fields::parse(sent));
     let verb = if sent.text("do") == "delete" { "delete" } else { "put" };
     let space = Some(fields.text("space")).filter(|space| !space.is_empty()).unwrap_or(DEFAULT_SPACE);
@@ -170,8 +153,8 @@ fn answer_key(
 }
 
 /// A value as a file. It is never shown as what it may pretend to be.
-async fn download(desk: Desk, query: Option<String>) -> Result<Response, Problem> {
-    let fields = Fields::parse(query.unwrap_or_default());
+async fn download(desk: Extension<Desk>, uri: Uri) -> Result<Response, Problem> {
+    let fields = fields(&uri);
     let value = key::download(&desk.keys(&fields), &fields).await?;
     let value = value.ok_or_else(|| Problem::not_found("key does not exist"))?;
     let headers =
@@ -186,13 +169,22 @@ fn is_person(headers: &HeaderMap) -> bool {
 }
 
 /// The page of another service, in the console's frame and below its title.
-async fn show_service(desk: Desk, uri: Uri, caller: Caller, is_person: bool) -> Result<Response, Problem> {
+async fn show_service(
+    desk: Extension<Desk>,
+    uri: Uri,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     let (name, path) = uri.path()[1..].split_once('/').unwrap_or((&uri.path()[1..], ""));
     let pages = desk.host.pages();
     let page = pages.iter().find(|page| page.service() == name);
     let fields = fields(&uri);
     let Some(page) = page else {
-        return if is_person { Ok(no_page(&desk, &uri).await) } else { Err(Problem::unknown_path()) };
+        return if is_person(&headers) {
+            Ok(no_page(&desk, &uri).await)
+        } else {
+            Err(Problem::unknown_path())
+        };
     };
     page.admit(&caller)?;
     let request = PageRequest { caller, path: path.to_owned(), query: fields.texts().collect() };
@@ -224,7 +216,7 @@ async fn no_page(desk: &Desk, uri: &Uri) -> Response {
 }
 
 /// Does something to a node of `flotilla dev`.
-async fn play(desk: Desk, headers: HeaderMap, sent: Bytes) -> Result<Response, Problem> {
+async fn play(desk: Extension<Desk>, headers: HeaderMap, sent: Bytes) -> Result<Response, Problem> {
     let playground =
         desk.host.playground().ok_or_else(|| Problem::not_found("this cluster is no playground"))?;
     let sent = Fields::parse(sent);

@@ -10,15 +10,14 @@ use crate::rows::{
 };
 use crate::state::{Of, State};
 use crate::status::leader_address;
-use axum::extract::{Extension, Path, State as Given};
+use axum::Json;
+use axum::extract::Path;
 use axum::http::header::ACCEPT;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, put};
-use axum::{Json, Router};
 use client::Node;
 use serde_json::{Value, json};
-use service_host::Visitor;
+use service_host::{DoorRoutes, Visitor};
 use service_registry::{Program, Snapshot, Status, without_brackets};
 
 /// The version of Consul's that this answers like.
@@ -28,13 +27,13 @@ const VERSION: &str = "1.21.0";
 const MEMBER_ALIVE: u8 = 1;
 const MEMBER_FAILED: u8 = 4;
 
-pub(crate) fn routes() -> Router<State> {
-    Router::new()
-        .route("/v1/agent/self", get(this))
-        .route("/v1/agent/members", get(members))
-        .route("/v1/agent/health/service/name/{*name}", get(health_by_name))
-        .route("/v1/agent/health/service/id/{*id}", get(health_by_id))
-        .route("/v1/agent/force-leave/{*node}", put(force_leave))
+pub(crate) fn routes() -> DoorRoutes<State> {
+    DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/agent")
+        .route("GET /v1/agent/self", this, "Read the agent's configuration")
+        .route("GET /v1/agent/members", members, "List the cluster's nodes")
+        .route("GET /v1/agent/health/service/name/{*name}", health_by_name, "Aggregate a service's health")
+        .route("GET /v1/agent/health/service/id/{*id}", health_by_id, "Aggregate an instance's health")
+        .route("PUT /v1/agent/force-leave/{*node}", force_leave, "Refused: use flotilla node remove")
 }
 
 /// The health of a service with that of its machine; a later variant is worse.
@@ -88,7 +87,7 @@ fn health_response(
 }
 
 async fn health_by_name(
-    Given(state): Given<State>,
+    state: State,
     caller: Caller,
     Path(name): Path<String>,
     asked: Asked,
@@ -101,7 +100,7 @@ async fn health_by_name(
 }
 
 async fn health_by_id(
-    Given(state): Given<State>,
+    state: State,
     caller: Caller,
     Path(id): Path<String>,
     asked: Asked,
@@ -120,7 +119,7 @@ async fn health_by_id(
 }
 
 /// The cluster's nodes, as serf would show them.
-async fn members(Given(state): Given<State>, asked: Asked) -> Result<Json<Vec<Value>>, Refusal> {
+async fn members(state: State, asked: Asked) -> Result<Json<Vec<Value>>, Refusal> {
     if asked.get("segment") != Some("_all") {
         asked.refuse(&["segment"])?;
     }
@@ -140,10 +139,7 @@ fn member(node: &Node, known: &Snapshot, suffix: &str) -> Value {
     })
 }
 
-async fn this(
-    Given(state): Given<State>,
-    Extension(visitor): Extension<Visitor>,
-) -> Result<Json<Value>, Refusal> {
+async fn this(state: State, visitor: Visitor) -> Result<Json<Value>, Refusal> {
     let known = state.known(Of::All).await?;
     let checks =
         known.programs.iter().filter(|program| node_of(program) == NODE).map(|program| program.checks.len());

@@ -10,31 +10,28 @@ use crate::health::{filtered, flag};
 use crate::place::Place;
 use crate::rows::{ALIVE, NODE, NODE_MAINTENANCE, STATIC_TTL_MS, check as check_row, program_checks};
 use crate::state::{Of, State};
+use axum::Json;
 use axum::body::Bytes;
-use axum::extract::{Path, State as Given};
-use axum::routing::{get, put};
-use axum::{Json, Router};
+use axum::extract::Path;
 use serde_json::{Map, Value, json};
+use service_host::DoorRoutes;
 use service_registry::{Check, CheckSpec, Finding, Status, Subject};
 
-pub(crate) fn routes() -> Router<State> {
+pub(crate) fn routes() -> DoorRoutes<State> {
     let set = |status: Status| {
-        put(
-            move |Given(state): Given<State>, caller: Caller, Path(id): Path<String>, asked: Asked| async move {
-                report(&state, &caller, &id, Finding::new(status, asked.get("note").unwrap_or_default()))
-                    .await
-            },
-        )
+        async move |state: State, caller: Caller, Path(id): Path<String>, asked: Asked| {
+            report(&state, &caller, &id, Finding::new(status, asked.get("note").unwrap_or_default())).await
+        }
     };
-    Router::new()
-        .route("/v1/agent/maintenance", put(node_maintenance))
-        .route("/v1/agent/checks", get(checks))
-        .route("/v1/agent/check/register", put(register))
-        .route("/v1/agent/check/deregister/{*id}", put(deregister))
-        .route("/v1/agent/check/pass/{*id}", set(Status::Passing))
-        .route("/v1/agent/check/warn/{*id}", set(Status::Warning))
-        .route("/v1/agent/check/fail/{*id}", set(Status::Critical))
-        .route("/v1/agent/check/update/{*id}", put(update))
+    DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/agent/check")
+        .route("PUT /v1/agent/maintenance", node_maintenance, "Start or end maintenance")
+        .route("GET /v1/agent/checks", checks, "List the caller's checks")
+        .route("PUT /v1/agent/check/register", register, "Register a check")
+        .route("PUT /v1/agent/check/deregister/{*id}", deregister, "Deregister a check")
+        .route("PUT /v1/agent/check/pass/{*id}", set(Status::Passing), "Set a TTL check to passing")
+        .route("PUT /v1/agent/check/warn/{*id}", set(Status::Warning), "Set a TTL check to warning")
+        .route("PUT /v1/agent/check/fail/{*id}", set(Status::Critical), "Set a TTL check to critical")
+        .route("PUT /v1/agent/check/update/{*id}", update, "Set a TTL check's status and output")
 }
 
 /// Starts or ends the maintenance of a service or a machine: a check `id` that is critical.
@@ -97,12 +94,12 @@ pub(crate) async fn remove_same_id(
     Ok(())
 }
 
-async fn node_maintenance(Given(state): Given<State>, caller: Caller, asked: Asked) -> Result<(), Refusal> {
+async fn node_maintenance(state: State, caller: Caller, asked: Asked) -> Result<(), Refusal> {
     let place = Place { service: None, of: caller.node.clone() };
     maintain(&state, &caller, &place, NODE_MAINTENANCE, &asked).await
 }
 
-async fn checks(Given(state): Given<State>, caller: Caller, asked: Asked) -> Result<Json<Value>, Refusal> {
+async fn checks(state: State, caller: Caller, asked: Asked) -> Result<Json<Value>, Refusal> {
     let known = state.known(Of::All).await?;
     let of_services = visible(&known.programs, &caller).into_iter().flat_map(program_checks);
     let of_node = node_checks_of(&known, &caller)
@@ -117,7 +114,7 @@ fn by_check_id(rows: impl IntoIterator<Item = Value>) -> Map<String, Value> {
     rows.into_iter().map(|row| (row["CheckID"].as_str().unwrap_or_default().to_owned(), row)).collect()
 }
 
-async fn register(Given(state): Given<State>, caller: Caller, body: Bytes) -> Result<(), Refusal> {
+async fn register(state: State, caller: Caller, body: Bytes) -> Result<(), Refusal> {
     let mut fields = Fields::read(&body)?;
     let service_id = fields.text("ServiceID")?;
     // An ACL token. The host has authenticated the request by its header.
@@ -149,11 +146,7 @@ fn unknown_check(id: &str) -> Refusal {
     ))
 }
 
-async fn deregister(
-    Given(state): Given<State>,
-    caller: Caller,
-    Path(id): Path<String>,
-) -> Result<(), Refusal> {
+async fn deregister(state: State, caller: Caller, Path(id): Path<String>) -> Result<(), Refusal> {
     let found = find_check(&state, &caller, &id).await?.ok_or_else(|| unknown_check(&id))?;
     state.registry.remove_check(found.place.subject(), &id).await?;
     Ok(())
@@ -177,12 +170,7 @@ async fn report(state: &State, caller: &Caller, id: &str, finding: Finding) -> R
     }
 }
 
-async fn update(
-    Given(state): Given<State>,
-    caller: Caller,
-    Path(id): Path<String>,
-    body: Bytes,
-) -> Result<(), Refusal> {
+async fn update(state: State, caller: Caller, Path(id): Path<String>, body: Bytes) -> Result<(), Refusal> {
     let mut fields = Fields::read(&body)?;
     let (word, output) = (fields.text("Status")?.unwrap_or_default(), fields.text("Output")?);
     fields.refuse_rest()?;

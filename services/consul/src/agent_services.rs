@@ -12,26 +12,26 @@ use crate::place::Place;
 use crate::rows::{AT_NODE, ID, MAINTENANCE, NODE, agent_service, by_id, instance_at, is_at};
 use crate::service_definition::registration_of;
 use crate::state::{Of, State};
+use axum::Json;
 use axum::body::Bytes;
-use axum::extract::{Path, State as Given};
+use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, put};
-use axum::{Json, Router};
 use client::Error;
 use serde_json::{Map, Value, json};
+use service_host::DoorRoutes;
 use service_registry::{
     CheckSpec, MACHINE_FIELD, MirrorCursor, Program, Registration, Subject, is_owner_conflict, machine_at,
 };
 use tokio::time::{Instant, timeout_at};
 
-pub(crate) fn routes() -> Router<State> {
-    Router::new()
-        .route("/v1/agent/services", get(services))
-        .route("/v1/agent/service/{*id}", get(service))
-        .route("/v1/agent/service/register", put(register))
-        .route("/v1/agent/service/deregister/{*id}", put(deregister))
-        .route("/v1/agent/service/maintenance/{*id}", put(maintenance))
+pub(crate) fn routes() -> DoorRoutes<State> {
+    DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/agent/service")
+        .route("GET /v1/agent/services", services, "List the caller's services")
+        .route("GET /v1/agent/service/{*id}", service, "Read a service")
+        .route("PUT /v1/agent/service/register", register, "Register a service")
+        .route("PUT /v1/agent/service/deregister/{*id}", deregister, "Deregister a service")
+        .route("PUT /v1/agent/service/maintenance/{*id}", maintenance, "Start or end maintenance")
 }
 
 /// The body of `/v1/agent/service/register`.
@@ -107,12 +107,7 @@ fn write_refusal(error: Error) -> Refusal {
     }
 }
 
-async fn register(
-    Given(state): Given<State>,
-    caller: Caller,
-    asked: Asked,
-    body: Bytes,
-) -> Result<(), Refusal> {
+async fn register(state: State, caller: Caller, asked: Asked, body: Bytes) -> Result<(), Refusal> {
     let replaces_checks = flag(&asked, "replace-existing-checks")?;
     let request = ServiceRequest::parse(&body, &caller)?;
     let ServiceRequest { service, id, checks, .. } = &request;
@@ -170,16 +165,12 @@ async fn existing(state: &State, caller: &Caller, id: &str) -> Result<Program, R
     })
 }
 
-async fn deregister(
-    Given(state): Given<State>,
-    caller: Caller,
-    Path(id): Path<String>,
-) -> Result<(), Refusal> {
+async fn deregister(state: State, caller: Caller, Path(id): Path<String>) -> Result<(), Refusal> {
     remove(&state, &existing(&state, &caller, &id).await?).await.map(drop)
 }
 
 async fn maintenance(
-    Given(state): Given<State>,
+    state: State,
     caller: Caller,
     Path(id): Path<String>,
     asked: Asked,
@@ -188,7 +179,7 @@ async fn maintenance(
     maintain(&state, &caller, &place, &format!("{MAINTENANCE}{id}"), &asked).await
 }
 
-async fn services(Given(state): Given<State>, caller: Caller, asked: Asked) -> Result<Json<Value>, Refusal> {
+async fn services(state: State, caller: Caller, asked: Asked) -> Result<Json<Value>, Refusal> {
     let known = state.known(Of::All).await?;
     let rows = by_id(visible(&known.programs, &caller).into_iter().map(agent_service).collect());
     Ok(Json(json!(by_id(filtered(&asked, rows.into_iter().map(|(_, row)| row))?))))
@@ -196,7 +187,7 @@ async fn services(Given(state): Given<State>, caller: Caller, asked: Asked) -> R
 
 /// One service. With `hash` the request blocks until the service's `ContentHash` differs.
 async fn service(
-    Given(state): Given<State>,
+    state: State,
     caller: Caller,
     Path(id): Path<String>,
     asked: Asked,

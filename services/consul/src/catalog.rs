@@ -6,32 +6,26 @@ use crate::caller::Caller;
 use crate::health::{answer_for_service, filtered, has_meta, is_asked_for, is_for_peer, near, nobody};
 use crate::rows::{DATACENTER, agent_service, by_id, catalog_service, node, node_named, node_of, nodes};
 use crate::state::{Of, State};
-use axum::extract::{Extension, Path, State as Given};
-use axum::routing::get;
-use axum::{Json, Router};
+use axum::Json;
+use axum::extract::Path;
 use serde_json::{Value, json};
-use service_host::Visitor;
+use service_host::{DoorRoutes, Visitor};
 use service_registry::{Program, Snapshot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-pub(crate) fn routes() -> Router<State> {
-    Router::new()
-        .route("/v1/catalog/datacenters", get(async || Json([DATACENTER])))
-        .route("/v1/catalog/nodes", get(all_nodes))
-        .route("/v1/catalog/services", get(services))
-        .route("/v1/catalog/service/{*service}", get(service))
-        .route("/v1/catalog/connect/{*service}", get(nobody))
-        .route("/v1/catalog/node/{*node}", get(of_node))
-        .route("/v1/catalog/node-services/{*node}", get(services_of_node))
+pub(crate) fn routes() -> DoorRoutes<State> {
+    DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/catalog")
+        .route("GET /v1/catalog/datacenters", async || Json([DATACENTER]), "List the one datacenter")
+        .route("GET /v1/catalog/nodes", all_nodes, "List the nodes")
+        .route("GET /v1/catalog/services", services, "List the services")
+        .route("GET /v1/catalog/service/{*service}", service, "List a service's instances")
+        .route("GET /v1/catalog/connect/{*service}", nobody, "Always empty: there is no service mesh")
+        .route("GET /v1/catalog/node/{*node}", of_node, "Read a node's services, by ID")
+        .route("GET /v1/catalog/node-services/{*node}", services_of_node, "List a node's services")
 }
 
-async fn all_nodes(
-    Given(state): Given<State>,
-    Extension(visitor): Extension<Visitor>,
-    caller: Caller,
-    asked: Asked,
-) -> Result<Indexed, Refusal> {
+async fn all_nodes(state: State, visitor: Visitor, caller: Caller, asked: Asked) -> Result<Indexed, Refusal> {
     let tell = |known: &Snapshot| {
         let mut names: Vec<&str> =
             nodes(known).filter(|name| has_meta(&asked, name, known) && !is_for_peer(&asked)).collect();
@@ -42,11 +36,7 @@ async fn all_nodes(
 }
 
 /// Every service with its tags, and among them what Consul's own servers are.
-async fn services(
-    Given(state): Given<State>,
-    Extension(visitor): Extension<Visitor>,
-    asked: Asked,
-) -> Result<Indexed, Refusal> {
+async fn services(state: State, visitor: Visitor, asked: Asked) -> Result<Indexed, Refusal> {
     let tell = |known: &Snapshot| {
         let programs = known.programs.iter().filter(|program| is_asked_for(&asked, program, known));
         let rows = programs.map(|program| catalog_service(program, known, visitor.local.ip()));
@@ -68,8 +58,8 @@ async fn services(
 }
 
 async fn service(
-    Given(state): Given<State>,
-    Extension(visitor): Extension<Visitor>,
+    state: State,
+    visitor: Visitor,
     caller: Caller,
     Path(service): Path<String>,
     asked: Asked,
@@ -91,8 +81,8 @@ fn shown(
 }
 
 async fn of_node(
-    Given(state): Given<State>,
-    Extension(visitor): Extension<Visitor>,
+    state: State,
+    visitor: Visitor,
     Path(name): Path<String>,
     asked: Asked,
 ) -> Result<Indexed, Refusal> {
@@ -104,8 +94,8 @@ async fn of_node(
 }
 
 async fn services_of_node(
-    Given(state): Given<State>,
-    Extension(visitor): Extension<Visitor>,
+    state: State,
+    visitor: Visitor,
     Path(name): Path<String>,
     asked: Asked,
 ) -> Result<Indexed, Refusal> {

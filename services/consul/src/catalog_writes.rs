@@ -11,17 +11,16 @@ use crate::rows::{AT_NODE, DATACENTER, ID, NODE, id_of, instance_at, is_agent, i
 use crate::service_definition::{locality, registration_of};
 use crate::sessions::end_on_node;
 use crate::state::{Of, State};
+use axum::Json;
 use axum::body::Bytes;
-use axum::extract::State as Given;
-use axum::routing::put;
-use axum::{Json, Router};
 use serde_json::{Map, Value, json};
+use service_host::DoorRoutes;
 use service_registry::{CheckSpec, Program, Registration, Snapshot, Subject, without_brackets};
 
-pub(crate) fn routes() -> Router<State> {
-    Router::new()
-        .route("/v1/catalog/register", put(register))
-        .route("/v1/catalog/deregister", put(deregister))
+pub(crate) fn routes() -> DoorRoutes<State> {
+    DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/catalog")
+        .route("PUT /v1/catalog/register", register, "Register a node, service or check")
+        .route("PUT /v1/catalog/deregister", deregister, "Deregister a node, service or check")
 }
 
 /// The `Service` of a registration.
@@ -66,7 +65,7 @@ impl CatalogService {
     }
 }
 
-async fn register(Given(state): Given<State>, body: Bytes) -> Result<Json<bool>, Refusal> {
+async fn register(state: State, body: Bytes) -> Result<Json<bool>, Refusal> {
     let mut fields = Fields::read(&body)?;
     let node = take_node(&mut fields)?;
     if is_agent(&node.to_lowercase()) {
@@ -147,7 +146,7 @@ fn missing_service(id: &str) -> Refusal {
 }
 
 /// Removes a service, or else a check, or else the node with all on it. This is the operator's way: it ignores owners.
-async fn deregister(Given(state): Given<State>, caller: Caller, body: Bytes) -> Result<Json<bool>, Refusal> {
+async fn deregister(state: State, caller: Caller, body: Bytes) -> Result<Json<bool>, Refusal> {
     let mut fields = Fields::read(&body)?;
     let (node, service, check) =
         (take_node(&mut fields)?, fields.text("ServiceID")?, fields.text("CheckID")?);

@@ -7,25 +7,23 @@ use crate::rows::{
     NODE, agent_service, machine_checks, node, node_checks, node_named, node_of, nodes, program_checks,
 };
 use crate::state::{Of, State};
-use axum::Router;
-use axum::extract::{Extension, Path, State as Given};
-use axum::routing::get;
+use axum::extract::Path;
 use serde_json::{Value, json};
-use service_host::Visitor;
+use service_host::{DoorRoutes, Visitor};
 use service_registry::{Program, Snapshot, Status};
 
-pub(crate) fn routes() -> Router<State> {
-    Router::new()
-        .route("/v1/health/service/{*service}", get(service))
-        .route("/v1/health/connect/{*service}", get(nobody))
-        .route("/v1/health/ingress/{*service}", get(nobody))
-        .route("/v1/health/checks/{*service}", get(checks))
-        .route("/v1/health/state/{status}", get(status))
-        .route("/v1/health/node/{*node}", get(of_node))
+pub(crate) fn routes() -> DoorRoutes<State> {
+    DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/health")
+        .route("GET /v1/health/service/{*service}", service, "List instances with their checks")
+        .route("GET /v1/health/connect/{*service}", nobody, "Always empty: there is no service mesh")
+        .route("GET /v1/health/ingress/{*service}", nobody, "Always empty: there are no gateways")
+        .route("GET /v1/health/checks/{*service}", checks, "List a service's checks")
+        .route("GET /v1/health/state/{status}", status, "List the checks in a state")
+        .route("GET /v1/health/node/{*node}", of_node, "List a node's checks")
 }
 
 /// Who takes part in a service mesh: nobody.
-pub(crate) async fn nobody(Given(state): Given<State>, asked: Asked) -> Result<Indexed, Refusal> {
+pub(crate) async fn nobody(state: State, asked: Asked) -> Result<Indexed, Refusal> {
     asked.filter()?;
     state.answer(&asked, Of::Service("connect"), |_| Ok(json!([]))).await
 }
@@ -104,8 +102,8 @@ pub(crate) fn has_meta(asked: &Asked, node: &str, known: &Snapshot) -> bool {
 }
 
 async fn service(
-    Given(state): Given<State>,
-    Extension(visitor): Extension<Visitor>,
+    state: State,
+    visitor: Visitor,
     caller: Caller,
     Path(service): Path<String>,
     asked: Asked,
@@ -124,7 +122,7 @@ async fn service(
 }
 
 async fn checks(
-    Given(state): Given<State>,
+    state: State,
     caller: Caller,
     Path(service): Path<String>,
     asked: Asked,
@@ -144,7 +142,7 @@ fn checks_at(asked: &Asked, known: &Snapshot, is_meant: impl Fn(&str) -> bool) -
 }
 
 async fn status(
-    Given(state): Given<State>,
+    state: State,
     caller: Caller,
     Path(status): Path<String>,
     asked: Asked,
@@ -164,7 +162,7 @@ async fn status(
 }
 
 async fn of_node(
-    Given(state): Given<State>,
+    state: State,
     caller: Caller,
     Path(name): Path<String>,
     asked: Asked,

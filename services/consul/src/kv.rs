@@ -8,14 +8,13 @@ use crate::kv_ops::{OpError, Operation, Verb, execute};
 use crate::state::State;
 use crate::waiters::Scope;
 use axum::Json;
-use axum::Router;
 use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, Path, State as Given};
+use axum::extract::{DefaultBodyLimit, Path};
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 use client::{Client, Consistency};
+use service_host::DoorRoutes;
 use std::time::Duration;
 use tokio::time::{timeout, timeout_at};
 
@@ -28,13 +27,18 @@ const REMOVED_AT_ONCE: usize = 500;
 /// A read that may be stale waits so long for the leader before it asks any replica.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 
-pub(crate) fn routes() -> Router<State> {
-    let all = || get(read_all).put(async || missing_key()).delete(remove_all);
-    Router::new()
-        .route("/v1/kv", all())
-        .route("/v1/kv/", all())
-        .route("/v1/kv/{*key}", get(read).put(write).delete(remove))
-        .layer(DefaultBodyLimit::max(VALUE_BYTES_MAX))
+pub(crate) fn routes() -> DoorRoutes<State> {
+    let mut routes = DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/kv")
+        .route("GET /v1/kv/{*key}", read, "Read a key, or the keys below it")
+        .route("PUT /v1/kv/{*key}", write, "Write, lock or unlock a key")
+        .route("DELETE /v1/kv/{*key}", remove, "Delete a key, or the keys below it");
+    for root in ["/v1/kv", "/v1/kv/"] {
+        routes = routes
+            .route(&format!("GET {root}"), read_all, "Read all keys")
+            .route(&format!("PUT {root}"), async || missing_key(), "Refused: the key is missing")
+            .route(&format!("DELETE {root}"), remove_all, "Delete all keys");
+    }
+    routes.map(|router| router.layer(DefaultBodyLimit::max(VALUE_BYTES_MAX)))
 }
 
 /// The revision of the last removal.
@@ -78,15 +82,11 @@ async fn find_as_asked(keys: &Client, key: &str, below: bool, asked: &Asked) -> 
     Ok(Found { has_leader: false, ..found })
 }
 
-async fn read_all(state: Given<State>, asked: Asked) -> Result<Response, Refusal> {
+async fn read_all(state: State, asked: Asked) -> Result<Response, Refusal> {
     read(state, Path(String::new()), asked).await
 }
 
-async fn read(
-    Given(state): Given<State>,
-    Path(key): Path<String>,
-    asked: Asked,
-) -> Result<Response, Refusal> {
+async fn read(state: State, Path(key): Path<String>, asked: Asked) -> Result<Response, Refusal> {
     asked.refuse(&["filter", "peer"])?;
     let below = asked.says("recurse") || asked.get("keys").is_some();
     if key.is_empty() && !below {
@@ -143,7 +143,7 @@ fn folded<'a>(names: impl Iterator<Item = &'a str>, prefix: &str, separator: &st
 }
 
 async fn write(
-    Given(state): Given<State>,
+    state: State,
     Path(key): Path<String>,
     asked: Asked,
     value: Bytes,
@@ -173,15 +173,11 @@ fn missing_key() -> Refusal {
     Refusal::bad_request("Missing key name")
 }
 
-async fn remove_all(state: Given<State>, asked: Asked) -> Result<Json<bool>, Refusal> {
+async fn remove_all(state: State, asked: Asked) -> Result<Json<bool>, Refusal> {
     remove(state, Path(String::new()), asked).await
 }
 
-async fn remove(
-    Given(state): Given<State>,
-    Path(key): Path<String>,
-    asked: Asked,
-) -> Result<Json<bool>, Refusal> {
+async fn remove(state: State, Path(key): Path<String>, asked: Asked) -> Result<Json<bool>, Refusal> {
     asked.refuse(&["filter"])?;
     let (keys, cas) = (state.keys(), asked.number("cas")?);
     if asked.says("recurse") {

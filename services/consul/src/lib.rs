@@ -41,11 +41,10 @@ mod sweeper;
 mod txn;
 mod waiters;
 
-use axum::Router;
 use axum::http::Uri;
 use axum::middleware::from_fn;
 use axum::routing::any;
-use service_host::{Door, Host, Parts, Right, Service, Settings, Task, with_state};
+use service_host::{Door, DoorRoutes, Host, Parts, Right, Service, Settings, Task, with_state};
 use state::State;
 
 /// How long a connection may be silent, in ms: longer than callers wait for news.
@@ -94,14 +93,13 @@ impl Service for Consul {
             // The watch resumes from its token and decides nothing; a restart would wake every blocking query.
             .task(Task::on_every_node("watch", watch).surviving_pauses())
             .task(Task::on_one_node("sessions", sweep))
-            .door(Door::http("http", Right::Write, router(state)))
+            .door(Door::documented_http("http", Right::Write, routes(state)))
     }
 }
 
-fn router(state: State) -> Router {
+fn routes(state: State) -> DoorRoutes<()> {
     let unknown = any(async |uri: Uri| answer::Refusal::unknown_path(uri.path()));
-    Router::new()
-        .merge(agent::routes())
+    agent::routes()
         .merge(agent_checks::routes())
         .merge(agent_services::routes())
         .merge(catalog::routes())
@@ -111,7 +109,5 @@ fn router(state: State) -> Router {
         .merge(sessions::routes())
         .merge(status::routes())
         .merge(txn::routes())
-        .layer(from_fn(common_params::apply))
-        .fallback_service(unknown)
-        .with_state(state)
+        .map(|router| router.layer(from_fn(common_params::apply)).fallback_service(unknown).with_state(state))
 }

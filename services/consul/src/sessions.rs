@@ -10,23 +10,23 @@ use crate::session_record::{SESSIONS, Session, all, find, session_key};
 use crate::session_request::SessionRequest;
 use crate::state::State;
 use crate::waiters::Scope;
+use axum::Json;
 use axum::body::Bytes;
-use axum::extract::{Path, State as Given};
-use axum::routing::{get, put};
-use axum::{Json, Router};
+use axum::extract::Path;
 use client::{Client, Error, LeaseId};
 use serde_json::{Value, json};
+use service_host::DoorRoutes;
 use service_registry::Status;
 use tokio::time::timeout_at;
 
-pub(crate) fn routes() -> Router<State> {
-    Router::new()
-        .route("/v1/session/create", put(create))
-        .route("/v1/session/destroy/{id}", put(destroy))
-        .route("/v1/session/renew/{id}", put(renew))
-        .route("/v1/session/info/{id}", get(info))
-        .route("/v1/session/node/{node}", get(of_node))
-        .route("/v1/session/list", get(list))
+pub(crate) fn routes() -> DoorRoutes<State> {
+    DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/session")
+        .route("PUT /v1/session/create", create, "Create a session")
+        .route("PUT /v1/session/destroy/{id}", destroy, "Destroy a session")
+        .route("PUT /v1/session/renew/{id}", renew, "Renew a session's TTL")
+        .route("GET /v1/session/info/{id}", info, "Read a session")
+        .route("GET /v1/session/node/{node}", of_node, "List a node's sessions")
+        .route("GET /v1/session/list", list, "List all sessions")
 }
 
 /// Ends the sessions of a node that was removed from the catalog.
@@ -37,7 +37,7 @@ pub(crate) async fn end_on_node(keys: &Client, node: &str) -> Result<(), Refusal
     Ok(())
 }
 
-async fn create(Given(state): Given<State>, caller: Caller, body: Bytes) -> Result<Json<Value>, Refusal> {
+async fn create(state: State, caller: Caller, body: Bytes) -> Result<Json<Value>, Refusal> {
     let SessionRequest { mut session, lifetime } = SessionRequest::parse(&body)?;
     if session.node.eq_ignore_ascii_case(NODE) {
         NODE.clone_into(&mut session.node);
@@ -73,12 +73,12 @@ async fn create(Given(state): Given<State>, caller: Caller, body: Bytes) -> Resu
     Ok(Json(json!({ "ID": id })))
 }
 
-async fn destroy(Given(state): Given<State>, Path(id): Path<String>) -> Result<Json<bool>, Refusal> {
+async fn destroy(state: State, Path(id): Path<String>) -> Result<Json<bool>, Refusal> {
     end(&state.keys(), &id).await?;
     Ok(Json(true))
 }
 
-async fn renew(Given(state): Given<State>, Path(id): Path<String>) -> Result<Json<Value>, Refusal> {
+async fn renew(state: State, Path(id): Path<String>) -> Result<Json<Value>, Refusal> {
     let keys = state.keys();
     let gone = || Refusal::not_found(format!("Session id '{id}' not found"));
     let (session, revision) = find(&keys, &id).await?.ok_or_else(gone)?;
@@ -125,19 +125,15 @@ async fn rows(
     }
 }
 
-async fn info(Given(state): Given<State>, Path(id): Path<String>, asked: Asked) -> Result<Indexed, Refusal> {
+async fn info(state: State, Path(id): Path<String>, asked: Asked) -> Result<Indexed, Refusal> {
     rows(&state, &asked, Some(&id), |_| true).await
 }
 
-async fn of_node(
-    Given(state): Given<State>,
-    Path(node): Path<String>,
-    asked: Asked,
-) -> Result<Indexed, Refusal> {
+async fn of_node(state: State, Path(node): Path<String>, asked: Asked) -> Result<Indexed, Refusal> {
     rows(&state, &asked, None, |session| session.node.eq_ignore_ascii_case(&node)).await
 }
 
-async fn list(Given(state): Given<State>, asked: Asked) -> Result<Indexed, Refusal> {
+async fn list(state: State, asked: Asked) -> Result<Indexed, Refusal> {
     rows(&state, &asked, None, |_| true).await
 }
 

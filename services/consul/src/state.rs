@@ -5,10 +5,13 @@ use crate::asked::{Asked, count_after, index_of};
 use crate::place::Place;
 use crate::retry_queues::RetryQueues;
 use crate::waiters::Waiters;
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
 use client::{Client, Error};
 use serde_json::Value;
 use service_host::Host;
 use service_registry::{Catalogue, MirrorCursor, Program, Registry, SPACE, Snapshot};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -32,6 +35,14 @@ const CATALOGUE_WAIT_MAX: Duration = Duration::from_millis(200);
 pub(crate) enum Of<'a> {
     All,
     Service(&'a str),
+}
+
+impl FromRequestParts<Self> for State {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(_: &mut Parts, state: &Self) -> Result<Self, Infallible> {
+        Ok(state.clone())
+    }
 }
 
 impl State {

@@ -2,20 +2,20 @@
 
 use crate::answer::Refusal;
 use crate::state::State;
-use axum::extract::State as Given;
+use axum::Json;
 use axum::http::StatusCode;
-use axum::routing::{any, get};
-use axum::{Json, Router};
 use client::GroupId;
+use service_host::DoorRoutes;
 
-pub(crate) fn routes() -> Router<State> {
-    let no_acl = || any(async || Refusal::new(StatusCode::UNAUTHORIZED, "ACL support disabled"));
-    Router::new()
-        .route("/", get(async || "flotilla answers here for Consul: see /v1/catalog/services\n"))
-        .route("/v1/status/leader", get(leader))
-        .route("/v1/status/peers", get(peers))
-        .route("/v1/acl/{*path}", no_acl())
-        .route("/v1/agent/token/{kind}", no_acl())
+pub(crate) fn routes() -> DoorRoutes<State> {
+    let greeting = "flotilla answers here for Consul: see /v1/catalog/services\n";
+    let no_acl = async || Refusal::new(StatusCode::UNAUTHORIZED, "ACL support disabled");
+    DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/status")
+        .route("GET /", greeting, "Say what this port is")
+        .route("GET /v1/status/leader", leader, "Read the address of the controller's leader")
+        .route("GET /v1/status/peers", peers, "List the nodes' addresses")
+        .route("ANY /v1/acl/{*path}", no_acl, "Refused: there are no ACLs")
+        .route("ANY /v1/agent/token/{kind}", no_acl, "Refused: there are no ACLs")
 }
 
 /// Where the node answers that leads the cluster's controller.
@@ -26,11 +26,11 @@ pub(crate) async fn leader_address(state: &State) -> Result<String, Refusal> {
     Ok(node.map(|node| node.http.clone()).unwrap_or_default())
 }
 
-async fn leader(Given(state): Given<State>) -> Result<Json<String>, Refusal> {
+async fn leader(state: State) -> Result<Json<String>, Refusal> {
     Ok(Json(leader_address(&state).await?))
 }
 
-async fn peers(Given(state): Given<State>) -> Result<Json<Vec<String>>, Refusal> {
+async fn peers(state: State) -> Result<Json<Vec<String>>, Refusal> {
     let cluster = state.host.client().cluster().await?;
     Ok(Json(cluster.nodes.into_iter().map(|node| node.http).collect()))
 }

@@ -5,26 +5,28 @@ use crate::common_params::take_tenancy;
 use crate::fields::Fields;
 use crate::kv_ops::{OpError, OpResult, Operation, TxnOutcome, Verb, execute};
 use crate::state::State;
+use axum::Json;
 use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, State as Given};
+use axum::extract::DefaultBodyLimit;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::put;
-use axum::{Json, Router};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::Revision;
 use serde_json::{Value, json};
+use service_host::DoorRoutes;
 
 /// Consul's limits for one transaction.
 const OPERATIONS_MAX: usize = 128;
 const BODY_BYTES_MAX: usize = 512 << 10;
 
-pub(crate) fn routes() -> Router<State> {
-    Router::new().route("/v1/txn", put(apply)).layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+pub(crate) fn routes() -> DoorRoutes<State> {
+    DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/txn")
+        .route("PUT /v1/txn", apply, "Apply operations on keys atomically")
+        .map(|router| router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX)))
 }
 
-async fn apply(Given(state): Given<State>, body: Bytes) -> Result<Response, Refusal> {
+async fn apply(state: State, body: Bytes) -> Result<Response, Refusal> {
     let (operations, keys) = (parse(&body)?, state.keys());
     let TxnOutcome { results, errors, draft } = execute(&keys, &state.retries, &operations).await?;
     if !errors.is_empty() {

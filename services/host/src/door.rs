@@ -51,9 +51,11 @@ pub struct Door {
     needs: Right,
     asking: Asking,
     protocol: Protocol,
-    /// The path patterns of a door that speaks HTTP.
-    pub(crate) http_paths: Vec<String>,
+    pub(crate) http_routes: Vec<DoorRouteDoc>,
 }
+
+/// A route of a door that speaks HTTP: its method or `ANY`, its path pattern, and its OpenAPI operation.
+pub(crate) type DoorRouteDoc = (String, String, serde_json::Value);
 
 /// How who comes is asked for a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,7 +127,7 @@ impl Door {
             needs,
             asking: Asking::Line,
             protocol: Protocol::Tcp(Arc::new(serve)),
-            http_paths: Vec::new(),
+            http_routes: Vec::new(),
         }
     }
 
@@ -137,8 +139,8 @@ impl Door {
     }
 
     /// The same for HTTP, where a token belongs to a request and not to the connection.
-    pub(crate) fn asking_each_request(self, http_paths: Vec<String>) -> Self {
-        Self { asking: Asking::EachRequest, http_paths, ..self }
+    pub(crate) fn asking_each_request(self, http_routes: Vec<DoorRouteDoc>) -> Self {
+        Self { asking: Asking::EachRequest, http_routes, ..self }
     }
 
     /// The same for a protocol of others in which there is no room for a token: the door opens only where an operator says
@@ -160,7 +162,7 @@ impl Door {
             needs,
             asking: Asking::Never,
             protocol: Protocol::Udp(Arc::new(serve)),
-            http_paths: Vec::new(),
+            http_routes: Vec::new(),
         }
     }
 

@@ -1,12 +1,13 @@
-//! Who is let in to a service, at its routes and at its doors: the service says what a right is needed for, and the cluster's
+//! Who is let in to a service, at its doors: the service says what a right is needed for, and the cluster's
 //! tokens who has it.
 //!
 //! A door that speaks HTTP looks at each request. One whose protocol has a word for it, as Redis' `AUTH`, hands on what its
 //! callers say with it. At any other a caller's first line says it: `auth fl_name_…`. Where nothing can be asked, as with
 //! datagrams, an operator says that all may come (`access.public`), or the door stays closed.
 
-use access::{Authenticator, Caller, What};
-use proto::{Code, Error, Right};
+use access::{Authenticator, Caller};
+use http_routes::Permission;
+use proto::{Code, DEFAULT_SPACE, Error};
 use std::fmt;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -23,34 +24,22 @@ pub struct Access {
     pub public: Arc<[String]>,
 }
 
-/// What stands before a route or a door.
+/// What stands before a door.
 #[derive(Clone, Debug)]
 pub(crate) struct Entrance {
     pub(crate) access: Access,
     pub(crate) service: &'static str,
-    /// Whether who uses the service reaches keys of others through it.
-    pub(crate) reaches_all_keys: bool,
-    pub(crate) needs: Right,
+    pub(crate) permission: Permission,
 }
 
 impl Entrance {
-    /// Refuses a caller who may not come.
-    pub(crate) fn admit(&self, caller: &Caller) -> Result<(), Error> {
-        let what = match self.service {
-            OWN_NAME => What::Cluster,
-            service => What::Service(service),
-        };
-        caller.may(self.needs, what)?;
-        if self.reaches_all_keys { caller.may(self.needs, What::AllKeys) } else { Ok(()) }
-    }
-
     /// Who comes to a door with this token, or none.
     pub(crate) fn identify(&self, token: Option<&str>) -> Result<Caller, Error> {
         let caller = self.access.authenticator.identify(token)?;
         if caller == Caller::Nobody && self.is_public() {
             return Ok(Caller::Anybody);
         }
-        self.admit(&caller).map(|()| caller)
+        self.permission.check(&caller, || DEFAULT_SPACE).map(|()| caller)
     }
 
     /// Whether who has no token is let in.

@@ -5,7 +5,7 @@ mod page;
 pub use page::{Page, PageRequest, ServicePage};
 
 use crate::clock::ClusterClock;
-use crate::entrance::{Access, Entrance};
+use crate::entrance::{Access, Entrance, OWN_NAME};
 use crate::environment::Environment;
 use crate::guard::Guard;
 use crate::log_tail::LogTail;
@@ -17,6 +17,7 @@ use access::Caller;
 use bytes::Bytes;
 use client::{Client, ClusterTime, Transport};
 use futures_util::future::BoxFuture;
+use http_routes::Permission;
 use proto::{NodeId, Right};
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
@@ -257,10 +258,18 @@ impl Host {
         Self { node, service: Arc::new(service) }
     }
 
-    /// What stands before what needs this right of the service.
+    /// What a caller needs for `right` at this service.
+    pub(crate) fn permission(&self, right: Right) -> Permission {
+        match self.name() {
+            OWN_NAME => Permission::Cluster(right),
+            name => Permission::Service { name, right, reaches_all_keys: self.service.reaches_all_keys },
+        }
+    }
+
+    /// What stands before a door that needs this right of the service.
     pub(crate) fn entrance(&self, needs: Right) -> Entrance {
         let access = self.node.context.access.clone();
-        Entrance { access, service: self.name(), reaches_all_keys: self.service.reaches_all_keys, needs }
+        Entrance { access, service: self.name(), permission: self.permission(needs) }
     }
 
     pub(crate) fn stop(&self) {

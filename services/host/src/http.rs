@@ -1,20 +1,24 @@
 //! Doors that speak HTTP/1.1 with an axum router, for callers who know other paths than the node's own.
 
 use crate::connection::Connection;
-use crate::door::Door;
+use crate::door::{Door, DoorRouteDoc};
 use crate::entrance::Pass;
 use crate::error::Failure;
 use crate::host::Host;
+use crate::methods::filter_of;
 use crate::routes::BODY_BYTES_MAX;
 use crate::supervisor::caught;
 use access::{Caller, StreamOwner, StreamPermit, StreamQuota};
 use axum::Router;
 use axum::body::{Body, HttpBody};
-use axum::extract::{DefaultBodyLimit, Request};
+use axum::extract::rejection::ExtensionRejection;
+use axum::extract::{DefaultBodyLimit, Extension, FromRequestParts, Request};
+use axum::handler::Handler;
 use axum::http::header::CONNECTION;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use axum::routing::{any, on};
 use client::Principal;
 use futures_util::StreamExt;
 use http_routes::{Problem, paths_of};
@@ -23,6 +27,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use proto::{Error, Right};
+use serde_json::json;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -36,7 +41,7 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 /// A token may have this many requests in flight for each further one that fits: seven eighths of the door's connections.
 const REQUESTS_PER_FREE_CONNECTION: usize = 7;
 
-/// Who asks at a door that speaks HTTP: in each request's extensions.
+/// Who asks at a door that speaks HTTP: an extractor, and in each request's extensions.
 #[derive(Clone, Debug)]
 pub struct Visitor {
     /// Where they come from.
@@ -47,15 +52,68 @@ pub struct Visitor {
     pub caller: Caller,
 }
 
+impl<S: Send + Sync> FromRequestParts<S> for Visitor {
+    type Rejection = ExtensionRejection;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ExtensionRejection> {
+        Extension::from_request_parts(parts, state).await.map(|Extension(visitor)| visitor)
+    }
+}
+
 impl Door {
     /// A TCP port called `name` that answers HTTP by `router`. The same browsers are refused as at the node's own port, and
     /// bodies over [`BODY_BYTES_MAX`], unless the router says otherwise by a `DefaultBodyLimit`.
     pub fn http(name: &'static str, needs: Right, router: Router) -> Self {
-        let paths = paths_of(&router);
-        let router = router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX));
+        let undocumented = |path: String| ("ANY".to_owned(), path.clone(), json!({"summary": path}));
+        let docs = paths_of(&router).into_iter().map(undocumented).collect();
+        Self::documented_http(name, needs, DoorRoutes { router, docs, reference: "" })
+    }
+
+    /// As [`http`](Self::http), with a summary and a link for each route in `/openapi.json`.
+    pub fn documented_http(name: &'static str, needs: Right, routes: DoorRoutes<()>) -> Self {
+        let router = routes.router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX));
         let door = Arc::new(HttpDoor { router, requests: OnceLock::new() });
         Self::tcp(name, needs, move |host, connection| serve(host, connection, door.clone()))
-            .asking_each_request(paths)
+            .asking_each_request(routes.docs)
+    }
+}
+
+/// The routes of another system's HTTP API, whose handlers share the state `S`.
+pub struct DoorRoutes<S> {
+    router: Router<S>,
+    docs: Vec<DoorRouteDoc>,
+    reference: &'static str,
+}
+
+impl<S: Clone + Send + Sync + 'static> DoorRoutes<S> {
+    /// No routes yet. `reference` is the URL of the original's documentation for those that follow.
+    pub fn new(reference: &'static str) -> Self {
+        Self { router: Router::new(), docs: Vec::new(), reference }
+    }
+
+    /// Serves `line`, such as `GET /v1/kv/{*key}`; the method may be `ANY`.
+    ///
+    /// # Panics
+    /// If `line` is not a method and a path, or is served already.
+    #[must_use]
+    pub fn route<T: 'static>(mut self, line: &str, handler: impl Handler<T, S>, summary: &str) -> Self {
+        let (method, path) = line.split_once(' ').expect("a method and a path");
+        let operation = json!({"summary": summary, "externalDocs": {"url": self.reference}});
+        self.docs.push((method.to_owned(), path.to_owned(), operation));
+        let handler = if method == "ANY" { any(handler) } else { on(filter_of(method), handler) };
+        self.map(|router| router.route(path, handler))
+    }
+
+    /// Adds the routes of `other`.
+    #[must_use]
+    pub fn merge(mut self, other: Self) -> Self {
+        self.docs.extend(other.docs);
+        self.map(|router| router.merge(other.router))
+    }
+
+    /// Gives the router layers, a fallback or its state.
+    pub fn map<T>(self, change: impl FnOnce(Router<S>) -> Router<T>) -> DoorRoutes<T> {
+        DoorRoutes { router: change(self.router), docs: self.docs, reference: self.reference }
     }
 }
 

@@ -38,6 +38,7 @@
 //! - A task that runs on one node at a time and is cut off may have sent a write that takes effect after another node
 //!   began. Where that matters it writes with a condition.
 
+mod adapter;
 mod clock;
 mod command;
 mod connection;
@@ -52,6 +53,7 @@ mod host;
 pub mod html;
 mod http;
 mod log_tail;
+mod methods;
 mod pause;
 mod playground;
 mod route_table;
@@ -67,6 +69,7 @@ mod unread_input;
 mod web;
 
 pub use access::{COOKIE, Caller, is_protected_space};
+pub use adapter::JsonBody;
 pub use clock::{CLOCK_KEY, CLOCK_PATH, CLOCK_SKEW_MS_MAX, CLOCK_SPACE, ClockSkew, NodeClock};
 pub use command::{Command, CommandOption, Tell, found_space};
 pub use connection::Connection;
@@ -77,10 +80,10 @@ pub use environment::Environment;
 pub use error::{Failure, deepest};
 pub use guard::Guard;
 pub use host::{Host, NodeContext, Page, PageRequest, ServicePage};
-pub use http::Visitor;
+pub use http::{DoorRoutes, Visitor};
 pub use http_routes::{
-    Content, Header, Parameter, Problem, ResponseDoc, RouteDoc, SIGN_IN, ServiceRoute, into_router,
-    relative_url, with_relative_urls,
+    Content, DocumentedInput, DocumentedOutput, Header, Parameter, Problem, ResponseBody, ResponseDoc,
+    RouteDoc, SIGN_IN, ServiceRoute, into_router, relative_url, with_relative_urls,
 };
 pub use log_tail::{LogLine, LogTail};
 pub use maud::Markup;

@@ -1,73 +1,65 @@
 //! `GET /v1/services/routes`: every route and console page of the services that run on this node.
 //!
-//! The host fills the table from the routers that it serves, so the list cannot differ from them. The permission matrix in
+//! The list is made from the routes that the node serves, so it cannot differ from them. The permission matrix in
 //! `tests/tests/processes` reads it.
 
+use crate::door::Door;
 use crate::host::Host;
-use axum::Json;
-use axum::extract::State;
-use axum::routing::MethodFilter;
+use axum::http::Method;
+use http_routes::ServiceRoute;
+use schemars::JsonSchema;
 use serde::Serialize;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
-const METHODS: [(MethodFilter, &str); 9] = [
-    (MethodFilter::CONNECT, "CONNECT"),
-    (MethodFilter::DELETE, "DELETE"),
-    (MethodFilter::GET, "GET"),
-    (MethodFilter::HEAD, "HEAD"),
-    (MethodFilter::OPTIONS, "OPTIONS"),
-    (MethodFilter::PATCH, "PATCH"),
-    (MethodFilter::POST, "POST"),
-    (MethodFilter::PUT, "PUT"),
-    (MethodFilter::TRACE, "TRACE"),
-];
-
-/// The routes of all services of a node, which share it.
-#[derive(Debug, Default)]
-pub(crate) struct RouteTable(Mutex<BTreeSet<RouteEntry>>);
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-struct RouteEntry {
-    service: &'static str,
-    /// The HTTP door that serves it; `None` for the node's own port.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    door: Option<&'static str>,
-    path: String,
-    /// `None` at a door, whose router names its methods only in the `Allow` header of a 405.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    method: Option<&'static str>,
-}
-
-/// What `GET /v1/services/routes` answers.
-#[derive(Serialize)]
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 pub(crate) struct RouteList {
     routes: BTreeSet<RouteEntry>,
     /// The services that have a page in the console.
-    pages: Vec<&'static str>,
+    pub(crate) pages: Vec<&'static str>,
+    /// `x-endpoints` in `/openapi.json`. These paths cannot be among its `paths`: some are also the node's, as `/v1/txn` is.
+    #[serde(skip)]
+    pub(crate) endpoints: Vec<Value>,
 }
 
-impl RouteTable {
-    /// Adds a route on the node's own port.
-    pub(crate) fn add_route(&self, service: &'static str, path: &str, filter: MethodFilter) {
-        let methods = METHODS.into_iter().filter(|(method, _)| filter.or(*method) == filter);
-        let entry = |(_, name)| RouteEntry { service, door: None, path: path.to_owned(), method: Some(name) };
-        self.lock().extend(methods.map(entry));
-    }
-
-    /// Adds the paths of an HTTP door.
-    pub(crate) fn add_door(&self, service: &'static str, door: &'static str, paths: &[String]) {
-        let entry =
-            |path: &String| RouteEntry { service, door: Some(door), path: path.clone(), method: None };
-        self.lock().extend(paths.iter().map(entry));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<RouteEntry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
+struct RouteEntry {
+    service: &'static str,
+    /// The service's own port that serves it; absent for the node's port.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    door: Option<&'static str>,
+    path: String,
+    /// Absent at a service's own port.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    method: Option<String>,
 }
 
-pub(crate) async fn list(State(host): State<Host>) -> Json<RouteList> {
-    let routes = host.shared::<RouteTable>().lock().clone();
-    Json(RouteList { routes, pages: host.pages().iter().map(|page| page.service()).collect() })
+impl RouteList {
+    /// Adds a route on the node's port, unless it only refuses. `GET` stands for `HEAD` too.
+    pub(crate) fn add_route(&mut self, ServiceRoute { methods, path, doc, .. }: &ServiceRoute) {
+        let Some(service) = doc.as_ref().map(|doc| doc.tag) else { return };
+        for method in methods.iter().filter(|method| *method != Method::HEAD || methods[0] != Method::GET) {
+            let (path, method) = (path.clone(), Some(method.to_string()));
+            self.routes.insert(RouteEntry { service, door: None, path, method });
+        }
+    }
+
+    /// Adds the routes of a door that speaks HTTP.
+    pub(crate) fn add_door(&mut self, host: &Host, door: &Door) {
+        let (service, mut paths) = (host.name(), Value::Null);
+        for (method, path, operation) in &door.http_routes {
+            self.routes.insert(RouteEntry {
+                service,
+                door: Some(door.name),
+                path: path.clone(),
+                method: None,
+            });
+            paths[path.replace("{*", "{")][method.to_lowercase()] = operation.clone();
+        }
+        if !paths.is_null() {
+            let listen = host.door_address(door.name);
+            self.endpoints
+                .push(json!({"service": service, "name": door.name, "listen": listen, "paths": paths}));
+        }
+    }
 }

@@ -1,42 +1,37 @@
-//! A service's HTTP: paths with what their callers must be allowed, and what all of them pass before the service sees them.
+//! A service's HTTP routes. Each is declared once, with the right that callers need and its entry in `/openapi.json`.
 
-use crate::entrance::Entrance;
+use crate::adapter::Adapter;
 use crate::host::Host;
-use crate::route_table::RouteTable;
-use crate::supervisor::caught;
+use crate::methods::{filter_of, methods_of};
 use crate::unread_input::AcceptedInput;
-use access::{Caller, Witness};
-use axum::Router;
-use axum::body::{Body, HttpBody, to_bytes};
-use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::handler::Handler;
-use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{Method, StatusCode};
-use axum::middleware::{Next, from_fn_with_state};
-use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{MethodFilter, MethodRouter, any, on};
-use client::Principal;
-use http_body_util::Limited;
-use http_routes::{Problem, SIGN_IN, relative_url};
-use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
-use proto::{Code, Right};
-use std::collections::BTreeMap;
+use axum::{Extension, Router};
+use http_routes::{Content, DocumentedHandler, DocumentedOutput, Permission, Problem};
+use http_routes::{ResponseBody, ResponseDoc, RouteDoc, ServiceRoute};
+use proto::Right;
+use schemars::JsonSchema;
 
 /// How long a body may be where its route does not say, in bytes.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// Paths, methods and their handlers: functions of axum's extractors. `State<Host>` gives them the host,
-/// `Extension<Caller>` who asks. A request with a body or a query that no extractor of its handler reads is answered 400.
+/// Paths, methods and their handlers: functions of axum's extractors. `State<Host>` gives them the host, `Extension<Caller>` the
+/// caller. A request with a body or a query that no extractor of its handler reads is answered 400.
+///
+/// The methods that change the last route panic if there is none.
 #[derive(Default)]
 pub struct Routes(Vec<Route>);
 
 struct Route {
     path: String,
-    filter: MethodFilter,
+    methods: Vec<Method>,
     needs: Right,
-    body_bytes_max: usize,
     is_open: bool,
-    input: AcceptedInput,
+    adapter: Adapter,
+    doc: RouteDoc,
+    /// The body of a successful response.
+    response: ResponseBody,
     handler: MethodRouter<Host>,
 }
 
@@ -44,6 +39,45 @@ impl Routes {
     /// No routes yet.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Serves `line`, such as `GET /rooms/{room}`; `GET` includes `HEAD`. `id`, in camel case, names the operation within the
+    /// service. The handler's types document its parameters, body and response, with the doc comments of their fields.
+    ///
+    /// # Panics
+    /// If `line` is not a method and a path.
+    #[must_use]
+    pub fn route<H, T, A>(
+        self,
+        line: &str,
+        needs: Right,
+        handler: H,
+        id: &'static str,
+        summary: &'static str,
+    ) -> Self
+    where
+        H: Handler<T, Host> + DocumentedHandler<A>,
+        T: 'static,
+    {
+        let (method, path) = line.split_once(' ').expect("a method and a path");
+        self.on(filter_of(method), path, needs, handler).status(H::Output::STATUS).change_last(|route| {
+            (route.doc, route.response) = (H::document(RouteDoc::new(id, summary)), H::Output::BODY);
+        })
+    }
+
+    /// Serves the upgrade to a WebSocket at `path`; otherwise as [`route`](Self::route).
+    #[must_use]
+    pub fn websocket<H: Handler<T, Host>, T: 'static>(
+        self,
+        path: &str,
+        needs: Right,
+        handler: H,
+        id: &'static str,
+        summary: &'static str,
+    ) -> Self {
+        self.get(path, needs, handler).status(101).change_last(|route| {
+            (route.doc, route.response) = (RouteDoc::new(id, summary), ResponseBody::Empty);
+        })
     }
 
     /// Answers `GET` and `HEAD` of `path`, which starts with a slash and may have parts like `{room}`.
@@ -70,163 +104,131 @@ impl Routes {
         self.on(MethodFilter::DELETE, path, needs, handler)
     }
 
-    /// Answers the methods of `filter`.
+    /// Answers the methods of `filter` with any handler. `/openapi.json` names the route after its path and has no schemas for it.
     #[must_use]
     pub fn on<H, T>(mut self, filter: MethodFilter, path: &str, needs: Right, handler: H) -> Self
     where
         H: Handler<T, Host>,
         T: 'static,
     {
-        let (path, handler) = (path.to_owned(), on(filter, handler));
-        let (body_bytes_max, input) = (BODY_BYTES_MAX, AcceptedInput::of_handler::<T>());
-        self.0.push(Route { path, filter, needs, body_bytes_max, is_open: false, input, handler });
+        let (methods, input) = (methods_of(filter), AcceptedInput::of_handler::<T>());
+        let line = format!("{} {path}", methods[0]);
+        let mut doc = RouteDoc::new(line.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_"), line);
+        doc.body = input.body.then_some((Content::BYTES, false));
+        let adapter = Adapter { input, body_bytes_max: BODY_BYTES_MAX, status: StatusCode::OK };
+        let (path, response, handler) = (path.to_owned(), ResponseBody::Unknown, on(filter, handler));
+        self.0.push(Route { path, methods, needs, is_open: false, adapter, doc, response, handler });
         self
     }
 
-    /// Has the route added last take bodies of up to `bytes`, instead of [`BODY_BYTES_MAX`].
-    ///
-    /// # Panics
-    /// If there is none.
+    /// Lets the last route take bodies of up to `bytes`, instead of [`BODY_BYTES_MAX`].
     #[must_use]
-    pub fn body_bytes_max(mut self, bytes: usize) -> Self {
-        self.0.last_mut().expect("a route, whose bodies are bounded").body_bytes_max = bytes;
-        self
+    pub fn body_bytes_max(self, bytes: usize) -> Self {
+        self.change_last(|route| route.adapter.body_bytes_max = bytes)
     }
 
-    /// Has the route added last answer who has no token, too: what asks for one must.
-    ///
-    /// # Panics
-    /// If there is none.
+    /// Opens the last route to callers without a token, as a sign-in page must be.
     #[must_use]
-    pub fn open(mut self) -> Self {
-        self.0.last_mut().expect("a route, which may be open").is_open = true;
+    pub fn open(self) -> Self {
+        self.change_last(|route| route.is_open = true)
+    }
+
+    /// Makes the last route respond with `status` in place of 200.
+    #[must_use]
+    pub fn status(self, status: u16) -> Self {
+        self.change_last(|route| route.adapter.status = StatusCode::from_u16(status).expect("an HTTP status"))
+    }
+
+    /// Documents the last route's body as a `T`, where the handler parses the bytes itself.
+    #[must_use]
+    pub fn json_body<T: JsonSchema>(self) -> Self {
+        self.describe(|doc| doc.body(Content::request::<T>()))
+    }
+
+    /// Documents the body of the last route's response, where the handler returns a plain `Response`.
+    #[must_use]
+    pub fn returns(self, content: Content) -> Self {
+        self.change_last(|route| route.response = ResponseBody::Known(content))
+    }
+
+    /// Adds anything else to the last route's documentation.
+    #[must_use]
+    pub fn describe(self, add: impl FnOnce(RouteDoc) -> RouteDoc) -> Self {
+        self.change_last(|route| route.doc = add(std::mem::take(&mut route.doc)))
+    }
+
+    /// Gives the handlers of all routes so far a clone of `state`, as `Extension<S>`.
+    #[must_use]
+    pub fn extension<S: Clone + Send + Sync + 'static>(self, state: &S) -> Self {
+        let extend = |route: Route| Route { handler: route.handler.layer(Extension(state.clone())), ..route };
+        Self(self.0.into_iter().map(extend).collect())
+    }
+
+    fn change_last(mut self, change: impl FnOnce(&mut Route)) -> Self {
+        change(self.0.last_mut().expect("a route to change"));
         self
     }
 
-    /// The routes below `prefix`, which starts with a slash, or is empty for the pages of a site.
-    pub(crate) fn mount(self, prefix: &str, host: &Host) -> Router {
-        let mut paths: BTreeMap<String, MethodRouter> = BTreeMap::new();
-        for Route { path, filter, needs, body_bytes_max, is_open, input, handler } in self.0 {
-            let path = match path.as_str() {
-                "/" if !prefix.is_empty() => prefix.to_owned(),
-                path => format!("{prefix}{path}"),
-            };
-            host.shared::<RouteTable>().add_route(host.name(), &path, filter);
-            let input = if prefix.is_empty() { input.with_any_query() } else { input };
-            let gate =
-                Gate { host: host.clone(), entrance: host.entrance(needs), is_open, body_bytes_max, input };
-            let handler = handler.route_layer(from_fn_with_state(gate, pass)).with_state(host.clone());
-            let others = paths.remove(&path).unwrap_or_default();
-            paths.insert(path, others.merge(handler));
-        }
-        paths.into_iter().fold(Router::new(), |router, (path, handler)| router.route(&path, handler))
+    /// The routes for the node's table, below `prefix`, which starts with a slash, or is empty for the pages of a site.
+    pub(crate) fn mount(self, prefix: &str, host: &Host) -> Vec<ServiceRoute> {
+        let with_head = self.0.iter().filter(|route| route.methods.contains(&Method::HEAD));
+        let paths_with_head: Vec<String> = with_head.map(|route| route.path.clone()).collect();
+        let mount = |mut route: Route| {
+            if route.methods.contains(&Method::GET) && !paths_with_head.contains(&route.path) {
+                route.methods.push(Method::HEAD);
+            }
+            route.mount(prefix, host)
+        };
+        self.0.into_iter().map(mount).collect()
     }
 }
 
-/// What a service would serve that is off.
-pub(crate) fn switched_off(service: &'static str) -> Router {
-    let paths = [format!("/v1/{service}"), format!("/v1/{service}/{{*path}}")];
+impl Route {
+    fn mount(mut self, prefix: &str, host: &Host) -> ServiceRoute {
+        let is_page = prefix.is_empty();
+        let path =
+            if self.path == "/" && !is_page { prefix.to_owned() } else { format!("{prefix}{}", self.path) };
+        // Links to pages carry parameters that are not meant for the server.
+        self.adapter.input.query |= is_page;
+        let permission = match self.is_open {
+            true => Permission::Open { is_audited: self.needs == Right::Admin },
+            false => host.permission(self.needs),
+        };
+        let doc = self.complete_doc(host.name(), permission, is_page);
+        let handler = Router::new().route(&path, self.adapter.wrap(self.handler, host));
+        ServiceRoute::new(&self.methods, path, permission, handler).doc(doc)
+    }
+
+    fn complete_doc(&self, service: &'static str, permission: Permission, is_page: bool) -> RouteDoc {
+        let status = self.adapter.status;
+        let success = ResponseDoc::new(status.as_u16(), status.canonical_reason().unwrap_or_default());
+        let mut doc = self.doc.clone().tag(service).default_responses(&[match self.response {
+            ResponseBody::Empty => success,
+            ResponseBody::Known(content) => success.content(content),
+            ResponseBody::Unknown if is_page => success.content(Content::text("text/html")),
+            ResponseBody::Unknown => success.content(Content::BYTES),
+        }]);
+        if is_page {
+            doc = doc.default_responses(&[ResponseDoc::new(303, "Redirects to another page.")]);
+            doc.body = doc.body.map(|(_, is_required)| (Content::FORM, is_required));
+        }
+        let (initial, rest) = doc.id.split_at_checked(1).unwrap_or(("", &doc.id));
+        doc.id = format!("{service}{}{rest}", initial.to_uppercase()).into();
+        let details = format!("{} {}", doc.details, permission.describe());
+        doc.details(details.trim().to_owned())
+    }
+}
+
+/// The routes of a service that is off.
+pub(crate) fn switched_off(service: &str) -> [ServiceRoute; 2] {
     let detail =
         format!("the service {service} is off on this node: services.{service}.enabled = true turns it on");
-    let off = || any(Problem::with_code(StatusCode::NOT_FOUND, "unknown_path", detail.clone()));
-    paths.iter().fold(Router::new(), |router, path| router.route(path, off()))
+    let problem = Problem::with_code(StatusCode::NOT_FOUND, "unknown_path", detail);
+    [format!("/v1/{service}"), format!("/v1/{service}/{{*path}}")].map(|path| refusing(path, problem.clone()))
 }
 
-/// `router`, which also says what it does not serve. A site at the root may take any path, but none of the API's.
-pub(crate) fn answering_all(router: Router) -> Router {
-    let unknown = any(async || Problem::unknown_path());
-    router.route("/v1/{*path}", unknown).method_not_allowed_fallback(async |method: Method| {
-        Problem::new(StatusCode::METHOD_NOT_ALLOWED, format!("this path does not take {method}"))
-    })
-}
-
-/// What stands before a route.
-#[derive(Clone)]
-struct Gate {
-    host: Host,
-    entrance: Entrance,
-    is_open: bool,
-    body_bytes_max: usize,
-    input: AcceptedInput,
-}
-
-/// Lets a request through to its handler, bounded, where its caller may ask; a handler that panics harms this request
-/// alone.
-async fn pass(State(gate): State<Gate>, mut request: Request, next: Next) -> Response {
-    // Where nothing before this has looked, nobody has said who they are.
-    let nobody = || gate.entrance.access.authenticator.identify(None).unwrap_or_default();
-    let caller = request.extensions().get::<Caller>().cloned().unwrap_or_else(nobody);
-    if !gate.is_open
-        && let Err(error) = gate.entrance.admit(&caller)
-    {
-        let is_unknown = error.code == Code::Unauthorized;
-        return if is_unknown && is_looked_at(&request) {
-            sign_in(&request)
-        } else {
-            Problem::from(error).into_response()
-        };
-    }
-    // The witness also writes its entry if this future is dropped, as by a timeout or a revocation.
-    let witness = (gate.entrance.needs == Right::Admin && !request.method().is_safe()).then(|| {
-        let what = format!("{} {}", request.method(), request.uri().path());
-        Witness::new(&gate.entrance.access.authenticator, &caller, what)
-    });
-    let principal = gate.host.principal_of_request(&caller, request.method());
-    request.extensions_mut().insert(caller);
-    let (bytes, bytes_max) = (request.body().size_hint().lower(), gate.body_bytes_max);
-    if bytes > bytes_max as u64 {
-        if let Some(witness) = witness {
-            witness.saw(StatusCode::PAYLOAD_TOO_LARGE.as_u16());
-        }
-        let why = format!("body of {bytes} bytes exceeds the limit of {bytes_max}");
-        return Problem::new(StatusCode::PAYLOAD_TOO_LARGE, why).into_response();
-    }
-    // However the handler reads it. This bound takes the place of axum's own.
-    let mut request = request.map(|body| Body::new(Limited::new(body, bytes_max)));
-    DefaultBodyLimit::disable().apply(&mut request);
-    let answered = match gate.input.check(request).await {
-        Ok(request) => caught(async { Ok(Principal::scope(principal, next.run(request)).await) }).await,
-        Err(problem) => Ok(problem.into_response()),
-    };
-    if let Some(witness) = witness {
-        let status = answered.as_ref().map_or(StatusCode::INTERNAL_SERVER_ERROR, Response::status);
-        witness.saw(status.as_u16());
-    }
-    match answered {
-        Ok(response) => explained(response).await,
-        Err(panic) => {
-            let (node, service) = (gate.host.node(), gate.host.name());
-            tracing::error!(%node, service, "request failed: {panic}");
-            let why = "the service failed over this request";
-            let problem = proto::Error::unknown(proto::Code::Internal, why);
-            Problem::from(problem).into_response()
-        }
-    }
-}
-
-/// Whether a person opens a page, and no program asks.
-fn is_looked_at(request: &Request) -> bool {
-    let kinds = request.headers().get(ACCEPT).and_then(|kinds| kinds.to_str().ok());
-    *request.method() == Method::GET && kinds.is_some_and(|kinds| kinds.contains("text/html"))
-}
-
-/// Sends a browser where a token is asked for, and back from there.
-fn sign_in(request: &Request) -> Response {
-    let page = request.uri().path_and_query().map_or("/", |page| page.as_str());
-    let to = percent_encode(page.as_bytes(), NON_ALPHANUMERIC);
-    Redirect::to(&relative_url(page, &format!("{SIGN_IN}?to={to}"))).into_response()
-}
-
-/// `response`, and where one of axum's extractors refused the request in plain words, the same words as a problem.
-async fn explained(response: Response) -> Response {
-    const WORDS_BYTES_MAX: usize = 4 << 10;
-    let kind = response.headers().get(CONTENT_TYPE);
-    let is_plain = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"));
-    let is_short = response.body().size_hint().exact().is_some_and(|bytes| bytes <= WORDS_BYTES_MAX as u64);
-    if !response.status().is_client_error() || !is_plain || !is_short {
-        return response;
-    }
-    let status = response.status();
-    let words = to_bytes(response.into_body(), WORDS_BYTES_MAX).await.unwrap_or_default();
-    Problem::new(status, String::from_utf8_lossy(&words)).into_response()
+/// A route that responds to every method of `path` with `problem`, even without a token.
+pub(crate) fn refusing(path: String, problem: Problem) -> ServiceRoute {
+    let handler = Router::new().route(&path, any(problem));
+    ServiceRoute::new(&[], path, Permission::Open { is_audited: false }, handler)
 }

@@ -4,9 +4,9 @@ use crate::door::Door;
 use crate::entrance::OWN_NAME;
 use crate::environment::Environment;
 use crate::guard::Guard;
-use crate::host::{Host, Node, NodeContext};
-use crate::route_table::{self, RouteTable};
-use crate::routes::{Routes, answering_all, switched_off};
+use crate::host::{Host, Node, NodeContext, ServicePage};
+use crate::route_table::RouteList;
+use crate::routes::{Routes, refusing, switched_off};
 use crate::service::{LoadedCheck, Parts, Service};
 use crate::settings::{DoorSettings, Settings};
 use crate::status::{Part, PartStatus, metrics};
@@ -17,10 +17,13 @@ use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::{Extension, Json, Router};
 use client::ClusterTime;
-use http_routes::Problem;
-use proto::Right;
+use http_routes::{Problem, ServiceRoute, into_router};
+use proto::Right::Read;
+use schemars::JsonSchema;
 use serde::Serialize;
-use std::sync::{Arc, Mutex, PoisonError};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -50,8 +53,8 @@ struct Assembled {
 }
 
 /// What `GET /v1/services` answers.
-#[derive(Serialize)]
-struct View {
+#[derive(Serialize, JsonSchema)]
+struct PartList {
     parts: Vec<PartStatus>,
 }
 
@@ -90,10 +93,13 @@ impl Services {
         context: NodeContext,
         services: impl IntoIterator<Item = (Box<dyn Service>, Settings)>,
     ) -> (Self, Router) {
-        Self::assemble_with(Environment { guard, tracer, ..Environment::default() }, context, services)
+        let authenticator = context.access.authenticator.clone();
+        let environment = Environment { guard, tracer, ..Environment::default() };
+        let (services, routes) = Self::assemble_with(environment, context, services);
+        (services, into_router(routes, authenticator))
     }
 
-    /// The same, in an `environment` that says everything else.
+    /// The same, in an `environment` that says everything else, and with routes for the node's table in place of a router.
     ///
     /// # Panics
     /// As [`assemble`](Self::assemble).
@@ -101,15 +107,17 @@ impl Services {
         environment: Environment,
         context: NodeContext,
         services: impl IntoIterator<Item = (Box<dyn Service>, Settings)>,
-    ) -> (Self, Router) {
+    ) -> (Self, Vec<ServiceRoute>) {
         let node = Node::new(context, environment);
-        let (mut router, mut pages) = (Router::new(), Vec::new());
+        // A site at the root may take any path, but none of the API's.
+        let mut table = vec![refusing("/v1/{*path}".to_owned(), Problem::unknown_path())];
+        let (mut list, mut pages) = (RouteList::default(), Vec::new());
         let mut assembled: Vec<Assembled> = Vec::new();
         let mut loaded_checks = Vec::new();
         for (service, settings) in services {
             let name = service.name();
             if !settings.is_enabled {
-                router = router.merge(switched_off(name));
+                table.extend(switched_off(name));
                 continue;
             }
             let is_new = name != OWN_NAME && assembled.iter().all(|other| other.host.name() != name);
@@ -120,17 +128,23 @@ impl Services {
             let host = Host::new(node.clone(), name, settings, service.reaches_all_keys());
             let Parts { routes, site, doors, tasks, page, is_loaded } = service.parts(&host);
             loaded_checks.extend(is_loaded.map(|is_loaded| (name, is_loaded)));
-            router = router.merge(routes.mount(&format!("/v1/{name}"), &host)).merge(site.mount("", &host));
+            table
+                .extend(routes.mount(&format!("/v1/{name}"), &host).into_iter().chain(site.mount("", &host)));
+            doors.iter().for_each(|door| list.add_door(&host, door));
             pages.extend(page.map(|page| page.of(&host)));
             assembled.push(Assembled::new(host, doors, tasks));
         }
+        list.pages = pages.iter().map(ServicePage::service).collect();
         node.publish(pages);
         let parts: Arc<[Arc<Part>]> = assembled.iter().flat_map(Assembled::parts).collect();
         let own = Host::new(node.clone(), OWN_NAME, Settings::default(), false);
-        let router = router.merge(views(parts.clone(), node.clone()).mount(&format!("/v1/{OWN_NAME}"), &own));
+        let views = views(parts.clone(), node.clone(), std::mem::take(&mut list.endpoints));
+        table.extend(views.mount(&format!("/v1/{OWN_NAME}"), &own));
+        table.iter().for_each(|route| list.add_route(route));
+        own.shared::<OnceLock<RouteList>>().get_or_init(|| list);
         let required_doors = assembled.iter().flat_map(Assembled::required_doors).collect();
         let (services, clock_task) = (assembled.into(), Mutex::default());
-        (Self { services, parts, required_doors, loaded_checks, node, clock_task }, answering_all(router))
+        (Self { services, parts, required_doors, loaded_checks, node, clock_task }, table)
     }
 
     /// Opens the doors and begins the tasks, service by service, where that was not done before. Every door that can be
@@ -182,9 +196,6 @@ impl Assembled {
         for stranger in named.filter(|name| doors.iter().all(|door| door.name != *name)) {
             let (node, service) = (host.node(), host.name());
             tracing::warn!(%node, service, door = stranger, "service has no door of this name, see its setting listen");
-        }
-        for door in &doors {
-            host.shared::<RouteTable>().add_door(host.name(), door.name, &door.http_paths);
         }
         let part = |kind, name, listen| Arc::new(Part::new(host.name(), kind, name, listen));
         let address = |door: &Door| host.doors()?.address(door.name).map(str::to_owned);
@@ -249,26 +260,33 @@ fn statuses(parts: &[Arc<Part>]) -> Vec<PartStatus> {
     parts.iter().map(|part| part.status()).collect()
 }
 
-/// The paths that tell how the services fare.
-fn views(parts: Arc<[Arc<Part>]>, node: Arc<Node>) -> Routes {
+/// The routes of `/v1/services`. They add the `endpoints` of doors to `/openapi.json`.
+fn views(parts: Arc<[Arc<Part>]>, node: Arc<Node>, endpoints: Vec<Value>) -> Routes {
     const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
     let counted = parts.clone();
+    let list = async move || Json(PartList { parts: statuses(&parts) });
+    let metrics = async move || ([(CONTENT_TYPE, METRICS_TYPE)], metrics(&statuses(&counted)));
+    let clock = async move || Json(node.clock().own_clock());
     Routes::new()
-        .get("/", Right::Read, async move || Json(View { parts: statuses(&parts) }))
-        .get("/metrics", Right::Read, async move || {
-            ([(CONTENT_TYPE, METRICS_TYPE)], metrics(&statuses(&counted)))
-        })
-        .get("/routes", Right::Read, route_table::list)
-        .get("/clock", Right::Read, async move || Json(node.clock().own_clock()))
-        .get("/time", Right::Read, cluster_time)
+        .route("GET /", Read, list, "listParts", "List the ports and tasks of this node's services")
+        .route("GET /metrics", Read, metrics, "getMetrics", "The same as Prometheus metrics")
+        .route("GET /clock", Read, clock, "getClock", "Read this node's clock and its skew")
+        .route("GET /routes", Read, list_routes, "listRoutes", "List the services' routes and pages")
+        .describe(|doc| doc.extension("x-endpoints", endpoints.into()))
+        .route("GET /time", Read, cluster_time, "getTime", "Read the cluster's time")
         .open()
 }
 
-/// `GET /v1/services/time`: for every valid token, however narrow, since every client of a service needs it.
-async fn cluster_time(
-    State(host): State<Host>,
-    Extension(caller): Extension<Caller>,
-) -> Result<Json<ClusterTime>, Problem> {
-    caller.may(Right::Read, What::Anything)?;
-    Ok(Json(host.fresh_time().await?))
+async fn list_routes(State(host): State<Host>) -> Json<RouteList> {
+    Json(host.shared::<OnceLock<RouteList>>().get().cloned().unwrap_or_default())
+}
+
+/// Cluster time lies between `earliest_ms` and `latest_ms`; adding `wall_offset_ms` gives the wall time.
+#[derive(Serialize, JsonSchema)]
+struct Time(#[schemars(with = "BTreeMap<String, i64>")] ClusterTime);
+
+/// For every valid token, however narrow, since every client of a service needs it.
+async fn cluster_time(State(host): State<Host>, caller: Extension<Caller>) -> Result<Json<Time>, Problem> {
+    caller.may(Read, What::Anything)?;
+    Ok(Json(Time(host.fresh_time().await?)))
 }

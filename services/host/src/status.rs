@@ -1,12 +1,13 @@
 //! How the parts of a node's services fare, for people, metrics and tests.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// One door or task of a service on this node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct PartStatus {
     /// The service's name.
     pub service: &'static str,

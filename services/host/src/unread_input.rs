@@ -14,7 +14,7 @@ use std::any::type_name;
 const BODY_MARKER: &str = "ViaRequest";
 
 /// axum's other markers, and the extractors that cannot see the query.
-const QUERY_BLIND: [&str; 14] = [
+const QUERY_BLIND: [&str; 15] = [
     "()",
     "IntoResponseHandler",
     "ViaParts",
@@ -24,6 +24,7 @@ const QUERY_BLIND: [&str; 14] = [
     "Extension",
     "HeaderMap",
     "Json",
+    "JsonBody",
     "Method",
     "Path",
     "State",
@@ -34,8 +35,8 @@ const QUERY_BLIND: [&str; 14] = [
 /// Which parts of a request a route accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AcceptedInput {
-    body: bool,
-    query: bool,
+    pub(crate) body: bool,
+    pub(crate) query: bool,
 }
 
 impl AcceptedInput {
@@ -46,11 +47,6 @@ impl AcceptedInput {
             body: names.contains(&BODY_MARKER),
             query: names.iter().any(|name| !QUERY_BLIND.contains(name)),
         }
-    }
-
-    /// The same for a page in a browser: links carry parameters that are not meant for the server.
-    pub(crate) fn with_any_query(self) -> Self {
-        Self { query: true, ..self }
     }
 
     /// Returns `request` if it has nothing that the route would ignore.

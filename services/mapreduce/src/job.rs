@@ -1,13 +1,14 @@
 //! What people ask for: a job, as JSON and as Rust have it.
 
 use crate::raw::path;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_work::Sent;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 /// A MapReduce job. Only input and output must be said: see [`Job::new`].
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Job {
     /// What people call it.
@@ -29,9 +30,11 @@ pub struct Job {
     pub input: Vec<String>,
     /// The folder for the output, which is not there yet or empty. Workers must see it, as they must the input.
     #[serde(with = "path")]
+    #[schemars(with = "String")]
     pub output: PathBuf,
     /// The folder that relative paths are relative to.
     #[serde(default, with = "path")]
+    #[schemars(with = "String")]
     pub folder: PathBuf,
     /// What lies beside the programs where they run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -57,7 +60,7 @@ pub struct Job {
 }
 
 /// What maps: a function of flotilla's own, or a program.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Map {
     /// Each word is a line.
@@ -73,7 +76,7 @@ pub enum Map {
 }
 
 /// What reduces.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Reduce {
     /// Each line once, with how often it was there.

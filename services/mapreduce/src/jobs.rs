@@ -7,6 +7,7 @@ use crate::record::{Counters, End, Record, State, Step, TIMED_OUT};
 use crate::skipped::{SKIPPED_FILES, SkippedFiles};
 use crate::store::{Store, work_name};
 use client::{Client, ClusterTime, Error};
+use schemars::JsonSchema;
 use serde::Serialize;
 use service_recipes::bad_request;
 use service_work::{Known, Line, Orders, Output, State as Task};
@@ -28,7 +29,8 @@ pub struct Jobs {
 }
 
 /// A job as it stands.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "JobStatus")]
 pub struct Seen {
     /// Its name among jobs.
     pub id: String,
@@ -53,7 +55,8 @@ pub struct Seen {
 }
 
 /// How much is done of something.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "Progress")]
 pub struct Share {
     /// Tasks that are done.
     pub done: u32,

@@ -4,73 +4,68 @@ use crate::job::Job;
 use crate::jobs::{Jobs, Seen};
 use crate::store::Store;
 use axum::Json;
-use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
-use axum::http::StatusCode;
+use axum::response::NoContent;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{Host, Problem, Right, Routes};
+use service_host::Right::{Read, Write};
+use service_host::{Host, JsonBody, Problem, Routes};
 use service_work::{Known, Line};
 
-#[derive(Serialize)]
-struct All {
+#[derive(Serialize, JsonSchema)]
+struct JobList {
     jobs: Vec<Seen>,
 }
 
-#[derive(Serialize)]
-struct HandedIn {
+#[derive(Serialize, JsonSchema)]
+struct JobId {
     id: String,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Wanted {
-    /// The task's name, as `map/00007/1`.
+struct LogQuery {
+    /// The task's name, such as `map/00007/1`.
     task: String,
-    /// The last one where it is left out.
+    /// The attempt's number; by default the last.
     attempt: Option<u32>,
+    /// Skips the lines up to this number.
     #[serde(default)]
     after: u64,
 }
 
 pub(crate) fn routes() -> Routes {
-    let job = "/jobs/{id}";
     Routes::new()
-        .get("/", Right::Read, all)
-        .post("/jobs", Right::Write, hand_in)
-        .get(job, Right::Read, one)
-        .put(job, Right::Write, hand_in_as)
-        .get("/jobs/{id}/tasks", Right::Read, tasks)
-        .get("/jobs/{id}/log", Right::Read, log)
-        .post("/jobs/{id}/cancel", Right::Write, cancel)
-        .post("/jobs/{id}/again", Right::Write, again)
+        .route("GET /", Read, list, "listJobs", "List the jobs")
+        .route("POST /jobs", Write, submit, "submitJob", "Submit a job under the next number")
+        .status(201)
+        .route("GET /jobs/{id}", Read, show, "getJob", "Show a job and its progress")
+        .route("PUT /jobs/{id}", Write, put, "putJob", "Submit a job under a chosen id; idempotent")
+        .route("GET /jobs/{id}/tasks", Read, tasks, "listTasks", "List a job's tasks")
+        .route("GET /jobs/{id}/log", Read, log, "getLog", "Read the log of one attempt at a task")
+        .route("POST /jobs/{id}/cancel", Write, cancel, "cancelJob", "Cancel a job")
+        .route("POST /jobs/{id}/again", Write, rerun, "rerunJob", "Submit a copy under the next number")
 }
 
-/// `GET /v1/mapreduce`. It has the space of jobs made, where there is none yet.
-async fn all(State(host): State<Host>) -> Result<Json<All>, Problem> {
+/// Also creates the service's space, if it is missing.
+async fn list(State(host): State<Host>) -> Result<Json<JobList>, Problem> {
     Store::on(&host).found().await?;
-    Ok(Json(All { jobs: Jobs::new(host.client()).list().await? }))
+    Ok(Json(JobList { jobs: Jobs::new(host.client()).list().await? }))
 }
 
-fn read(body: &[u8]) -> Result<Job, Problem> {
-    serde_json::from_slice(body).map_err(|error| Problem::bad_request(format!("this is no job: {error}")))
+async fn submit(State(host): State<Host>, JsonBody(job): JsonBody<Job>) -> Result<Json<JobId>, Problem> {
+    Ok(Json(JobId { id: Jobs::new(host.client()).hand_in(None, &job).await? }))
 }
 
-async fn hand_in(State(host): State<Host>, body: Bytes) -> Result<(StatusCode, Json<HandedIn>), Problem> {
-    let id = Jobs::new(host.client()).hand_in(None, &read(&body)?).await?;
-    Ok((StatusCode::CREATED, Json(HandedIn { id })))
-}
-
-/// The same twice is one job.
-async fn hand_in_as(
+async fn put(
     State(host): State<Host>,
     Path(id): Path<String>,
-    body: Bytes,
-) -> Result<Json<HandedIn>, Problem> {
-    let id = Jobs::new(host.client()).hand_in(Some(&id), &read(&body)?).await?;
-    Ok(Json(HandedIn { id }))
+    JsonBody(job): JsonBody<Job>,
+) -> Result<Json<JobId>, Problem> {
+    Ok(Json(JobId { id: Jobs::new(host.client()).hand_in(Some(&id), &job).await? }))
 }
 
-async fn one(State(host): State<Host>, Path(id): Path<String>) -> Result<Json<Seen>, Problem> {
+async fn show(State(host): State<Host>, Path(id): Path<String>) -> Result<Json<Seen>, Problem> {
     let seen = Jobs::new(host.client()).look(&id).await?;
     seen.map(Json).ok_or_else(|| Problem::not_found(format!("there is no job {id}")))
 }
@@ -82,7 +77,7 @@ async fn tasks(State(host): State<Host>, Path(id): Path<String>) -> Result<Json<
 async fn log(
     State(host): State<Host>,
     Path(id): Path<String>,
-    Query(Wanted { task, attempt, after }): Query<Wanted>,
+    Query(LogQuery { task, attempt, after }): Query<LogQuery>,
 ) -> Result<Json<Vec<Line>>, Problem> {
     let jobs = Jobs::new(host.client());
     let attempt = match attempt {
@@ -95,12 +90,11 @@ async fn log(
     Ok(Json(jobs.log(&id, &task, attempt, after).await?))
 }
 
-async fn cancel(State(host): State<Host>, Path(id): Path<String>) -> Result<StatusCode, Problem> {
+async fn cancel(State(host): State<Host>, Path(id): Path<String>) -> Result<NoContent, Problem> {
     Jobs::new(host.client()).cancel(&id).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(NoContent)
 }
 
-/// The same as a new job, under the next number.
-async fn again(State(host): State<Host>, Path(id): Path<String>) -> Result<Json<HandedIn>, Problem> {
-    Ok(Json(HandedIn { id: Jobs::new(host.client()).again(&id).await? }))
+async fn rerun(State(host): State<Host>, Path(id): Path<String>) -> Result<Json<JobId>, Problem> {
+    Ok(Json(JobId { id: Jobs::new(host.client()).again(&id).await? }))
 }

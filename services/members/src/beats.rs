@@ -1,6 +1,7 @@
 //! Heartbeats as one node hears them: pure, with the time as an argument.
 
 use crate::backlog::Arrival;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::time::Duration;
@@ -38,7 +39,7 @@ pub(crate) struct Heartbeat {
 }
 
 /// What is known of a sender.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Heard {
     /// For how long it has been alive, in ms.
     pub for_ms: u64,

@@ -24,6 +24,7 @@ pub use swim::{Event, Members, Standing};
 use backlog::Backlog;
 use beats::{Beats, Heartbeat};
 use client::{Client, Error, Range};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{Datagram, Door, Failure, Host, Page, Parts, Right, Service, Settings, Task, with_state};
 use std::net::SocketAddr;
@@ -55,7 +56,8 @@ const ROLL_CALL: Duration = Duration::from_secs(3);
 const ROLL_LIFETIME: Duration = Duration::from_secs(10);
 
 /// What a sender's key holds.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Member")]
 pub struct Noted {
     /// The node that heard of it last.
     pub node: u64,

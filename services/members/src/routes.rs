@@ -5,27 +5,32 @@ use crate::gossip::Gossip;
 use crate::swim::Members;
 use crate::{Ear, Noted, noted};
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use futures_util::{Stream, stream};
-use service_host::{Host, Problem, Right, Routes};
+use service_host::Right::{Read, Write};
+use service_host::{Host, Problem, Routes};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
 pub(crate) fn routes(ear: &Arc<Ear>) -> Routes {
-    let (seen, told) = (ear.clone(), ear.clone());
     Routes::new()
-        .get("/", Right::Read, list)
-        .get("/events", Right::Read, events)
-        .get("/gossip", Right::Read, async move || {
-            Ok::<_, Problem>(Json(gossip(&seen)?.members().borrow().clone()))
-        })
-        .post("/gossip/{name}", Right::Write, async move |Path(name): Path<String>, text: String| {
-            gossip(&told)?.tell(&name, &text).await.map_err(Problem::bad_request)?;
-            Ok::<_, Problem>(StatusCode::ACCEPTED)
-        })
+        .route("GET /", Read, list, "list", "List the members whose heartbeats arrive")
+        .route("GET /events", Read, events, "watch", "Stream the members that join and leave")
+        .route("GET /gossip", Read, peers, "listPeers", "List the gossip peers: address and state, by name")
+        .route("POST /gossip/{name}", Write, broadcast, "broadcast", "Spread a text by gossip")
+        .status(202)
+        .extension(ear)
+}
+
+async fn peers(ear: Extension<Arc<Ear>>) -> Result<Json<Members>, Problem> {
+    Ok(Json(gossip(&ear)?.members().borrow().clone()))
+}
+
+async fn broadcast(ear: Extension<Arc<Ear>>, Path(name): Path<String>, text: String) -> Result<(), Problem> {
+    gossip(&ear)?.tell(&name, &text).await.map_err(Problem::bad_request)
 }
 
 fn gossip(ear: &Ear) -> Result<Gossip, Problem> {
@@ -37,7 +42,6 @@ async fn list(State(host): State<Host>) -> Result<Json<BTreeMap<String, Noted>>,
     Ok(Json(noted(&host.space()).await?.into_iter().collect()))
 }
 
-/// Who comes and who goes, as it happens.
 async fn events(
     State(host): State<Host>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {

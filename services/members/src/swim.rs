@@ -15,6 +15,7 @@ use foca::{
 };
 use rand_for_foca::RngCore;
 use rand_for_foca::rngs::StdRng;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -75,7 +76,7 @@ impl Identity for Peer {
 }
 
 /// What the others say of a program.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Standing {
     /// It answers.

@@ -1,24 +1,24 @@
-//! The answer to `GET /v1/pubsub`, as the console and the command line read it.
+//! The answer to `GET /v1/pubsub`, which the console and the command line also read.
 
 use crate::setting::{Setting, applicable};
 use client::Client;
-use serde::Deserialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use service_host::Failure;
 use service_recipes::look_anywhere;
 use std::collections::BTreeMap;
 
-/// See the module.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Overview {
     pub(crate) kept: Vec<TopicSummary>,
     pub(crate) settings: BTreeMap<String, Setting>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct TopicSummary {
     pub(crate) topic: String,
     pub(crate) messages: u64,
-    /// `None` where they are not counted.
+    /// Null if the topic does not count them.
     pub(crate) bytes: Option<u64>,
 }
 

@@ -2,6 +2,7 @@
 
 use crate::ack::acknowledge;
 use crate::log::extent;
+use crate::overview::Overview;
 use crate::request::Wanted;
 use crate::setting::{Setting, applicable};
 use crate::socket;
@@ -9,151 +10,149 @@ use crate::subscription::begin;
 use crate::talk::Talk;
 use crate::topics::{Published, Said, Topics};
 use access::What;
-use axum::extract::ws::WebSocketUpgrade;
 use axum::extract::{Path, Query, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse, NoContent, Response};
 use axum::{Extension, Json};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
+use schemars::JsonSchema;
 use serde::Deserialize;
-use serde_json::{Value, json};
-use service_host::{Caller, Host, Problem, Right, Routes};
+use serde_json::Value;
+use service_host::Right::{Read, Write};
+use service_host::{Caller, Content, Host, Problem, Routes};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How a message is published.
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-struct How {
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct PublishQuery {
+    /// The topic for replies.
     reply: Option<String>,
+    /// An idempotency key: a kept topic stores a message with the same stamp only once.
     stamp: Option<String>,
+    /// If present, the topic retains the message for later subscribers.
     keep: Option<String>,
-    /// Waits for an answer, at most for so many ms.
+    /// Waits this many ms for a reply, and responds with its payload in place of JSON.
     wait: Option<u64>,
 }
 
-/// How somebody subscribes, or acknowledges.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-struct Who {
+struct SubscriberQuery {
+    /// A topic; for events also a pattern, such as `orders.*`.
     topic: String,
+    /// The consumer group, whose members share the messages.
     group: Option<String>,
+    /// The subscriber's name, under which the topic keeps its position.
     r#as: Option<String>,
+    /// For events: the number of the first message.
     from: Option<u64>,
+    /// For events: the most unacknowledged messages of a group's member.
     prefetch: Option<usize>,
+    /// For acknowledgements: the message's number.
     number: Option<u64>,
 }
 
-impl Who {
+impl SubscriberQuery {
     fn wanted(self) -> Wanted {
         let Self { topic: name, group, r#as: subscriber, from, prefetch, .. } = self;
         Wanted { name, group, subscriber, from, prefetch, ends_when_slow: false }
     }
 }
 
+type SharedTopics = Extension<Arc<Topics>>;
+
 pub(crate) fn routes(topics: &Arc<Topics>) -> Routes {
-    let with = || topics.clone();
-    let (list, publish, last, set, unset) = (with(), with(), with(), with(), with());
-    let (events, done, talk, known) = (with(), with(), with(), with());
     Routes::new()
-        .get("/", Right::Read, move || all(list.clone()))
-        .post("/topics/{topic}", Right::Write, move |path, how, body| {
-            self::publish(publish.clone(), path, how, body)
-        })
-        .get("/topics/{topic}", Right::Read, move |Path(topic): Path<String>| async move {
-            match last.last(&topic).await? {
-                Some(payload) => Ok(payload),
-                None => Err(Problem::not_found(format!("no message stays on {topic}"))),
-            }
-        })
-        .put(
-            "/settings/{topic}",
-            Right::Write,
-            move |Path(topic): Path<String>, Json(setting): Json<Setting>| async move {
-                set.set(&topic, Some(&setting)).await.map(|()| StatusCode::NO_CONTENT)
-            },
-        )
-        .get("/settings/{topic}", Right::Read, move |Path(topic): Path<String>| async move {
-            match applicable(&known.settings.all().await?, &topic) {
-                Some((name, setting)) if *name == topic => Ok(Json(setting.clone())),
-                Some((pattern, _)) => Err(Problem::not_found(format!(
-                    "{topic} has no setting of its own; that of {pattern} applies"
-                ))),
-                None => Err(Problem::not_found(format!("{topic} has no setting of its own"))),
-            }
-        })
-        .delete("/settings/{topic}", Right::Write, move |Path(topic): Path<String>| async move {
-            unset.set(&topic, None).await.map(|()| StatusCode::NO_CONTENT)
-        })
-        .get("/events", Right::Read, move |host, caller, who, headers| {
-            hear(events.clone(), host, caller, who, headers)
-        })
-        .post("/acks", Right::Write, move |Query(who): Query<Who>| async move {
-            if who.from.is_some() || who.prefetch.is_some() {
-                return Err(Problem::bad_request(
-                    "an acknowledgement takes no from or prefetch: leave them out",
-                ));
-            }
-            let number =
-                who.number.ok_or_else(|| Problem::bad_request("number must say which message is done"))?;
-            acknowledge(&done, &who.wanted(), number).await
-        })
-        .get("/socket", Right::Write, move |State(host): State<Host>, upgrade: WebSocketUpgrade| async move {
-            upgrade
-                .max_message_size(socket::COMMAND_BYTES_MAX)
-                .on_upgrade(move |socket| socket::talk(talk, host, socket))
-        })
+        .route("GET /", Read, overview, "getOverview", "List the kept topics and their settings")
+        .route("POST /topics/{topic}", Write, publish, "publish", "Publish a message")
+        .returns(Content::response::<Published>())
+        .route("GET /topics/{topic}", Read, retained, "getRetained", "Read a topic's retained message")
+        .route("PUT /settings/{topic}", Write, put_setting, "putSetting", "Set how a topic keeps messages")
+        .route("GET /settings/{topic}", Read, get_setting, "getSetting", "Show a topic's own setting")
+        .route("DELETE /settings/{topic}", Write, delete_setting, "deleteSetting", "Remove a topic's setting")
+        .route("GET /events", Read, subscribe, "subscribe", "Receive messages as server-sent events")
+        .route("POST /acks", Write, ack, "acknowledge", "Acknowledge a message")
+        .websocket("/socket", Write, socket::open, "openSocket", "Publish and subscribe over a WebSocket")
+        .extension(topics)
 }
 
-async fn all(topics: Arc<Topics>) -> Result<Json<Value>, Problem> {
-    let kept = topics.kept().await?;
-    let kept: Vec<Value> = kept
-        .into_iter()
-        .map(|(topic, count, bytes)| json!({"topic": topic, "messages": count, "bytes": bytes}))
-        .collect();
-    Ok(Json(json!({"kept": kept, "settings": topics.settings.all().await?})))
+async fn overview(topics: SharedTopics) -> Result<Json<Overview>, Problem> {
+    Ok(Json(Overview { kept: topics.kept().await?, settings: topics.settings.all().await? }))
+}
+
+async fn retained(topics: SharedTopics, Path(topic): Path<String>) -> Result<Bytes, Problem> {
+    topics.last(&topic).await?.ok_or_else(|| Problem::not_found(format!("no message stays on {topic}")))
+}
+
+async fn put_setting(
+    topics: SharedTopics,
+    Path(topic): Path<String>,
+    Json(setting): Json<Setting>,
+) -> Result<NoContent, Problem> {
+    topics.set(&topic, Some(&setting)).await.map(|()| NoContent)
+}
+
+async fn get_setting(topics: SharedTopics, Path(topic): Path<String>) -> Result<Json<Setting>, Problem> {
+    let missing = match applicable(&topics.settings.all().await?, &topic) {
+        Some((name, setting)) if *name == topic => return Ok(Json(setting.clone())),
+        Some((pattern, _)) => format!("{topic} has no setting of its own; that of {pattern} applies"),
+        None => format!("{topic} has no setting of its own"),
+    };
+    Err(Problem::not_found(missing))
+}
+
+async fn delete_setting(topics: SharedTopics, Path(topic): Path<String>) -> Result<NoContent, Problem> {
+    topics.set(&topic, None).await.map(|()| NoContent)
+}
+
+async fn ack(topics: SharedTopics, Query(query): Query<SubscriberQuery>) -> Result<(), Problem> {
+    if query.from.is_some() || query.prefetch.is_some() {
+        return Err(Problem::bad_request("an acknowledgement takes no from or prefetch: leave them out"));
+    }
+    let number = query.number.ok_or_else(|| Problem::bad_request("number must say which message is done"))?;
+    acknowledge(&topics, &query.wanted(), number).await
 }
 
 async fn publish(
-    topics: Arc<Topics>,
+    topics: SharedTopics,
     Path(topic): Path<String>,
-    Query(how): Query<How>,
+    Query(query): Query<PublishQuery>,
     payload: Bytes,
 ) -> Result<Response, Problem> {
-    if let Some(wait) = how.wait {
-        if how.reply.is_some() || how.stamp.is_some() || how.keep.is_some() {
+    if let Some(wait) = query.wait {
+        if query.reply.is_some() || query.stamp.is_some() || query.keep.is_some() {
             return Err(Problem::bad_request(
                 "a request with wait takes no reply, stamp or keep: leave them out",
             ));
         }
         return Ok(topics.request(&topic, payload, Duration::from_millis(wait)).await?.into_response());
     }
-    let stays = how.keep.is_some_and(|keep| keep != "false");
-    let said = Said { topic, payload, reply: how.reply.unwrap_or_default(), stamp: how.stamp, stays };
-    let published: Published = topics.publish(said).await?;
-    Ok(Json(published).into_response())
+    let stays = query.keep.is_some_and(|keep| keep != "false");
+    let said = Said { topic, payload, reply: query.reply.unwrap_or_default(), stamp: query.stamp, stays };
+    Ok(Json(topics.publish(said).await?).into_response())
 }
 
-async fn hear(
-    topics: Arc<Topics>,
+async fn subscribe(
+    Extension(topics): SharedTopics,
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
-    Query(who): Query<Who>,
+    Query(query): Query<SubscriberQuery>,
     headers: HeaderMap,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
-    if who.number.is_some() {
+    if query.number.is_some() {
         return Err(Problem::bad_request(
             "number belongs to acknowledgements: use from to start at a message",
         ));
     }
-    if who.group.is_some() {
+    if query.group.is_some() {
         // A member takes messages from the group's other members.
-        caller.may(Right::Write, What::Service(host.name()))?;
+        caller.may(Write, What::Service(host.name()))?;
     }
-    let mut wanted = who.wanted();
+    let mut wanted = query.wanted();
     let position = start_position(&topics, &wanted, last_event_id(&headers)?).await?;
     wanted.from = position.map(|position| position.saturating_add(1)).or(wanted.from);
     let mut talk = Talk::new(topics);
@@ -216,6 +215,7 @@ fn without_controls(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     /// An event has no control character, and parses to the exact payload.
     #[test]

@@ -1,6 +1,7 @@
 //! What is kept of a topic.
 
 use bytes::Bytes;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_bus::{Interest, is_closed};
 use service_host::Problem;
@@ -15,7 +16,7 @@ pub(crate) const ACK_TIMEOUT_MS_DEFAULT: u64 = 30_000;
 const ACK_TIMEOUTS_MS: RangeInclusive<u64> = 1_000..=86_400_000;
 
 /// How a topic, or all that a pattern means, is kept. One without a setting is live.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Setting {
     /// The last so many messages.

@@ -4,7 +4,9 @@ use crate::delivery::Told;
 use crate::request::Wanted;
 use crate::talk::Talk;
 use crate::topics::{Said, Topics};
-use axum::extract::ws::{Message, WebSocket};
+use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
+use axum::extract::{Extension, State};
+use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -19,7 +21,7 @@ use std::time::Duration;
 const HEARTBEAT: Duration = Duration::from_secs(20);
 
 /// The longest command, in bytes. The bus cannot carry a much longer message to other nodes.
-pub(crate) const COMMAND_BYTES_MAX: usize = 16 << 20;
+const COMMAND_BYTES_MAX: usize = 16 << 20;
 
 /// A command. One of `sub`, `unsub`, `pub`, `req` and `ack` names a topic.
 #[derive(Debug, Default, Deserialize)]
@@ -47,7 +49,15 @@ struct Asked {
     wait: Option<u64>,
 }
 
-pub(crate) async fn talk(topics: Arc<Topics>, host: Host, mut socket: WebSocket) {
+pub(crate) async fn open(
+    Extension(topics): Extension<Arc<Topics>>,
+    State(host): State<Host>,
+    upgrade: WebSocketUpgrade,
+) -> Response {
+    upgrade.max_message_size(COMMAND_BYTES_MAX).on_upgrade(move |socket| talk(topics, host, socket))
+}
+
+async fn talk(topics: Arc<Topics>, host: Host, mut socket: WebSocket) {
     tokio::select! {
         last = serve(Talk::new(topics), &mut socket) => part(socket, last).await,
         () = host.stopping() => close_for_shutdown(socket).await,

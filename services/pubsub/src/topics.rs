@@ -1,11 +1,13 @@
 //! Topics: what becomes of a message that is published.
 
 use crate::log::{bytes_of, log_of, number, size_of};
+use crate::overview::TopicSummary;
 use crate::setting::{Setting, check, is_pattern};
 use crate::setting_cache::SettingCache;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use schemars::JsonSchema;
 use serde::Serialize;
 use service_bus::{Bounds, Bus, Heard, Interest, Message};
 use service_host::{Host, Problem};
@@ -33,7 +35,7 @@ pub(crate) struct Topics {
 }
 
 /// What came of a message.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct Published {
     /// How many hear it at once.
     pub(crate) heard: usize,
@@ -224,7 +226,7 @@ impl Topics {
     }
 
     /// The topics that have messages, with how many and, where that is counted, how large.
-    pub(crate) async fn kept(&self) -> Result<Vec<(String, u64, Option<u64>)>, Problem> {
+    pub(crate) async fn kept(&self) -> Result<Vec<TopicSummary>, Problem> {
         let mut all = Vec::new();
         for topic in self.with_logs().await? {
             let count = |reply| {
@@ -235,9 +237,9 @@ impl Topics {
                 Reply::Bulk(bytes) => String::from_utf8_lossy(&bytes).parse().ok(),
                 _ => None,
             };
-            all.push((topic, length, bytes));
+            all.push(TopicSummary { topic, messages: length, bytes });
         }
-        all.sort();
+        all.sort_by(|a, b| a.topic.cmp(&b.topic));
         Ok(all)
     }
 

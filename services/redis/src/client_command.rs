@@ -13,8 +13,10 @@ use axum::extract::State;
 use bytes::Bytes;
 use client::Request;
 use futures_util::future::join_all;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{Failure, Host, Problem, Right, Routes};
+use service_host::Right::Write;
+use service_host::{Failure, Host, JsonBody, Routes};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -22,7 +24,7 @@ use tokio::time::{Instant, timeout_at};
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Selects connections, which must meet all conditions that are set. Nodes send it to each other as JSON.
-#[derive(Debug, Default, Deserialize, Serialize)]
+#[derive(Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 struct ClientQuery {
     ids: Option<Vec<u64>>,
@@ -36,13 +38,11 @@ struct ClientQuery {
 
 /// `POST /v1/redis/clients`, by which nodes run a query at each other. The right is that of the Redis port.
 pub(crate) fn routes() -> Routes {
-    Routes::new().post("/clients", Right::Write, answer_peer)
+    Routes::new().route("POST /clients", Write, answer_peer, "queryClients", "Between nodes: run CLIENT")
 }
 
-async fn answer_peer(State(host): State<Host>, body: Bytes) -> Result<Json<Vec<String>>, Problem> {
-    let query: ClientQuery =
-        serde_json::from_slice(&body).map_err(|error| Problem::bad_request(error.to_string()))?;
-    Ok(Json(query.run(&host.shared::<Clients>())))
+async fn answer_peer(State(host): State<Host>, JsonBody(query): JsonBody<ClientQuery>) -> Json<Vec<String>> {
+    Json(query.run(&host.shared::<Clients>()))
 }
 
 pub(crate) async fn execute(caller: &Caller, subcommand: &[u8], arguments: &[Bytes]) -> Done {

@@ -1,6 +1,7 @@
 //! Whether a program is well: what is asked to find out, and what came of it.
 
 use client::Error;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Map, Value};
 use service_recipes::bad_request;
@@ -20,7 +21,7 @@ pub(crate) const OPTIONS_FIELD: &str = "options";
 pub(crate) const SILENT: &str = "TTL expired";
 
 /// How well something is; the worst that is known of it counts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
     /// All is well.
@@ -43,7 +44,7 @@ impl fmt::Display for Status {
 }
 
 /// What is asked: one of `http`, `tcp` and `ttl_ms`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Check {
     /// A URL: well where it answers 2xx, in need of care with 429, else not to be used.
@@ -97,7 +98,7 @@ fn timeout_ms_default() -> u64 {
 }
 
 /// What came of a check.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Finding {
     /// How well it is.
     pub status: Status,
@@ -107,7 +108,8 @@ pub struct Finding {
 }
 
 /// A check and what is known of it.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "CheckStatus")]
 pub struct Checked {
     /// What is asked.
     #[serde(flatten)]
@@ -117,6 +119,7 @@ pub struct Checked {
     pub finding: Finding,
     /// What a door remembers beside it. Only the [options](crate::CheckOptions) among these are serialized.
     #[serde(flatten, serialize_with = "serialize_options")]
+    #[schemars(with = "crate::CheckOptions")]
     pub more: Map<String, Value>,
 }
 

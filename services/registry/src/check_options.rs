@@ -5,12 +5,13 @@
 use crate::check::{Check, Finding, OPTIONS_FIELD, Status, Stored};
 use client::Error;
 use rustls::pki_types::ServerName;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use service_recipes::bad_request;
 
 /// Further settings of a check. Each has no effect by default.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct CheckOptions {

@@ -3,6 +3,7 @@
 use crate::keys::instance_names;
 use crate::machine::without_brackets;
 use client::{Error, Record};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use service_recipes::bad_request;
@@ -12,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const TTL_MS_DEFAULT: u64 = 30_000;
 
 /// What a program says of itself.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Registration {
     /// Where it is reached: an IP address or a name.
@@ -31,7 +32,7 @@ pub struct Registration {
 }
 
 /// A program that serves something.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Instance {
     /// What it serves.
     pub service: String,

@@ -6,12 +6,14 @@ use crate::instance::{Entry, Instance};
 use crate::keys::{CHECKERS, CHECKS, MACHINES, PREFIX, REPORTS, names, unescape};
 use crate::machine::{NODE_FIELD, machine_of};
 use client::{NodeId, Record, Revision};
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 /// A program that serves something, and how well it is.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "InstanceStatus")]
 pub struct Program {
     /// Who, and where.
     #[serde(flatten)]

@@ -4,17 +4,18 @@ use crate::instance::check_printable;
 use crate::{
     Catalogue, Check, CheckOptions, Finding, Instance, Program, Registration, Registry, Status, Subject,
 };
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
-use axum::http::StatusCode;
 use axum::response::sse::{Event, KeepAlive, Sse};
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse, NoContent, Response};
+use axum::{Extension, Json};
 use client::Error;
 use futures_util::{Stream, stream};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use service_host::{Host, Problem, Right, Routes};
+use service_host::Right::{Read, Write};
+use service_host::{Content, Host, JsonBody, Problem, Routes};
 use service_recipes::MirrorCursor;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,42 +30,38 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 const CHECK: &str = "/{service}/{instance}/checks/{check}";
 
-/// A service among others.
-#[derive(Default, Serialize)]
-struct Listed {
+#[derive(Default, Serialize, JsonSchema)]
+struct ServiceSummary {
     instances: usize,
     tags: BTreeSet<String>,
 }
 
-/// Which instances are wanted, and whether once or for ever.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Wanted {
-    /// Only those with this tag.
+struct InstanceQuery {
+    /// Only instances with this tag.
     tag: Option<String>,
-    /// Only those that are well.
+    /// Only instances whose checks pass.
     #[serde(default)]
     passing: bool,
-    /// As events, anew after each change.
+    /// Responds with server-sent events: the list, and again after each change.
     #[serde(default)]
     watch: bool,
 }
 
-/// The parameters of a write.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct WriteParams {
-    /// See [`Registry::with_owner`].
+    /// Identifies the writing process. An instance with an owner refuses the writes of others.
     owner: Option<String>,
 }
 
-/// The query of a deregistration.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct DeregisterParams {
-    /// See [`WriteParams`].
+    /// The owner that registered the instance.
     owner: Option<String>,
-    /// A deregistration removes the instance of any owner.
+    /// Removes the instance of any owner.
     #[serde(default)]
     force: bool,
 }
@@ -79,50 +76,49 @@ impl WriteParams {
 }
 
 pub(crate) fn routes(catalogue: &Arc<Catalogue>) -> Routes {
-    let catalogue = catalogue.clone();
-    let one = "/{service}/{instance}";
     Routes::new()
-        .get("/", Right::Read, services)
-        .get("/{service}", Right::Read, move |State(host), Path(service), Query(wanted)| {
-            instances(catalogue.clone(), host, service, wanted)
-        })
-        .get(one, Right::Read, instance)
-        .put(one, Right::Write, register)
+        .route("GET /", Read, services, "listServices", "List the services with their tags")
+        .route("GET /{service}", Read, instances, "listInstances", "List or watch a service's instances")
+        .returns(Content::response::<Vec<Program>>())
+        .route("GET /{service}/{instance}", Read, instance, "getInstance", "Show an instance")
+        .route("PUT /{service}/{instance}", Write, register, "register", "Register an instance")
         .body_bytes_max(BODY_BYTES_MAX)
-        .delete(one, Right::Write, deregister)
-        .post("/{service}/{instance}/heartbeat", Right::Write, heartbeat)
-        .put(CHECK, Right::Write, check)
+        .route("DELETE /{service}/{instance}", Write, deregister, "deregister", "Deregister an instance")
+        .route("POST /{service}/{instance}/heartbeat", Write, heartbeat, "heartbeat", "Renew the TTL")
+        .route(&format!("PUT {CHECK}"), Write, check, "putCheck", "Add or replace a health check")
+        .json_body::<CheckDefinition>()
         .body_bytes_max(BODY_BYTES_MAX)
-        .delete(CHECK, Right::Write, remove_check)
-        .post("/{service}/{instance}/checks/{check}/{status}", Right::Write, report)
+        .route(&format!("DELETE {CHECK}"), Write, remove_check, "deleteCheck", "Remove a health check")
+        .route(&format!("POST {CHECK}/{{status}}"), Write, report, "reportCheck", "Report a check's result")
         .body_bytes_max(BODY_BYTES_MAX)
+        .extension(catalogue)
 }
 
 pub(crate) fn registry(host: &Host) -> Registry {
     Registry::new(host.space())
 }
 
-async fn services(State(host): State<Host>) -> Result<Response, Problem> {
-    let mut services = BTreeMap::<String, Listed>::new();
+async fn services(State(host): State<Host>) -> Result<Json<BTreeMap<String, ServiceSummary>>, Problem> {
+    let mut services = BTreeMap::<String, ServiceSummary>::new();
     for Instance { service, registration, .. } in registry(&host).all().await? {
         let listed = services.entry(service).or_default();
         listed.instances += 1;
         listed.tags.extend(registration.tags);
     }
-    Ok(Json(services).into_response())
+    Ok(Json(services))
 }
 
 async fn instances(
-    catalogue: Arc<Catalogue>,
-    host: Host,
-    service: String,
-    wanted: Wanted,
+    Extension(catalogue): Extension<Arc<Catalogue>>,
+    State(host): State<Host>,
+    Path(service): Path<String>,
+    Query(query): Query<InstanceQuery>,
 ) -> Result<Response, Problem> {
     let registry = registry(&host);
-    if !wanted.watch {
-        return Ok(Json(wanted.of(registry.programs(&service).await?)).into_response());
+    if !query.watch {
+        return Ok(Json(query.select(registry.programs(&service).await?)).into_response());
     }
-    Ok(Sse::new(lists(registry, catalogue, service, wanted)).keep_alive(KeepAlive::default()).into_response())
+    Ok(Sse::new(lists(registry, catalogue, service, query)).keep_alive(KeepAlive::default()).into_response())
 }
 
 /// The list, and again whenever it has changed.
@@ -130,16 +126,16 @@ fn lists(
     registry: Registry,
     catalogue: Arc<Catalogue>,
     service: String,
-    wanted: Wanted,
+    query: InstanceQuery,
 ) -> impl Stream<Item = Result<Event, Error>> {
     let changes = catalogue.changes();
     stream::try_unfold((changes, None), move |(mut changes, mut told)| {
         let (registry, catalogue) = (registry.clone(), catalogue.clone());
-        let (service, wanted) = (service.clone(), wanted.clone());
+        let (service, query) = (service.clone(), query.clone());
         async move {
             loop {
                 changes.borrow_and_update();
-                let list = wanted.of(registry.programs(&service).await?);
+                let list = query.select(registry.programs(&service).await?);
                 if told.as_ref() != Some(&list) {
                     let event =
                         Event::default().json_data(&list).expect("strings and numbers are always JSON");
@@ -148,7 +144,7 @@ fn lists(
                 }
                 // What this node has heard may be older than what was read: only a difference is worth another look.
                 let mut cursor = MirrorCursor::default();
-                while told.as_ref() == Some(&wanted.of(catalogue.programs(&service)?)) {
+                while told.as_ref() == Some(&query.select(catalogue.programs(&service)?)) {
                     while !catalogue.has_changed(&service, &mut cursor) {
                         if changes.changed().await.is_err() {
                             return Ok(None);
@@ -163,8 +159,8 @@ fn lists(
     })
 }
 
-impl Wanted {
-    fn of(&self, mut list: Vec<Program>) -> Vec<Program> {
+impl InstanceQuery {
+    fn select(&self, mut list: Vec<Program>) -> Vec<Program> {
         list.retain(|program| {
             let tags = &program.instance.registration.tags;
             let is_tagged = self.tag.as_ref().is_none_or(|tag| tags.contains(tag));
@@ -186,39 +182,32 @@ async fn register(
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
     Query(params): Query<WriteParams>,
-    body: Bytes,
-) -> Result<StatusCode, Problem> {
-    let registration: Registration = serde_json::from_slice(&body)
-        .map_err(|error| Problem::bad_request(format!("no registration: {error}")))?;
+    JsonBody(registration): JsonBody<Registration>,
+) -> Result<NoContent, Problem> {
     params.registry(&host)?.register(&service, &instance, &registration).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(NoContent)
 }
 
 async fn heartbeat(
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
     Query(params): Query<WriteParams>,
-) -> Result<StatusCode, Problem> {
-    match params.registry(&host)?.heartbeat(&service, &instance).await? {
-        Some(_) => Ok(StatusCode::NO_CONTENT),
-        None => Err(unknown(&service, &instance)),
-    }
+) -> Result<NoContent, Problem> {
+    let renewed = params.registry(&host)?.heartbeat(&service, &instance).await?;
+    renewed.map(|_| NoContent).ok_or_else(|| unknown(&service, &instance))
 }
 
 async fn deregister(
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
     Query(DeregisterParams { owner, force }): Query<DeregisterParams>,
-) -> Result<StatusCode, Problem> {
+) -> Result<NoContent, Problem> {
     let registry = WriteParams { owner }.registry(&host)?;
     let is_removed = match force {
         true => registry.evict(&service, &instance).await?,
         false => registry.deregister(&service, &instance).await?,
     };
-    match is_removed {
-        true => Ok(StatusCode::NO_CONTENT),
-        false => Err(unknown(&service, &instance)),
-    }
+    is_removed.then_some(NoContent).ok_or_else(|| unknown(&service, &instance))
 }
 
 async fn check(
@@ -226,39 +215,42 @@ async fn check(
     Path((service, instance, name)): Path<(String, String, String)>,
     Query(params): Query<WriteParams>,
     body: Bytes,
-) -> Result<StatusCode, Problem> {
+) -> Result<NoContent, Problem> {
     check_printable("check", &name)?;
-    let (check, options) =
+    let CheckDefinition { check, options } =
         parse_check(&body).map_err(|error| Problem::bad_request(format!("no check: {error}")))?;
     let nothing_yet = Finding::new(Status::Critical, "not checked yet");
     let subject = Subject::Program(&service, &instance);
-    match params
-        .registry(&host)?
-        .ensure_check(subject, &name, &check, nothing_yet, options.to_fields())
-        .await?
-    {
-        true => Ok(StatusCode::NO_CONTENT),
-        false => Err(unknown(&service, &instance)),
-    }
+    let registry = params.registry(&host)?;
+    let exists = registry.ensure_check(subject, &name, &check, nothing_yet, options.to_fields()).await?;
+    exists.then_some(NoContent).ok_or_else(|| unknown(&service, &instance))
 }
 
-/// A body has the fields of a check and of its options side by side.
-fn parse_check(body: &[u8]) -> Result<(Check, CheckOptions), serde_json::Error> {
+/// A health check and its options, side by side.
+#[derive(JsonSchema)]
+struct CheckDefinition {
+    #[serde(flatten)]
+    check: Check,
+    #[serde(flatten)]
+    options: CheckOptions,
+}
+
+/// Splits the fields itself: `flatten` would accept unknown ones.
+fn parse_check(body: &[u8]) -> Result<CheckDefinition, serde_json::Error> {
     let fields: Map<String, Value> = serde_json::from_slice(body)?;
     let (options, check): (Map<_, _>, Map<_, _>) =
         fields.into_iter().partition(|(name, _)| CheckOptions::NAMES.contains(&name.as_str()));
-    Ok((serde_json::from_value(check.into())?, serde_json::from_value(options.into())?))
+    let (check, options) = (serde_json::from_value(check.into())?, serde_json::from_value(options.into())?);
+    Ok(CheckDefinition { check, options })
 }
 
 async fn remove_check(
     State(host): State<Host>,
     Path((service, instance, name)): Path<(String, String, String)>,
     Query(params): Query<WriteParams>,
-) -> Result<StatusCode, Problem> {
-    match params.registry(&host)?.remove_check(Subject::Program(&service, &instance), &name).await? {
-        true => Ok(StatusCode::NO_CONTENT),
-        false => Err(no_check(&name)),
-    }
+) -> Result<NoContent, Problem> {
+    let exists = params.registry(&host)?.remove_check(Subject::Program(&service, &instance), &name).await?;
+    exists.then_some(NoContent).ok_or_else(|| no_check(&name))
 }
 
 async fn report(
@@ -266,12 +258,10 @@ async fn report(
     Path((service, instance, name, status)): Path<(String, String, String, Status)>,
     Query(params): Query<WriteParams>,
     output: String,
-) -> Result<StatusCode, Problem> {
+) -> Result<NoContent, Problem> {
     let (subject, finding) = (Subject::Program(&service, &instance), Finding::new(status, output));
-    match params.registry(&host)?.report(subject, &name, &finding).await? {
-        true => Ok(StatusCode::NO_CONTENT),
-        false => Err(no_check(&name)),
-    }
+    let exists = params.registry(&host)?.report(subject, &name, &finding).await?;
+    exists.then_some(NoContent).ok_or_else(|| no_check(&name))
 }
 
 fn no_check(name: &str) -> Problem {

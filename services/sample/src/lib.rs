@@ -1,7 +1,6 @@
 //! A board for notices: one key holds them, a line each, the latest last. Any node serves it, and none remembers it.
 
 use axum::extract::State;
-use axum::http::StatusCode;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use client::{Client, Error, Version};
 use futures_util::{Stream, stream};
@@ -47,11 +46,11 @@ impl Service for Sample {
     }
 
     fn parts(&self, _host: &Host) -> Parts {
-        let routes = Routes::new().get("/", Right::Read, list).post("/", Right::Write, add).get(
-            "/events",
-            Right::Read,
-            events,
-        );
+        let routes = Routes::new()
+            .route("GET /", Right::Read, list, "listNotices", "Read the board")
+            .route("POST /", Right::Write, add, "addNotice", "Pin a notice, which is one line of text")
+            .status(201)
+            .route("GET /events", Right::Read, events, "watch", "Stream the board after each change");
         Parts::new()
             .routes(routes)
             .door(Door::tcp("lines", Right::Write, talk))
@@ -81,18 +80,14 @@ async fn pin(client: &Client, notice: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// `GET /v1/sample`
 async fn list(State(host): State<Host>) -> Result<String, Problem> {
     Ok(board(&host.space()).await?.0)
 }
 
-/// `POST /v1/sample`
-async fn add(State(host): State<Host>, notice: String) -> Result<StatusCode, Problem> {
-    pin(&host.space(), &notice).await?;
-    Ok(StatusCode::CREATED)
+async fn add(State(host): State<Host>, notice: String) -> Result<(), Problem> {
+    pin(&host.space(), &notice).await
 }
 
-/// `GET /v1/sample/events`: the board, and again after each change.
 async fn events(State(host): State<Host>) -> Sse<impl Stream<Item = Result<Event, Error>>> {
     let boards = stream::try_unfold((host, None), async |(host, seen)| {
         loop {

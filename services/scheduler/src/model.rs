@@ -6,6 +6,7 @@
 
 use crate::schedule::{Missed, Overlap, Schedule};
 use crate::times::name;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -28,7 +29,7 @@ const TIMES_AT_ONCE: usize = 1_000;
 const QUEUE_MAX: usize = 100;
 
 /// What is known of a schedule as it goes on.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct State {
     /// When the schedule was made, in ms since 1970. An interval counts from here, so for it this moves with steps of wall time.
@@ -44,7 +45,7 @@ pub struct State {
 }
 
 /// A run that has not ended.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Run {
     /// Its name: the time at which it was due, and a word where that was no time of the schedule.
@@ -60,7 +61,7 @@ pub struct Run {
 }
 
 /// Why a run is ended before it is done.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Ending {
     /// The next one takes its place.
@@ -72,8 +73,9 @@ pub enum Ending {
 }
 
 /// A run that has ended, or never began.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "EndedRun")]
 pub struct Ended {
     /// See [`Run::id`].
     pub id: String,
@@ -102,7 +104,7 @@ impl Ended {
 }
 
 /// How a run ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
     /// Well.

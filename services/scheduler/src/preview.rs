@@ -1,6 +1,7 @@
 //! The next times of a schedule as people read them, with what happens where clocks are changed.
 
 use crate::times::{Times, at};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 /// How far around a change of clocks times are shown, in ms.
@@ -13,7 +14,7 @@ const TIMES_AROUND: usize = 8;
 const CHANGES: usize = 2;
 
 /// What comes next.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Preview {
     /// The next times, as clocks in the schedule's zone show them.
     pub times: Vec<String>,
@@ -22,7 +23,8 @@ pub struct Preview {
 }
 
 /// A change of clocks, and the times around it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "ClockChange")]
 pub struct Change {
     /// What clocks show then, before and after.
     pub when: String,

@@ -7,63 +7,73 @@ use crate::schedule::Schedule;
 use crate::status::Status;
 use crate::store::Schedules;
 use axum::Json;
-use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
-use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
-use serde::Deserialize;
-use serde_json::{Value, json};
-use service_host::{Host, Problem, Right, Routes};
+use axum::response::{IntoResponse, NoContent, Response};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use service_host::Right::{Read, Write};
+use service_host::{Host, JsonBody, Problem, ResponseDoc, Routes};
 use service_work::{Line, Stream, output_response};
 
 /// The longest schedule, in bytes.
 const BODY_BYTES_MAX: usize = 128 << 10;
 
-/// So many times are told at once.
+/// A preview has at most this many times.
 const TIMES_MAX: usize = 1_000;
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Wanted {
-    #[serde(default = "count")]
-    count: usize,
+#[derive(Debug, Deserialize, JsonSchema)]
+struct RunPath {
+    /// The schedule's name.
+    name: String,
+    /// The run's id.
+    run: String,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct PreviewQuery {
+    /// How many times to list; default 5, at most 1000.
+    count: Option<usize>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct RemoveQuery {
+    /// Removes the schedule even if other schedules run after it.
     #[serde(default)]
     force: bool,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct OutputQuery {
+    /// Only this stream; by default both.
     stream: Option<Stream>,
 }
 
-fn count() -> usize {
-    5
+#[derive(Serialize, JsonSchema)]
+struct RunId {
+    run: String,
 }
 
 pub(crate) fn routes() -> Routes {
-    let (one, run) = ("/{name}", "/{name}/runs/{run}");
     Routes::new()
-        .get("/", Right::Read, all)
-        .get(clock::PATH, Right::Read, now)
-        .get(one, Right::Read, get)
-        .put(one, Right::Write, put)
+        .route("GET /", Read, list, "list", "List the schedules")
+        .route(&format!("GET {}", clock::PATH), Read, now, "getTime", "Read the agreed wall time, in ms")
+        .route("GET /{name}", Read, get, "get", "Show a schedule and its active runs")
+        .route("PUT /{name}", Write, put, "put", "Create or replace a schedule")
         .body_bytes_max(BODY_BYTES_MAX)
-        .delete(one, Right::Write, remove)
-        .get("/{name}/next", Right::Read, next)
-        .get("/{name}/runs", Right::Read, runs)
-        .post("/{name}/runs", Right::Write, begin)
-        .get(&format!("{run}/log"), Right::Read, log)
-        .get(&format!("{run}/output"), Right::Read, output)
-        .post(&format!("{run}/cancel"), Right::Write, cancel)
-        .post("/{name}/pause", Right::Write, pause)
-        .post("/{name}/resume", Right::Write, resume)
-        .post("/{name}/remove", Right::Write, remove)
+        .route("DELETE /{name}", Write, remove, "delete", "Remove a schedule and its history")
+        .route("GET /{name}/next", Read, preview, "preview", "List the next due times")
+        .route("GET /{name}/runs", Read, runs, "listRuns", "List the runs that have ended")
+        .route("POST /{name}/runs", Write, start, "startRun", "Start a run now")
+        .route("GET /{name}/runs/{run}/log", Read, log, "getLog", "Read a run's log")
+        .route("GET /{name}/runs/{run}/output", Read, output, "getOutput", "Download a run's exact output")
+        .describe(|doc| doc.responses(&[ResponseDoc::new(204, "The run has not started.")]))
+        .route("POST /{name}/runs/{run}/cancel", Write, cancel, "cancelRun", "Cancel a run")
+        .route("POST /{name}/pause", Write, pause, "pause", "Pause a schedule")
+        .route("POST /{name}/resume", Write, resume, "resume", "Resume a paused schedule")
+        .route("POST /{name}/remove", Write, remove, "remove", "Remove a schedule, for HTML forms")
 }
 
 fn schedules(host: &Host) -> Schedules {
@@ -82,17 +92,17 @@ fn named<T>(result: Result<T, client::Error>, name: &str) -> Result<T, Problem> 
     })
 }
 
-fn changed(result: Result<(), client::Error>, name: &str) -> Result<StatusCode, Problem> {
-    named(result, name).map(|()| StatusCode::NO_CONTENT)
+fn changed(result: Result<(), client::Error>, name: &str) -> Result<NoContent, Problem> {
+    named(result, name).map(|()| NoContent)
 }
 
-/// `GET /v1/schedule/clock/now`: the agreed wall time. Clients of older releases ask every node for it.
+/// Clients of older releases ask every node for the time.
 async fn now(State(host): State<Host>) -> Result<String, Problem> {
     Ok(host.time().await?.wall_ms().to_string())
 }
 
-/// `GET /v1/schedule`. It has the space of schedules made, where there is none yet.
-async fn all(State(host): State<Host>) -> Result<Json<Vec<Status>>, Problem> {
+/// Also creates the service's space, if it is missing.
+async fn list(State(host): State<Host>) -> Result<Json<Vec<Status>>, Problem> {
     host.space().get(crate::store::SCHEDULES).await?;
     Ok(Json(schedules(&host).statuses().await?))
 }
@@ -101,29 +111,31 @@ async fn get(State(host): State<Host>, Path(name): Path<String>) -> Result<Json<
     named(schedules(&host).status(&name).await, &name).map(Json)
 }
 
-async fn put(State(host): State<Host>, Path(name): Path<String>, body: Bytes) -> Result<StatusCode, Problem> {
-    let schedule: Schedule = serde_json::from_slice(&body)
-        .map_err(|error| Problem::bad_request(format!("this is no schedule: {error}")))?;
+async fn put(
+    State(host): State<Host>,
+    Path(name): Path<String>,
+    JsonBody(schedule): JsonBody<Schedule>,
+) -> Result<NoContent, Problem> {
     schedules(&host).put(&name, &schedule).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(NoContent)
 }
 
 async fn remove(
     State(host): State<Host>,
     Path(name): Path<String>,
     Query(RemoveQuery { force }): Query<RemoveQuery>,
-) -> Result<StatusCode, Problem> {
+) -> Result<NoContent, Problem> {
     changed(schedules(&host).delete(&name, force).await.map(drop), &name)
 }
 
-async fn next(
+async fn preview(
     State(host): State<Host>,
     Path(name): Path<String>,
-    Query(Wanted { count }): Query<Wanted>,
+    Query(PreviewQuery { count }): Query<PreviewQuery>,
 ) -> Result<Json<Preview>, Problem> {
     let schedules = schedules(&host);
     let known = schedules.get(&name).await?.ok_or_else(|| unknown(&name))?;
-    Ok(Json(known.preview(schedules.now_ms().await?, count.min(TIMES_MAX))))
+    Ok(Json(known.preview(schedules.now_ms().await?, count.unwrap_or(5).min(TIMES_MAX))))
 }
 
 async fn runs(State(host): State<Host>, Path(name): Path<String>) -> Result<Json<Vec<Ended>>, Problem> {
@@ -135,49 +147,40 @@ async fn runs(State(host): State<Host>, Path(name): Path<String>) -> Result<Json
     Ok(Json(ended))
 }
 
-async fn begin(State(host): State<Host>, Path(name): Path<String>) -> Result<Json<Value>, Problem> {
-    match schedules(&host).run(&name).await {
-        Ok(run) => Ok(Json(json!({ "run": run }))),
-        Err(client::Error::NotFound) => Err(unknown(&name)),
-        Err(error) => Err(error.into()),
+async fn start(State(host): State<Host>, Path(name): Path<String>) -> Result<Json<RunId>, Problem> {
+    Ok(Json(RunId { run: named(schedules(&host).run(&name).await, &name)? }))
+}
+
+impl RunPath {
+    /// The store, after checking that it has this run.
+    async fn store(&self, host: &Host) -> Result<Schedules, Problem> {
+        let schedules = schedules(host);
+        named(schedules.run_status(&self.name, Some(&self.run)).await, &self.name)?;
+        Ok(schedules)
     }
 }
 
-async fn log(
-    State(host): State<Host>,
-    Path((name, run)): Path<(String, String)>,
-) -> Result<Json<Vec<Line>>, Problem> {
-    let schedules = schedules(&host);
-    named(schedules.run_status(&name, Some(&run)).await, &name)?;
-    Ok(Json(schedules.log(&name, &run).await?))
+async fn log(State(host): State<Host>, Path(path): Path<RunPath>) -> Result<Json<Vec<Line>>, Problem> {
+    Ok(Json(path.store(&host).await?.log(&path.name, &path.run).await?))
 }
 
-/// `GET /v1/schedule/{name}/runs/{run}/output`: the exact bytes of the last attempt; none if the run has not started.
 async fn output(
     State(host): State<Host>,
-    Path((name, run)): Path<(String, String)>,
+    Path(path): Path<RunPath>,
     Query(OutputQuery { stream }): Query<OutputQuery>,
 ) -> Result<Response, Problem> {
-    let schedules = schedules(&host);
-    named(schedules.run_status(&name, Some(&run)).await, &name)?;
-    let output = schedules.output(&name, &run).await?;
-    Ok(output
-        .map_or_else(|| StatusCode::NO_CONTENT.into_response(), |output| output_response(&output, stream)))
+    let output = path.store(&host).await?.output(&path.name, &path.run).await?;
+    Ok(output.map_or_else(|| NoContent.into_response(), |output| output_response(&output, stream)))
 }
 
-async fn cancel(
-    State(host): State<Host>,
-    Path((name, run)): Path<(String, String)>,
-) -> Result<StatusCode, Problem> {
-    let schedules = schedules(&host);
-    named(schedules.run_status(&name, Some(&run)).await, &name)?;
-    changed(schedules.cancel(&name, Some(&run)).await, &name)
+async fn cancel(State(host): State<Host>, Path(path): Path<RunPath>) -> Result<NoContent, Problem> {
+    changed(path.store(&host).await?.cancel(&path.name, Some(&path.run)).await, &path.name)
 }
 
-async fn pause(State(host): State<Host>, Path(name): Path<String>) -> Result<StatusCode, Problem> {
+async fn pause(State(host): State<Host>, Path(name): Path<String>) -> Result<NoContent, Problem> {
     changed(schedules(&host).pause(&name, true).await, &name)
 }
 
-async fn resume(State(host): State<Host>, Path(name): Path<String>) -> Result<StatusCode, Problem> {
+async fn resume(State(host): State<Host>, Path(name): Path<String>) -> Result<NoContent, Problem> {
     changed(schedules(&host).pause(&name, false).await, &name)
 }

@@ -4,6 +4,7 @@ use crate::times::{Times, When};
 use client::Error;
 use reqwest::header::{HeaderName, HeaderValue};
 use reqwest::{Method, Url};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use service_recipes::bad_request;
@@ -30,8 +31,9 @@ const KEEP_MAX: u32 = 1_000;
 const KEEP: u32 = 20;
 
 /// A schedule as people write it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "Definition")]
 pub struct Schedule {
     /// When it is due.
     pub when: When,
@@ -66,7 +68,7 @@ fn keep() -> u32 {
 }
 
 /// What is done.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase", deny_unknown_fields)]
 pub enum Target {
     /// A worker runs a program.
@@ -80,7 +82,7 @@ pub enum Target {
 }
 
 /// See [`Target::Program`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Program {
     /// The program and its arguments.
@@ -97,7 +99,7 @@ pub struct Program {
 }
 
 /// See [`Target::Request`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Request {
     /// `http://…`, or `https://…`.
@@ -114,7 +116,7 @@ pub struct Request {
 }
 
 /// See [`Target::Message`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Message {
     /// What it is about.
@@ -125,7 +127,7 @@ pub struct Message {
 }
 
 /// What happens where a run is due and the one before has not ended.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Overlap {
     /// Both go on.
@@ -140,7 +142,7 @@ pub enum Overlap {
 }
 
 /// What becomes of times at which nothing could be begun.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Missed {
     /// One run makes up for all of them.

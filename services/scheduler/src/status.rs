@@ -9,6 +9,7 @@ use crate::store::{Known, RUNS, Schedules, TASK, job, runs_key};
 use crate::times::When;
 use client::{Code, Error, Range};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use schemars::JsonSchema;
 use serde::Serialize;
 use service_mapreduce::Jobs;
 use service_recipes::from_json;
@@ -19,7 +20,7 @@ use std::collections::{HashMap, HashSet};
 const CONCURRENT_READS_MAX: usize = 8;
 
 /// A schedule with what its runs are doing.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Status {
     /// The schedule.
@@ -35,7 +36,7 @@ pub struct Status {
 }
 
 /// A run that has not ended.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub struct ActiveRun {
     /// See [`Run::id`].
@@ -47,7 +48,7 @@ pub struct ActiveRun {
 }
 
 /// How far a run is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum RunPhase {

@@ -18,6 +18,7 @@ use crate::timeline::{Timeline, Timetable};
 use crate::times::{self, Times};
 use client::{Client, Code, Error, Expect, Operation, Reply, Transaction, Value};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use schemars::JsonSchema;
 use serde::Serialize;
 use service_recipes::{bad_request, from_json, scan_prefix, to_json};
 use service_work::{Fence, Line, Orders};
@@ -88,7 +89,7 @@ pub struct Schedules {
 }
 
 /// A schedule as it stands.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 pub struct Known {
     /// Its name.
     pub name: String,

@@ -8,13 +8,14 @@ use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Year};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The last time that is looked for, in ms since 1970: the year 9000, which no calendar here goes beyond.
 const END_MS: u64 = 221_845_392_000_000;
 
 /// When a schedule is due.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged, deny_unknown_fields)]
 #[serde(expecting = "when must have exactly one of cron (with an optional zone), every_ms, at and after")]
 pub enum When {

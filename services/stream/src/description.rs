@@ -1,10 +1,11 @@
 //! A job as a person writes it, in TOML or JSON.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// What a job reads, makes and writes. Only these words have a meaning; whether they make sense is said when a job begins.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Description {
     /// The job's name: lowercase letters, digits, `-`, `_` and points.
@@ -38,7 +39,7 @@ fn one() -> u32 {
 }
 
 /// One name, or several.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum Names {
     /// A name by itself.
@@ -68,7 +69,7 @@ impl Names {
 }
 
 /// One of `topic`, `keys` and `files`, and what a record looks like.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Source {
     /// A topic that is kept: each message is a record.
@@ -98,7 +99,7 @@ pub struct Source {
 }
 
 /// One of `filter`, `fields`, `split` and `program`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct MapStep {
     /// Which records stay, as `amount > 10`.
@@ -128,8 +129,9 @@ pub struct MapStep {
 }
 
 /// How time matters. Without `size` and `gap` there are totals, which go on for ever.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
+#[schemars(rename = "Window")]
 pub struct WindowWanted {
     /// The field that says when something happened.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -161,7 +163,7 @@ pub struct WindowWanted {
 }
 
 /// At most one of `keys`, `topic` and `file`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Sink {
     /// What keys begin with, each of which holds a result.

@@ -11,6 +11,7 @@ use crate::source::is_kept;
 use crate::store::remove;
 use crate::{KIND, SPACE, moment, result, view};
 use client::{Client, Code, Error, Range, Value};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json, json};
 use service_host::{Failure, found_space};
@@ -72,7 +73,8 @@ pub enum Refusal {
 }
 
 /// A job at a glance.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "JobSummary")]
 pub struct Glance {
     /// Its name.
     pub name: String,
@@ -88,7 +90,7 @@ pub struct Glance {
 }
 
 /// One part of a job.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, JsonSchema)]
 pub struct Part {
     /// Who does it.
     pub worker: Option<String>,
@@ -114,7 +116,8 @@ pub struct Part {
 }
 
 /// A job with its results.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "JobStatus")]
 pub struct Shown {
     /// How it is.
     #[serde(flatten)]
@@ -130,7 +133,8 @@ pub struct Shown {
 }
 
 /// A job that was begun.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "StartedJob")]
 pub struct Begun {
     /// Its name.
     pub name: String,

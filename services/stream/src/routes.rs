@@ -1,49 +1,52 @@
 //! Jobs over HTTP: `/v1/stream/jobs/{job}`.
 
 use crate::description::Description;
-use crate::jobs::{Glance, Jobs, Pace, Refusal, SHOWN, Shown};
+use crate::jobs::{Begun, Glance, Jobs, Pace, Refusal, SHOWN, Shown};
 use crate::moment;
 use axum::Json;
 use axum::extract::{Path, Query, State};
-use axum::http::StatusCode;
+use axum::response::NoContent;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
-use service_host::{Host, Problem, Right, Routes};
+use service_host::Right::{Read, Write};
+use service_host::{Host, Problem, Routes};
 use std::time::Duration;
 
-/// No more results are told at once.
+/// A response has at most this many results.
 const SHOWN_MAX: usize = 10_000;
 
-/// How a job is done; record by record unless told otherwise.
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-struct How {
-    /// Over all that is there, once.
+/// How a job runs; by default record by record.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct PaceQuery {
+    /// If present, the job runs once over the existing input.
     batch: Option<String>,
-    /// Over what is new, every so often, as `5s`.
+    /// The job runs over new input at this interval, such as `5s`.
     every: Option<String>,
 }
 
-/// What is wanted of a job's results.
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-struct Wanted {
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ResultQuery {
+    /// The most results to return, 1 to 10000.
     limit: Option<usize>,
-    /// A group's values, as a JSON list where there are several.
+    /// Only the results of this group: its value, or a JSON list of its values.
     group: Option<String>,
 }
 
 pub(crate) fn routes() -> Routes {
-    let job = "/jobs/{job}";
     Routes::new()
-        .get("/", Right::Read, list)
-        .post("/jobs", Right::Write, begin)
-        .get(job, Right::Read, show)
-        .delete(job, Right::Write, remove)
-        .get("/jobs/{job}/late", Right::Read, late)
-        .post("/jobs/{job}/stop", Right::Write, stop)
-        .post("/jobs/{job}/go-on", Right::Write, go_on)
-        .post("/jobs/{job}/remove", Right::Write, remove)
+        .route("GET /", Read, list, "listJobs", "List the jobs")
+        .route("POST /jobs", Write, start, "startJob", "Start a job, described in JSON or TOML")
+        .json_body::<Description>()
+        .status(201)
+        .route("GET /jobs/{job}", Read, show, "getJob", "Show a job and its results")
+        .route("DELETE /jobs/{job}", Write, remove, "deleteJob", "Remove a job")
+        .route("GET /jobs/{job}/late", Read, late, "listLateRecords", "List the records that came too late")
+        .route("POST /jobs/{job}/stop", Write, stop, "stopJob", "Stop a job and keep its state")
+        .route("POST /jobs/{job}/go-on", Write, resume, "resumeJob", "Resume a stopped job")
+        .route("POST /jobs/{job}/remove", Write, remove, "removeJob", "Remove a job, for HTML forms")
 }
 
 impl From<Refusal> for Problem {
@@ -56,7 +59,7 @@ impl From<Refusal> for Problem {
     }
 }
 
-/// `GET /v1/stream`. It has the space of jobs made, where there is none yet.
+/// Also creates the service's space, if it is missing.
 async fn list(State(host): State<Host>) -> Result<Json<Vec<Glance>>, Problem> {
     host.space().get(crate::names::JOBS).await?;
     Ok(Json(Jobs::new(host.client()).list().await?))
@@ -70,7 +73,7 @@ pub fn pace(text: &str) -> Result<Pace, String> {
     }
 }
 
-impl How {
+impl PaceQuery {
     fn pace(&self) -> Result<Pace, Problem> {
         match (&self.batch, &self.every) {
             (None, None) => Ok(Pace::Stream),
@@ -81,26 +84,25 @@ impl How {
     }
 }
 
-async fn begin(
+async fn start(
     State(host): State<Host>,
-    Query(how): Query<How>,
+    Query(query): Query<PaceQuery>,
     body: String,
-) -> Result<(StatusCode, Json<Value>), Problem> {
+) -> Result<Json<Begun>, Problem> {
     let description = Description::parse(&body).map_err(Problem::bad_request)?;
-    let begun = Jobs::new(host.client()).begin(&description, how.pace()?, &[]).await?;
-    Ok((StatusCode::CREATED, Json(serde_json::json!({ "name": begun.name, "tasks": begun.tasks }))))
+    Ok(Json(Jobs::new(host.client()).begin(&description, query.pace()?, &[]).await?))
 }
 
 async fn show(
     State(host): State<Host>,
     Path(job): Path<String>,
-    Query(wanted): Query<Wanted>,
+    Query(query): Query<ResultQuery>,
 ) -> Result<Json<Shown>, Problem> {
-    let limit = wanted.limit.unwrap_or(SHOWN);
+    let limit = query.limit.unwrap_or(SHOWN);
     if !(1..=SHOWN_MAX).contains(&limit) {
         return Err(Problem::bad_request(format!("limit must be 1 to {SHOWN_MAX}, not {limit}")));
     }
-    let group = wanted.group.map(|group| serde_json::from_str(&group).unwrap_or_else(|_| vec![group]));
+    let group = query.group.map(|group| serde_json::from_str(&group).unwrap_or_else(|_| vec![group]));
     Ok(Json(Jobs::new(host.client()).show(&job, &group.unwrap_or_default(), limit).await?))
 }
 
@@ -108,17 +110,17 @@ async fn late(State(host): State<Host>, Path(job): Path<String>) -> Result<Json<
     Ok(Json(Jobs::new(host.client()).late(&job).await?))
 }
 
-async fn stop(State(host): State<Host>, Path(job): Path<String>) -> Result<StatusCode, Problem> {
+async fn stop(State(host): State<Host>, Path(job): Path<String>) -> Result<NoContent, Problem> {
     Jobs::new(host.client()).stop(&job).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(NoContent)
 }
 
-async fn go_on(State(host): State<Host>, Path(job): Path<String>) -> Result<StatusCode, Problem> {
+async fn resume(State(host): State<Host>, Path(job): Path<String>) -> Result<NoContent, Problem> {
     Jobs::new(host.client()).go_on(&job).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(NoContent)
 }
 
-async fn remove(State(host): State<Host>, Path(job): Path<String>) -> Result<StatusCode, Problem> {
+async fn remove(State(host): State<Host>, Path(job): Path<String>) -> Result<NoContent, Problem> {
     Jobs::new(host.client()).remove(&job).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(NoContent)
 }

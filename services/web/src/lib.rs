@@ -114,7 +114,7 @@ impl Service for Web {
             visit(source.clone(), proxy.clone(), counted.clone(), connection)
         });
         Parts::new()
-            .routes(Routes::new().get("/", Right::Read, list))
+            .routes(Routes::new().route("GET /", Right::Read, list, "listSites", "List the published sites"))
             .task(Task::on_every_node("follow", follow))
             .task(Task::on_every_node("sites", keep))
             .task(Task::on_one_node("garbage", garbage::collect))
@@ -124,7 +124,6 @@ impl Service for Web {
     }
 }
 
-/// `GET /v1/web`: what each host shows.
 async fn list(State(host): State<Host>) -> Result<Json<Vec<publish::Shown>>, Problem> {
     Ok(Json(Publisher::new(host.space()).sites().await?))
 }

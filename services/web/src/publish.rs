@@ -13,6 +13,7 @@ use crate::warnings::Warnings;
 use client::{Client, Error, Range};
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use schemars::JsonSchema;
 use serde::Serialize;
 use service_host::Failure;
 use service_recipes::{RwLock, scan_prefix};
@@ -213,7 +214,8 @@ impl Publisher {
 }
 
 /// What a host shows.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "Site")]
 pub(crate) struct Shown {
     pub(crate) host: String,
     pub(crate) version: u64,

@@ -1,6 +1,7 @@
 //! What is asked of workers, and what is known of it.
 
 use client::Error;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use service_recipes::bad_request;
@@ -25,7 +26,7 @@ pub(crate) const WORKER_LOST: &str = "the worker was lost";
 pub(crate) const TIMED_OUT: &str = "timed out: ";
 
 /// A task, known by the job that it belongs to and its own name there. Handing in the same twice is one task.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Order {
     /// The job: any text without braces and control characters.
@@ -56,8 +57,9 @@ fn attempts() -> u32 {
 }
 
 /// A file that the cluster keeps as long as a job needs it.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "File")]
 pub struct Sent {
     /// Where it lies in the attempt's folder.
     pub name: String,
@@ -71,7 +73,8 @@ pub struct Sent {
 }
 
 /// A task as it stands.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "Task")]
 pub struct Known {
     /// What was asked.
     pub order: Order,
@@ -127,7 +130,7 @@ impl Known {
 }
 
 /// What has become of a task.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "state", rename_all = "lowercase")]
 pub enum State {
     /// No worker has it.

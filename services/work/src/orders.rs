@@ -14,6 +14,7 @@ use crate::roster::{Roster, WorkerStatus};
 use bytes::Bytes;
 use client::{Client, Code, Error, Expect, Operation, Range, Reply, Transacted, Transaction, Value};
 use futures_util::{TryStreamExt, stream};
+use schemars::JsonSchema;
 use serde::Serialize;
 use service_host::found_space;
 use service_recipes::{from_json, scan_prefix, to_json};
@@ -44,7 +45,7 @@ pub struct Orders {
 }
 
 /// A job.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Job {
     /// Its name.
     pub name: String,

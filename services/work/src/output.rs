@@ -8,12 +8,14 @@ use crate::names::{self, Place};
 use crate::piece::{self, OutputSize, Stream};
 use bytes::Bytes;
 use client::{Client, Code, Error, Range};
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::fmt;
 use std::mem::take;
 
 /// A line of an attempt's log.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "LogLine")]
 pub struct Line {
     /// Its number, from 1. A gap in the numbers means that the output was truncated.
     pub number: u64,

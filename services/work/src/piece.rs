@@ -12,13 +12,14 @@
 //!
 //! Version 1 has only the time, in every entry, and no end marker. Its readers show the text of version 2 entries too.
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 /// The most bytes that an entry takes beside its output.
 pub(crate) const ENTRY_OVERHEAD_BYTES_MAX: usize = 80;
 
 /// Where a program wrote its output.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Stream {
     /// Standard output.

@@ -4,6 +4,7 @@
 
 use crate::names::WORKERS;
 use crate::order::{Known, State};
+use schemars::JsonSchema;
 use serde::ser::SerializeStruct;
 use serde::{Deserialize, Serialize, Serializer};
 use service_recipes::from_json;
@@ -24,7 +25,7 @@ pub(crate) struct WorkerRecord {
 }
 
 /// A registered worker and its load.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub struct WorkerStatus {
     /// Its name.

@@ -8,11 +8,13 @@ use crate::roster::{Roster, WaitReason, WorkerStatus};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
-use axum::http::StatusCode;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
-use axum::response::{AppendHeaders, IntoResponse, Response};
+use axum::response::{AppendHeaders, IntoResponse, NoContent, Response};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{Host, Problem, Right, Routes};
+use service_host::Right::{Read, Write};
+use service_host::{Content, Host, JsonBody, Problem, Routes};
+use std::collections::BTreeMap;
 
 /// The longest list of orders, in bytes.
 const ORDERS_BYTES_MAX: usize = 8 << 20;
@@ -22,18 +24,20 @@ const FILE_BYTES_MAX: usize = 64 << 20;
 
 const SCRIPT: &str = include_str!("../assets/live.js");
 
-#[derive(Serialize)]
-struct All {
+#[derive(Serialize, JsonSchema)]
+struct Overview {
     jobs: Vec<Job>,
     workers: Vec<WorkerStatus>,
 }
 
 /// A task with what its state does not say.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 struct TaskStatus {
     #[serde(flatten)]
     task: Known,
     status: String,
+    /// Why no worker has claimed it: a `reason` for programs and a `message` for people.
+    #[schemars(with = "Option<BTreeMap<String, String>>")]
     waiting: Option<WaitReason>,
     is_timed_out: bool,
 }
@@ -49,51 +53,60 @@ impl TaskStatus {
     }
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct OutputQuery {
-    /// The last one by default.
+    /// The attempt's number; by default the last.
     attempt: Option<u32>,
-    /// Both by default.
+    /// Only this stream; by default both.
     stream: Option<Stream>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Wanted {
-    /// The last one where it is left out.
+struct LogQuery {
+    /// The attempt's number; by default the last.
     attempt: Option<u32>,
+    /// Skips the lines up to this number.
     #[serde(default)]
     after: u64,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Kind {
+struct FileQuery {
+    /// Whether workers make the file executable.
     #[serde(default)]
     executable: bool,
 }
 
+/// The path of a job, or of one of its tasks.
+#[derive(Debug, Deserialize, JsonSchema)]
+struct TaskSelector {
+    job: String,
+    task: Option<String>,
+}
+
 pub(crate) fn routes() -> Routes {
-    let (job, task) = ("/jobs/{job}", "/jobs/{job}/tasks/{task}");
     Routes::new()
-        .get("/", Right::Read, all)
-        .get("/live.js", Right::Read, script)
-        .get("/workers/{worker}", Right::Read, worker)
-        .post("/files/{*name}", Right::Write, send)
+        .route("GET /", Read, overview, "getOverview", "List the jobs and the workers")
+        .route("GET /live.js", Read, script, "getScript", "The script that refreshes the console's job pages")
+        .returns(Content::text("text/javascript"))
+        .route("GET /workers/{worker}", Read, worker, "getWorker", "Show a worker")
+        .route("POST /files/{*name}", Write, upload, "uploadFile", "Upload a file for tasks")
         .body_bytes_max(FILE_BYTES_MAX)
-        .get(job, Right::Read, tasks)
-        .post(job, Right::Write, hand_in)
+        .route("GET /jobs/{job}", Read, tasks, "listTasks", "List a job's tasks")
+        .route("POST /jobs/{job}", Write, submit, "submitTasks", "Add tasks to a job")
         .body_bytes_max(ORDERS_BYTES_MAX)
-        .delete(job, Right::Write, forget)
-        .post("/jobs/{job}/cancel", Right::Write, cancel)
-        .post("/jobs/{job}/again", Right::Write, again)
-        .post("/jobs/{job}/forget", Right::Write, forget)
-        .get(task, Right::Read, one)
-        .get("/jobs/{job}/tasks/{task}/log", Right::Read, log)
-        .get("/jobs/{job}/tasks/{task}/output", Right::Read, output)
-        .post("/jobs/{job}/tasks/{task}/cancel", Right::Write, cancel_one)
-        .post("/jobs/{job}/tasks/{task}/again", Right::Write, again_one)
+        .route("DELETE /jobs/{job}", Write, forget, "deleteJob", "Delete a job and its logs")
+        .route("POST /jobs/{job}/cancel", Write, cancel, "cancelJob", "Cancel all tasks of a job")
+        .route("POST /jobs/{job}/again", Write, retry, "retryJob", "Run a job's failed tasks again")
+        .route("POST /jobs/{job}/forget", Write, forget, "forgetJob", "Delete a job, for HTML forms")
+        .route("GET /jobs/{job}/tasks/{task}", Read, task, "getTask", "Show a task")
+        .route("GET /jobs/{job}/tasks/{task}/log", Read, log, "getLog", "Read an attempt's log")
+        .route("GET /jobs/{job}/tasks/{task}/output", Read, output, "getOutput", "Download the exact output")
+        .route("POST /jobs/{job}/tasks/{task}/cancel", Write, cancel, "cancelTask", "Cancel a task")
+        .route("POST /jobs/{job}/tasks/{task}/again", Write, retry, "retryTask", "Run a task again")
 }
 
 /// An answer with the exact bytes of one stream, or of both. Its headers say what is missing.
@@ -118,11 +131,11 @@ async fn script() -> Response {
     ([(CONTENT_TYPE, "text/javascript; charset=utf-8"), (CACHE_CONTROL, "no-cache")], SCRIPT).into_response()
 }
 
-/// `GET /v1/work`. It has the space of tasks made, where there is none yet.
-async fn all(State(host): State<Host>) -> Result<Json<All>, Problem> {
+/// Also creates the service's space, if it is missing.
+async fn overview(State(host): State<Host>) -> Result<Json<Overview>, Problem> {
     host.space().get("jobs/").await?;
     let orders = Orders::new(host.client());
-    Ok(Json(All { jobs: orders.jobs().await?, workers: orders.roster().await?.workers().to_vec() }))
+    Ok(Json(Overview { jobs: orders.jobs().await?, workers: orders.roster().await?.workers().to_vec() }))
 }
 
 async fn worker(State(host): State<Host>, Path(name): Path<String>) -> Result<Json<WorkerStatus>, Problem> {
@@ -140,52 +153,34 @@ async fn tasks(State(host): State<Host>, Path(job): Path<String>) -> Result<Json
     Ok(Json(tasks.into_iter().map(|task| TaskStatus::new(task, &roster)).collect()))
 }
 
-async fn hand_in(
+async fn submit(
     State(host): State<Host>,
     Path(job): Path<String>,
-    body: Bytes,
-) -> Result<StatusCode, Problem> {
-    let mut orders: Vec<Order> = serde_json::from_slice(&body)
-        .map_err(|error| Problem::bad_request(format!("this is no list of orders: {error}")))?;
+    JsonBody(mut orders): JsonBody<Vec<Order>>,
+) -> Result<NoContent, Problem> {
     for order in &mut orders {
         order.job.clone_from(&job);
     }
     Orders::new(host.client()).hand_in(&orders).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(NoContent)
 }
 
-async fn forget(State(host): State<Host>, Path(job): Path<String>) -> Result<StatusCode, Problem> {
+async fn forget(State(host): State<Host>, Path(job): Path<String>) -> Result<NoContent, Problem> {
     Orders::new(host.client()).forget(&job).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(NoContent)
 }
 
-async fn cancel(State(host): State<Host>, Path(job): Path<String>) -> Result<StatusCode, Problem> {
-    Orders::new(host.client()).cancel(&job, None).await?;
-    Ok(StatusCode::NO_CONTENT)
+async fn cancel(State(host): State<Host>, Path(path): Path<TaskSelector>) -> Result<NoContent, Problem> {
+    Orders::new(host.client()).cancel(&path.job, path.task.as_deref()).await?;
+    Ok(NoContent)
 }
 
-async fn again(State(host): State<Host>, Path(job): Path<String>) -> Result<StatusCode, Problem> {
-    Orders::new(host.client()).again(&job, None).await?;
-    Ok(StatusCode::NO_CONTENT)
+async fn retry(State(host): State<Host>, Path(path): Path<TaskSelector>) -> Result<NoContent, Problem> {
+    Orders::new(host.client()).again(&path.job, path.task.as_deref()).await?;
+    Ok(NoContent)
 }
 
-async fn cancel_one(
-    State(host): State<Host>,
-    Path((job, task)): Path<(String, String)>,
-) -> Result<StatusCode, Problem> {
-    Orders::new(host.client()).cancel(&job, Some(&task)).await?;
-    Ok(StatusCode::NO_CONTENT)
-}
-
-async fn again_one(
-    State(host): State<Host>,
-    Path((job, task)): Path<(String, String)>,
-) -> Result<StatusCode, Problem> {
-    Orders::new(host.client()).again(&job, Some(&task)).await?;
-    Ok(StatusCode::NO_CONTENT)
-}
-
-async fn one(
+async fn task(
     State(host): State<Host>,
     Path((job, task)): Path<(String, String)>,
 ) -> Result<Json<TaskStatus>, Problem> {
@@ -213,7 +208,7 @@ async fn output(
 async fn log(
     State(host): State<Host>,
     Path((job, task)): Path<(String, String)>,
-    Query(Wanted { attempt, after }): Query<Wanted>,
+    Query(LogQuery { attempt, after }): Query<LogQuery>,
 ) -> Result<Json<Vec<Line>>, Problem> {
     let orders = Orders::new(host.client());
     let attempt = match attempt {
@@ -223,10 +218,10 @@ async fn log(
     Ok(Json(orders.log(&job, &task, attempt, after).await?))
 }
 
-async fn send(
+async fn upload(
     State(host): State<Host>,
     Path(name): Path<String>,
-    Query(Kind { executable }): Query<Kind>,
+    Query(FileQuery { executable }): Query<FileQuery>,
     body: Bytes,
 ) -> Result<Json<Sent>, Problem> {
     Ok(Json(Orders::new(host.client()).send(&name, body, executable).await?))

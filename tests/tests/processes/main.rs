@@ -43,6 +43,7 @@ mod mapreduce;
 mod membership;
 mod messaging;
 mod moves;
+mod openapi;
 mod permission_table;
 mod permissions;
 mod protocols;

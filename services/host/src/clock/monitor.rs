@@ -6,6 +6,7 @@ use client::{Client, Code, Error, Node};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use proto::NodeId;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,7 +25,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct ClockSkew(Arc<AtomicI64>);
 
 /// What a node answers at [`CLOCK_PATH`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct NodeClock {
     /// The node's own wall clock, in milliseconds since 1970.

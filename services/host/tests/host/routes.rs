@@ -114,7 +114,7 @@ async fn errors_are_problems() {
     assert_eq!((status, text.as_str()), (StatusCode::OK, "fine"));
     let (status, problem) = ask(&node, Method::DELETE, "/v1/madeup", Body::empty()).await;
     assert!(
-        status == StatusCode::METHOD_NOT_ALLOWED && problem.contains("does not take DELETE"),
+        status == StatusCode::METHOD_NOT_ALLOWED && problem.contains("this path has the methods POST"),
         "{problem}"
     );
     let (status, problem) = ask(&node, Method::PUT, "/v1/madeup/no/such", Body::empty()).await;

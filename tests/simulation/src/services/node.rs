@@ -80,10 +80,11 @@ fn mount(config: &NodeConfig, hardware: &Hardware) -> Result<(Mount, oneshot::Re
             (service, settings)
         });
         let environment = environment.with_guard(guard(kvserver::Guard::new(&http_config, frontend)));
-        let (services, router) = Services::assemble_with(environment, context, enabled);
+        let authenticator = context.access.authenticator.clone();
+        let (services, routes) = Services::assemble_with(environment, context, enabled);
         // The receiver is gone only if the start was given up.
         drop(sender.send(services));
-        router
+        service_host::into_router(routes, authenticator)
     };
     Ok((Box::new(mount), receiver))
 }

@@ -1,0 +1,147 @@
+//! Derives a route's documentation from the signature of its axum handler: parameters and body from the extractors, the response
+//! from the return type.
+
+use crate::doc::{Content, RouteDoc};
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::{Extension, Path, Query, State};
+use axum::http::{HeaderMap, Uri};
+use axum::response::{NoContent, Response, Sse};
+use schemars::JsonSchema;
+
+/// A function whose arguments `A` are all [`DocumentedInput`]s, and whose future returns a [`DocumentedOutput`].
+pub trait DocumentedHandler<A> {
+    /// What its future returns.
+    type Output: DocumentedOutput;
+
+    /// Adds what the arguments read.
+    fn document(doc: RouteDoc) -> RouteDoc;
+}
+
+/// An extractor that can say what it reads from a request.
+pub trait DocumentedInput {
+    /// Adds its parameters or its body; by default it has neither.
+    fn document(doc: RouteDoc) -> RouteDoc {
+        doc
+    }
+}
+
+/// A handler's return type that can say what a successful response is.
+pub trait DocumentedOutput {
+    /// The response's status.
+    const STATUS: u16 = 200;
+    /// The response's body.
+    const BODY: ResponseBody;
+}
+
+/// What a type says about the body of its response.
+#[derive(Clone, Copy, Debug)]
+pub enum ResponseBody {
+    /// There is none.
+    Empty,
+    /// It has this media type and schema.
+    Known(Content),
+    /// The type does not say.
+    Unknown,
+}
+
+macro_rules! documented_handler {
+    ($($argument:ident),*) => {
+        impl<F, R, $($argument: DocumentedInput),*> DocumentedHandler<($($argument,)*)> for F
+        where
+            F: FnOnce($($argument),*) -> R,
+            R: Future<Output: DocumentedOutput>,
+        {
+            type Output = R::Output;
+
+            fn document(doc: RouteDoc) -> RouteDoc {
+                $(let doc = $argument::document(doc);)*
+                doc
+            }
+        }
+    };
+}
+
+documented_handler!();
+documented_handler!(A);
+documented_handler!(A, B);
+documented_handler!(A, B, C);
+documented_handler!(A, B, C, D);
+documented_handler!(A, B, C, D, E);
+documented_handler!(A, B, C, D, E, G);
+
+impl<T> DocumentedInput for State<T> {}
+impl<T> DocumentedInput for Extension<T> {}
+impl DocumentedInput for HeaderMap {}
+impl DocumentedInput for Uri {}
+
+impl<T: JsonSchema> DocumentedInput for Path<T> {
+    fn document(doc: RouteDoc) -> RouteDoc {
+        doc.path::<T>()
+    }
+}
+
+impl<T: JsonSchema> DocumentedInput for Query<T> {
+    fn document(doc: RouteDoc) -> RouteDoc {
+        doc.query::<T>()
+    }
+}
+
+impl<T: JsonSchema> DocumentedInput for Json<T> {
+    fn document(doc: RouteDoc) -> RouteDoc {
+        doc.body(Content::request::<T>())
+    }
+}
+
+impl DocumentedInput for Bytes {
+    fn document(doc: RouteDoc) -> RouteDoc {
+        doc.optional_body(Content::BYTES)
+    }
+}
+
+/// As bytes, because openapi-python-client skips an operation whose body is `text/plain`.
+impl DocumentedInput for String {
+    fn document(doc: RouteDoc) -> RouteDoc {
+        Bytes::document(doc)
+    }
+}
+
+impl<T: DocumentedOutput, E> DocumentedOutput for Result<T, E> {
+    const STATUS: u16 = T::STATUS;
+    const BODY: ResponseBody = T::BODY;
+}
+
+/// A response with headers.
+impl<H, T: DocumentedOutput, const N: usize> DocumentedOutput for ([H; N], T) {
+    const STATUS: u16 = T::STATUS;
+    const BODY: ResponseBody = T::BODY;
+}
+
+impl DocumentedOutput for () {
+    const BODY: ResponseBody = ResponseBody::Empty;
+}
+
+impl DocumentedOutput for NoContent {
+    const STATUS: u16 = 204;
+    const BODY: ResponseBody = ResponseBody::Empty;
+}
+
+impl<T: JsonSchema> DocumentedOutput for Json<T> {
+    const BODY: ResponseBody = ResponseBody::Known(Content::response::<T>());
+}
+
+impl DocumentedOutput for String {
+    const BODY: ResponseBody = ResponseBody::Known(Content::TEXT);
+}
+
+impl DocumentedOutput for Bytes {
+    const BODY: ResponseBody = ResponseBody::Known(Content::BYTES);
+}
+
+impl<S> DocumentedOutput for Sse<S> {
+    const BODY: ResponseBody = ResponseBody::Known(Content::text("text/event-stream"));
+}
+
+impl DocumentedOutput for Response {
+    const BODY: ResponseBody = ResponseBody::Unknown;
+}
