@@ -6,10 +6,11 @@ use crate::message::{Message, Sent, put};
 use crate::queue::Queue;
 use bytes::Bytes;
 use client::NodeId;
+use parking_lot::Mutex;
 use service_host::Host;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -62,21 +63,17 @@ impl Bus {
         host.shared()
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds somebody who listens; their number.
     pub(crate) fn add(&self, queue: Arc<Queue>) -> u64 {
         let id = self.last_ear.fetch_add(1, Relaxed);
-        self.lock().ears.insert(id, queue);
+        self.state.lock().ears.insert(id, queue);
         id
     }
 
     /// Says something to all who want to hear it; how many that are, as far as this node knows.
     pub fn say(&self, message: Message) -> usize {
         let message = Arc::new(message);
-        let state = self.lock();
+        let state = self.state.lock();
         let (mut count, mut groups) = (0, BTreeMap::<Bytes, Vec<Member>>::new());
         state.each_wish(&message.topic, |wish, queue| match &wish.group {
             None => {
@@ -126,7 +123,7 @@ impl Bus {
 
     /// What [`say`](Self::say) would return for a topic; nothing is sent.
     pub fn receiver_count(&self, topic: &Bytes) -> usize {
-        let (state, mut count, mut groups) = (self.lock(), 0, BTreeSet::new());
+        let (state, mut count, mut groups) = (self.state.lock(), 0, BTreeSet::new());
         state.each_wish(topic, |wish, _| {
             count += usize::from(wish.group.as_ref().is_none_or(|group| groups.insert(group.clone())));
         });
@@ -145,7 +142,7 @@ impl Bus {
     /// Hands on what another node has sent.
     pub(crate) fn arrived(&self, Sent { message, is_for_all, groups }: Sent) {
         let message = Arc::new(message);
-        let state = self.lock();
+        let state = self.state.lock();
         let mut members = BTreeMap::<Bytes, Vec<(Arc<Queue>, Interest)>>::new();
         state.each_wish(&message.topic, |wish, queue| match &wish.group {
             None if is_for_all => queue.push(&wish.interest, &message),
@@ -162,13 +159,13 @@ impl Bus {
 
     /// Tells all who listen here that they have missed something.
     pub(crate) fn lost(&self, count: u64) {
-        self.lock().ears.values().for_each(|queue| queue.lose(count));
+        self.state.lock().ears.values().for_each(|queue| queue.lose(count));
     }
 
     pub(crate) async fn want(&self, ear: u64, interest: Interest, group: Option<Bytes>) {
         let wish = Wish { ear, interest, group };
         {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             let known = match &wish.interest {
                 Interest::Topic(topic) => state.topics.entry(topic.clone()).or_default(),
                 _ => &mut state.patterns,
@@ -187,7 +184,7 @@ impl Bus {
         let own = *self.wishes.borrow();
         let mut told = self.told.subscribe();
         let all_know = async {
-            while self.lock().links.values().any(|known| *known < own) {
+            while self.state.lock().links.values().any(|known| *known < own) {
                 if told.changed().await.is_err() {
                     break;
                 }
@@ -199,12 +196,12 @@ impl Bus {
     }
 
     pub(crate) fn leave(&self, ear: u64, interest: &Interest) {
-        self.lock().drop_wishes(|wish| wish.ear == ear && wish.interest == *interest);
+        self.state.lock().drop_wishes(|wish| wish.ear == ear && wish.interest == *interest);
         self.wishes.send_modify(|wishes| *wishes += 1);
     }
 
     pub(crate) fn forget(&self, ear: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.ears.remove(&ear);
         state.drop_wishes(|wish| wish.ear == ear);
         drop(state);
@@ -215,7 +212,7 @@ impl Bus {
     pub(crate) fn wanted(&self) -> (u64, Vec<u8>) {
         let number = *self.wishes.borrow();
         let mut all = BTreeMap::<(Vec<u8>, Option<Bytes>), u32>::new();
-        let state = self.lock();
+        let state = self.state.lock();
         for wish in state.topics.values().flatten().chain(&state.patterns) {
             let mut interest = Vec::new();
             wish.interest.write(&mut interest);
@@ -234,7 +231,7 @@ impl Bus {
     /// A link to a node has heard of all wishes up to a number; `None` where it is no more.
     pub(crate) fn link(&self, node: NodeId, knows: Option<u64>) {
         {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             match knows {
                 Some(number) => state.links.insert(node, number),
                 None => state.links.remove(&node),
@@ -245,7 +242,7 @@ impl Bus {
 
     /// A silent node gets no messages of a group that has a member elsewhere: they would wait until it wakes.
     pub(crate) fn set_silent(&self, node: NodeId, is_silent: bool) {
-        let silent = &mut self.lock().silent;
+        let silent = &mut self.state.lock().silent;
         if is_silent {
             silent.insert(node);
         } else {
@@ -254,28 +251,28 @@ impl Bus {
     }
 
     pub(crate) fn feed(&self, id: u64) -> Option<Arc<Feed>> {
-        self.lock().feeds.get(&id).cloned()
+        self.state.lock().feeds.get(&id).cloned()
     }
 
     pub(crate) fn open_feed(&self, id: u64, feed: Arc<Feed>) {
-        self.lock().feeds.insert(id, feed);
+        self.state.lock().feeds.insert(id, feed);
     }
 
     /// Replaces the subscriptions of the node that listens to a feed.
     pub(crate) fn report(&self, id: u64, feed: &Feed, subscriptions: Vec<Wanted>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         feed.want(subscriptions);
         state.current_feeds.extend(feed.listener.map(|node| (node, id)));
     }
 
     pub(crate) fn close_feed(&self, id: u64) {
-        self.lock().feeds.remove(&id);
+        self.state.lock().feeds.remove(&id);
     }
 
     /// The topics and patterns that have subscribers at any node, with their number. It asks no other node, for they report their
     /// changes, and leaves silent nodes out.
     pub fn subscriptions(&self) -> HashMap<Interest, usize> {
-        let (state, mut all) = (self.lock(), HashMap::new());
+        let (state, mut all) = (self.state.lock(), HashMap::new());
         for wish in state.topics.values().flatten().chain(&state.patterns) {
             *all.entry(wish.interest.clone()).or_default() += 1;
         }
@@ -288,7 +285,7 @@ impl Bus {
 
     /// The topics that somebody here listens to, with how many do; and the number of patterns.
     pub fn topics(&self) -> (BTreeMap<Bytes, usize>, usize) {
-        let state = self.lock();
+        let state = self.state.lock();
         let topics = state.topics.iter().map(|(topic, wishes)| (topic.clone(), wishes.len()));
         (topics.collect(), state.patterns.len())
     }

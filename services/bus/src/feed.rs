@@ -4,8 +4,8 @@ use crate::interest::Interest;
 use crate::message::put;
 use bytes::Bytes;
 use client::NodeId;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -46,28 +46,24 @@ impl Feed {
         Self { listener, ..Self::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// What is wanted there of a topic.
     pub(crate) fn wanted(&self, topic: &[u8]) -> Vec<Wanted> {
-        let wanted = self.wanted.lock().unwrap_or_else(PoisonError::into_inner);
+        let wanted = self.wanted.lock();
         wanted.iter().filter(|wanted| wanted.interest.wants(topic)).cloned().collect()
     }
 
     /// The other node's subscriptions.
     pub(crate) fn all_wanted(&self) -> Vec<Wanted> {
-        self.wanted.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.wanted.lock().clone()
     }
 
     /// All that is wanted there from now on.
     pub(crate) fn want(&self, all: Vec<Wanted>) {
-        *self.wanted.lock().unwrap_or_else(PoisonError::into_inner) = all;
+        *self.wanted.lock() = all;
     }
 
     pub(crate) fn push(&self, frame: &Bytes) {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         waiting.bytes += frame.len();
         waiting.frames.push_back(frame.clone());
         while waiting.bytes > WAITING_BYTES_MAX && waiting.frames.len() > 1 {
@@ -82,13 +78,13 @@ impl Feed {
     /// All that waits, as one piece.
     pub(crate) async fn next(&self) -> Bytes {
         let ready = async {
-            while self.lock().frames.is_empty() {
+            while self.waiting.lock().frames.is_empty() {
                 self.ready.notified().await;
             }
         };
         // Where nothing has come, that is said.
         drop(timeout(HEARTBEAT, ready).await);
-        let Waiting { frames, bytes, lost } = std::mem::take(&mut *self.lock());
+        let Waiting { frames, bytes, lost } = std::mem::take(&mut *self.waiting.lock());
         let mut piece = Vec::with_capacity(bytes + 13);
         put(&mut piece, b'l', &lost.to_be_bytes());
         frames.iter().for_each(|frame| piece.extend_from_slice(frame));

@@ -2,9 +2,10 @@
 
 use crate::interest::Interest;
 use crate::message::Message;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 /// What becomes of who listens too slowly.
@@ -82,12 +83,8 @@ impl Queue {
         Self { bounds, budget, waiting: Mutex::default(), ready: Notify::new() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn push(&self, interest: &Interest, message: &Arc<Message>) {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         if waiting.is_over {
             return;
         }
@@ -108,13 +105,13 @@ impl Queue {
     }
 
     pub(crate) fn lose(&self, count: u64) {
-        self.lock().lost += count;
+        self.waiting.lock().lost += count;
         self.ready.notify_one();
     }
 
     /// What waits; `None` where nothing does, an error where nothing will any more.
     pub(crate) fn pop(&self) -> Result<Option<Heard>, ()> {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         if waiting.is_over {
             return Err(());
         }
@@ -126,7 +123,7 @@ impl Queue {
 
     /// Whether [`pop`](Self::pop) would return `Ok(None)`.
     pub(crate) fn is_idle(&self) -> bool {
-        let waiting = self.lock();
+        let waiting = self.waiting.lock();
         waiting.messages.is_empty() && waiting.lost == 0 && !waiting.is_over
     }
 
@@ -147,7 +144,7 @@ impl Queue {
 
 impl Drop for Queue {
     fn drop(&mut self) {
-        self.budget.bytes.fetch_sub(self.lock().bytes, Relaxed);
+        self.budget.bytes.fetch_sub(self.waiting.lock().bytes, Relaxed);
     }
 }
 

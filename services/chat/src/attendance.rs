@@ -3,9 +3,10 @@
 
 use crate::names::Speaker;
 use client::{Error, Expect};
+use parking_lot::{Mutex, MutexGuard};
 use service_host::Problem;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
@@ -44,7 +45,7 @@ impl PresenceState {
     }
 
     pub(crate) fn rooms(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.rooms.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rooms.lock()
     }
 
     pub(crate) fn enter(&self, room: &str) {

@@ -1,8 +1,9 @@
 //! What happens in a room, as a node hears it: once for all who are in the room here.
 
 use crate::event::Event;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::sync::watch;
 
 /// So many events are remembered: who is further behind reads them from the cluster.
@@ -28,7 +29,7 @@ impl Feed {
 
     /// The events after a number; `None` where they are not remembered.
     pub(crate) fn after(&self, number: u64) -> Option<Vec<Arc<Event>>> {
-        let events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let events = self.events.lock();
         let first = events.front()?.number;
         (first <= number + 1).then(|| events.iter().filter(|event| event.number > number).cloned().collect())
     }
@@ -36,7 +37,7 @@ impl Feed {
     /// Adds what has happened since; `last` is the number of the last event in any case.
     pub(crate) fn add(&self, new: Vec<Event>, last: u64) {
         {
-            let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut events = self.events.lock();
             events.extend(new.into_iter().map(Arc::new));
             let surplus = events.len().saturating_sub(REMEMBERED);
             events.drain(..surplus);

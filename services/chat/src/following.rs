@@ -2,7 +2,7 @@
 
 use crate::feed::Feed;
 use crate::rooms::Rooms;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -12,7 +12,7 @@ const PAUSE: Duration = Duration::from_millis(300);
 impl Rooms {
     /// What happens in a room, as all who are in it at this node share it.
     pub(crate) fn feed(self: &Arc<Self>, room: &str) -> Arc<Feed> {
-        let mut feeds = self.feeds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut feeds = self.feeds.lock();
         if let Some(feed) = feeds.get(room).and_then(Weak::upgrade) {
             return feed;
         }

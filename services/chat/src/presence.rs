@@ -4,10 +4,11 @@ use crate::attendance::{NameStatus, PresenceState};
 use crate::names::Speaker;
 use bytes::Bytes;
 use client::{Client, Error, Record};
+use parking_lot::Mutex;
 use service_host::Problem;
 use service_recipes::Mirror;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{Notify, watch};
 
 /// All keys of this kind: `here/{room}/person`, and `here/{}/person` for who has a name.
@@ -36,10 +37,6 @@ impl Presence {
     pub(crate) fn new(client: Client) -> Self {
         let read = |record: &Record| Some(record.value.clone());
         Self { client, known: Mirror::new(read), connections: Mutex::default(), changed: Arc::default() }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Arc<PresenceState>>> {
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) async fn follow(&self) -> Error {
@@ -88,20 +85,25 @@ impl Presence {
     /// Adds a connection. [`PresenceState::fence`] tells whether it got its name.
     pub(crate) fn register(&self, speaker: Speaker) -> Arc<PresenceState> {
         let attendance = Arc::new(PresenceState::new(speaker, self.changed.clone()));
-        self.lock().push(attendance.clone());
+        self.connections.lock().push(attendance.clone());
         self.changed.notify_one();
         attendance
     }
 
     /// Removes a connection, which frees its name and leaves its rooms.
     pub(crate) fn deregister(&self, attendance: &Arc<PresenceState>) {
-        self.lock().retain(|other| !Arc::ptr_eq(other, attendance));
+        self.connections.lock().retain(|other| !Arc::ptr_eq(other, attendance));
         self.changed.notify_one();
     }
 
     /// The connections that hold a name or wait for one.
     pub(crate) fn connections(&self) -> Vec<Arc<PresenceState>> {
-        self.lock().iter().filter(|connection| connection.status() != NameStatus::Taken).cloned().collect()
+        self.connections
+            .lock()
+            .iter()
+            .filter(|connection| connection.status() != NameStatus::Taken)
+            .cloned()
+            .collect()
     }
 
     /// Takes somebody out of a room, wherever they are connected: all who follow it hear that, and they themselves look whether they

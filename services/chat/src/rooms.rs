@@ -6,11 +6,12 @@ use crate::feed::Feed;
 use crate::names::{Speaker, check, may_enter};
 use crate::presence::{Presence, named};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use service_bus::Bus;
 use service_host::{Host, Problem};
 use service_redis::{Changes, Collections, Reply, refusal, words};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 /// Nothing that is said is longer, in bytes.
 pub(crate) const TEXT_BYTES_MAX: usize = 4_000;

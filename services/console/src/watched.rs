@@ -1,6 +1,7 @@
 //! What costs other nodes something to tell is gathered only while somebody watches, and once for all who do.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -39,7 +40,7 @@ impl<G: Gatherer> Watched<G> {
     pub(crate) async fn watch(self: &Arc<Self>) -> watch::Receiver<Option<Arc<G::Seen>>> {
         let mut seen = self.latest.subscribe();
         {
-            let mut task = self.lock();
+            let mut task = self.task.lock();
             if task.as_ref().is_none_or(JoinHandle::is_finished) {
                 *task = Some(tokio::spawn(self.clone().run()));
             }
@@ -58,7 +59,7 @@ impl<G: Gatherer> Watched<G> {
             tokio::select! {
                 () = &mut gathering => return,
                 () = self.latest.closed() => {
-                    let mut task = self.lock();
+                    let mut task = self.task.lock();
                     if self.latest.receiver_count() == 0 {
                         self.latest.send_replace(None);
                         *task = None;
@@ -67,10 +68,6 @@ impl<G: Gatherer> Watched<G> {
                 }
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<JoinHandle<()>>> {
-        self.task.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,9 +5,9 @@
 //! back: people want to see how long the cluster takes to serve again, and not how long a node was paused.
 
 use client::{Client, Error};
+use parking_lot::Mutex;
 use proto::Version;
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -77,14 +77,14 @@ impl Line {
     async fn write_on(&self, client: &Client) {
         let mut last = None;
         loop {
-            if self.lock().rests(self.now_ms()) {
+            if self.marks.lock().rests(self.now_ms()) {
                 last = None;
                 sleep(REST).await;
                 continue;
             }
             match client.put(KEY, self.now_ms().to_string()).await {
                 Ok(written) => {
-                    self.lock().answered(self.now_ms(), last, written.version);
+                    self.marks.lock().answered(self.now_ms(), last, written.version);
                     last = Some(written.version);
                 }
                 // What became of it is unknown, so the next version is, too.
@@ -98,17 +98,13 @@ impl Line {
     /// The last minute; looking keeps the writer at work.
     pub(crate) fn look(&self) -> Strokes {
         let now_ms = self.now_ms();
-        let mut marks = self.lock();
+        let mut marks = self.marks.lock();
         marks.looked_ms = Some(now_ms);
         marks.strokes(now_ms)
     }
 
     fn now_ms(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Marks> {
-        self.marks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,8 +3,8 @@
 //! A query subscribes, then reads, then waits. A wakeup only says that it should read again.
 
 use client::{Client, Error, Watched};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -45,7 +45,7 @@ pub(crate) struct Subscription<'a> {
 impl Waiters {
     pub(crate) fn subscribe(&self, scope: Scope, key: &str) -> Subscription<'_> {
         let selector = (scope, key.as_bytes().to_vec());
-        let Subscriptions { senders, prefix_lengths } = &mut *self.lock();
+        let Subscriptions { senders, prefix_lengths } = &mut *self.0.lock();
         let sender = senders.entry(selector.clone()).or_insert_with(|| {
             if scope == Scope::Prefix {
                 *prefix_lengths.entry(key.len()).or_default() += 1;
@@ -75,14 +75,14 @@ impl Waiters {
     async fn request_due(&self) {
         loop {
             sleep(REQUEST_INTERVAL).await;
-            if !self.lock().senders.is_empty() {
+            if !self.0.lock().senders.is_empty() {
                 return;
             }
         }
     }
 
     fn wake(&self, key: &[u8]) {
-        let subscriptions = self.lock();
+        let subscriptions = self.0.lock();
         let lengths = subscriptions.prefix_lengths.range(..=key.len());
         let prefixes = lengths.map(|(length, _)| (Scope::Prefix, key[..*length].to_vec()));
         let selectors = prefixes.chain([(Scope::Key, key.to_vec())]);
@@ -92,11 +92,7 @@ impl Waiters {
     }
 
     fn wake_all(&self) {
-        self.lock().senders.values().for_each(|sender| sender.send_replace(()));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Subscriptions> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().senders.values().for_each(|sender| sender.send_replace(()));
     }
 }
 

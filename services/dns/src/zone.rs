@@ -2,9 +2,10 @@
 
 use crate::endpoint::Endpoint;
 use crate::node_index::NodeIndex;
+use parking_lot::Mutex;
 use service_host::{Failure, Host};
 use service_registry::{Catalogue, Program, SPACE};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -103,7 +104,7 @@ impl Zone {
 
     /// The index, built again from the whole catalogue if that has changed.
     pub(crate) fn node_index(&self) -> Arc<NodeIndex> {
-        let mut cached = self.node_index.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.node_index.lock();
         let (changes, started) = (*self.catalogue.changes().borrow(), Instant::now());
         let usable = cached.take().filter(|cached| cached.changes == changes || started < cached.kept_until);
         let current = usable.unwrap_or_else(|| {

@@ -25,10 +25,11 @@ use estimate::{Reading, TimeEstimate, VALIDITY};
 use futures_util::future::BoxFuture;
 use majority::WallRange;
 use monitor::{ClockMonitor, PollWait};
+use parking_lot::Mutex;
 use proto::NodeId;
 use std::convert::Infallible;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -116,7 +117,7 @@ impl ClusterClock {
             {
                 upkeep = Instant::now() + UPKEEP_INTERVAL;
                 if stored.anchor.is_some() {
-                    self.start_refresh(&mut self.lock());
+                    self.start_refresh(&mut self.cache.lock());
                 }
             }
             fast_polls = fast_polls.saturating_sub(1);
@@ -174,7 +175,7 @@ impl ClusterClock {
             Some(anchor) => self.store.read(anchor, &addresses).await,
             None => Ok(None),
         };
-        let expected = self.lock().last.map(|(anchor, _)| anchor);
+        let expected = self.cache.lock().last.map(|(anchor, _)| anchor);
         let (stored, reading) = tokio::join!(self.store.load(), read(expected));
         let stored = stored?;
         Ok((stored, if stored.anchor == expected { reading } else { read(stored.anchor).await }?))
@@ -182,7 +183,7 @@ impl ClusterClock {
 
     /// Whether a caller has kept the clock's lease alive, which turns the clock back to the lease's start.
     fn is_rewound(&self, anchor: Anchor, reading: Reading) -> bool {
-        self.lock().last.is_some_and(|(before, last)| {
+        self.cache.lock().last.is_some_and(|(before, last)| {
             before.has_lease_of(anchor)
                 && reading.time.latest_ms().saturating_add(REWIND_MS_MAX) < last.time.earliest_ms()
         })
@@ -191,8 +192,11 @@ impl ClusterClock {
     /// Starts the clock at the time of day. One whose lease is gone, as after a restore, keeps its offset to that.
     async fn anchor_anew(&self, stored: StoredAnchor) -> Result<(), Error> {
         // Another node may have corrected the stored offset by a clock that was turned back.
-        let last =
-            self.lock().last.filter(|(last, _)| stored.anchor.is_none_or(|now| now.has_lease_of(*last)));
+        let last = self
+            .cache
+            .lock()
+            .last
+            .filter(|(last, _)| stored.anchor.is_none_or(|now| now.has_lease_of(*last)));
         let last_offset_ms = last.map(|(_, last)| last.time.wall_offset_ms());
         let offset_ms = last_offset_ms.or(stored.anchor.map(|anchor| anchor.wall_offset_ms)).unwrap_or(0);
         let wall = self.agreed_wall_time().await;
@@ -243,7 +247,7 @@ impl ClusterClock {
     }
 
     fn remember(&self, anchor: Anchor, reading: Reading, pause_count: u64) {
-        let mut cache = self.lock();
+        let mut cache = self.cache.lock();
         let gap_ms = cache.last.and_then(|(_, last)| reading.gap_since(last));
         if let Some(gap_ms) = gap_ms.filter(|_| cache.pause_count == pause_count) {
             self.pauses.report(gap_ms);
@@ -254,10 +258,6 @@ impl ClusterClock {
         }
         (cache.last, cache.pause_count) = (Some((anchor, reading)), pause_count);
         cache.refresh = cache.refreshes_started;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ReadingCache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -290,7 +290,7 @@ impl ReadingCache {
 
 impl TimeSource for ClusterClock {
     fn cached(&self) -> Option<ClusterTime> {
-        let (pause_count, mut cache) = (self.pauses.count(), self.lock());
+        let (pause_count, mut cache) = (self.pauses.count(), self.cache.lock());
         let (time, age) = cache.valid_time(pause_count)?;
         if age > REFRESH_AGE {
             self.start_refresh(&mut cache);
@@ -300,11 +300,11 @@ impl TimeSource for ClusterClock {
 
     fn fetch(&self) -> BoxFuture<'_, Result<ClusterTime, Error>> {
         Box::pin(async {
-            let (mut refreshed, started) = (self.refreshed.subscribe(), self.lock().refreshes_started);
+            let (mut refreshed, started) = (self.refreshed.subscribe(), self.cache.lock().refreshes_started);
             loop {
-                self.start_refresh(&mut self.lock());
+                self.start_refresh(&mut self.cache.lock());
                 refreshed.changed().await.expect("the clock holds the sender");
-                let (pause_count, cache) = (self.pauses.count(), self.lock());
+                let (pause_count, cache) = (self.pauses.count(), self.cache.lock());
                 if let Some((time, _)) = cache.valid_time(pause_count).filter(|_| cache.refresh > started) {
                     return Ok(time);
                 }

@@ -18,12 +18,13 @@ use bytes::Bytes;
 use client::{Client, ClusterTime, Transport};
 use futures_util::future::BoxFuture;
 use http_routes::Permission;
+use parking_lot::Mutex;
 use proto::{NodeId, Right};
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
 use std::fmt;
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use tls::Tls;
 use tokio::sync::watch;
 use traces::{Kind, Tracer};
@@ -223,7 +224,7 @@ impl Host {
 
     /// What the services of this node share of a kind; made by the first who asks.
     pub fn shared<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
-        let mut shared = self.node.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.node.shared.lock();
         let own = shared.entry(TypeId::of::<T>()).or_insert_with(|| Arc::<T>::default());
         own.clone().downcast().expect("it is kept by its type")
     }

@@ -1,8 +1,8 @@
 //! The last lines of the process's log, for people who look at it in a browser. Numbered, so that a reader goes on from
 //! the last one that it has; bounded in lines and in bytes.
 
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 use tracing::Level;
 
@@ -46,7 +46,7 @@ impl LogTail {
     pub fn push(&self, mut line: LogLine) {
         line.text = access::redact_secrets(&line.text).into_owned();
         line.text.truncate(line.text.floor_char_boundary(LINE_BYTES_MAX));
-        let mut lines = self.lock();
+        let mut lines = self.lines.lock();
         // No process logs a line each microsecond for long, so the next one begins beyond where this one ends.
         let number = (*self.last.borrow() + 1).max(1_000 * line.time_ms);
         if lines.len() == self.lines_max {
@@ -58,17 +58,13 @@ impl LogTail {
 
     /// The lines after line `number` that are still here; all of them after 0.
     pub fn after(&self, number: u64) -> Vec<LogLine> {
-        self.lock().iter().filter(|line| line.number > number).cloned().collect()
+        self.lines.lock().iter().filter(|line| line.number > number).cloned().collect()
     }
 
     /// Waits until there is a line after line `number`.
     pub async fn grown(&self, number: u64) {
         let grown = self.last.subscribe().wait_for(|last| *last > number).await.is_ok();
         assert!(grown, "the sender lives as long as this");
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<LogLine>> {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,13 +5,14 @@
 //! stopped process finds a gap in the monotonic clock, a suspended machine one in the wall clock. Where both stood still, the
 //! [cluster clock](crate::clock) reports the pause once it hears from other nodes.
 
+use parking_lot::Mutex;
 use proto::NodeId;
 use std::convert::Infallible;
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -121,7 +122,7 @@ impl PauseDetector {
     }
 
     fn tick(&self) {
-        let _ticking = self.ticking.lock().unwrap_or_else(PoisonError::into_inner);
+        let _ticking = self.ticking.lock();
         let (now_ms, wall_ms) = (self.now_ms(), (self.wall_clock)());
         let gap_ms = self.gap_ms(now_ms, wall_ms);
         if gap_ms > GAP_MS_MAX {

@@ -18,12 +18,13 @@ use axum::http::header::CONTENT_TYPE;
 use axum::{Extension, Json, Router};
 use client::ClusterTime;
 use http_routes::{Problem, ServiceRoute, into_router};
+use parking_lot::Mutex;
 use proto::Right::Read;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -151,7 +152,7 @@ impl Services {
     /// opened is open afterwards.
     pub async fn start(&self) {
         {
-            let mut clock_task = self.clock_task.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut clock_task = self.clock_task.lock();
             if clock_task.is_empty() {
                 clock_task.spawn(self.node.clone().watch_clocks());
             }
@@ -224,7 +225,7 @@ impl Assembled {
             self.running.spawn(async move {
                 let settings = host.doors().expect("a door with an address has settings");
                 let serve = async || {
-                    let opened = opened.lock().unwrap_or_else(PoisonError::into_inner).take();
+                    let opened = opened.lock().take();
                     let socket = match opened {
                         Some(socket) => socket,
                         None => door.open(&host, &address).await?,

@@ -1,10 +1,10 @@
 //! How the parts of a node's services fare, for people, metrics and tests.
 
+use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::fmt::Write;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// One door or task of a service on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -54,44 +54,40 @@ impl Part {
     }
 
     pub(crate) fn status(&self) -> PartStatus {
-        self.lock().clone()
+        self.0.lock().clone()
     }
 
     pub(crate) fn is(&self, state: &'static str) {
-        self.lock().state = state;
+        self.0.lock().state = state;
     }
 
     /// A door is open at `address`.
     pub(crate) fn listens(&self, address: SocketAddr) {
-        let mut status = self.lock();
+        let mut status = self.0.lock();
         status.state = "running";
         status.listen = Some(address.to_string());
     }
 
     pub(crate) fn failed(&self, why: String) {
-        let mut status = self.lock();
+        let mut status = self.0.lock();
         status.state = "failed";
         status.failures += 1;
         status.last_failure = Some(why);
     }
 
     pub(crate) fn refused(&self) {
-        self.lock().refused += 1;
+        self.0.lock().refused += 1;
     }
 
     /// Counts a connection until the result is dropped.
     pub(crate) fn connected(&self) -> Open<'_> {
-        self.lock().connections += 1;
-        Open(self)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, PartStatus> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().connections += 1;
+        Open(&self.0)
     }
 }
 
 /// One connection of a part, until it is dropped.
-pub(crate) struct Open<'a>(&'a Part);
+pub(crate) struct Open<'a>(&'a Mutex<PartStatus>);
 
 impl Drop for Open<'_> {
     fn drop(&mut self) {

@@ -24,11 +24,12 @@ pub use swim::{Event, Members, Standing};
 use backlog::Backlog;
 use beats::{Beats, Heartbeat};
 use client::{Client, Error, Range};
+use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{Datagram, Door, Failure, Host, Page, Parts, Right, Service, Settings, Task, with_state};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::time::sleep;
@@ -75,20 +76,6 @@ pub(crate) struct Ear {
     gossip: Mutex<Option<Gossip>>,
 }
 
-impl Ear {
-    fn beats(&self) -> MutexGuard<'_, Beats> {
-        self.beats.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn backlog(&self) -> MutexGuard<'_, Backlog> {
-        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn gossip(&self) -> MutexGuard<'_, Option<Gossip>> {
-        self.gossip.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Service for Membership {
     fn name(&self) -> &'static str {
         SPACE
@@ -121,14 +108,14 @@ impl Service for Membership {
 /// Takes in a datagram: heartbeats are JSON, and gossip never begins as that does.
 async fn hear(ear: Arc<Ear>, host: Host, datagram: Datagram) -> Result<(), Failure> {
     if datagram.bytes.trim_ascii_start().first() != Some(&b'{') {
-        if let Some(gossip) = &*ear.gossip() {
+        if let Some(gossip) = &*ear.gossip.lock() {
             gossip.hear(datagram.bytes);
         }
         return Ok(());
     }
     let beat = Heartbeat::read(&datagram.bytes)?;
-    let arrival = ear.backlog().observe(|| host.pause_count());
-    match ear.beats().hear(beat, arrival) {
+    let arrival = ear.backlog.lock().observe(|| host.pause_count());
+    match ear.beats.lock().hear(beat, arrival) {
         true => Ok(()),
         false => Err("no more senders can be noted".into()),
     }
@@ -141,7 +128,7 @@ async fn talk(ear: Arc<Ear>, host: Host) -> Result<(), Failure> {
     // Any number would do, but peers of earlier releases expect one above the Unix time of this node's last start.
     let incarnation = host.time().await?.wall_ms();
     let (gossip, work) = Gossip::with_incarnation(&name, address, incarnation).await?;
-    *ear.gossip() = Some(gossip.clone());
+    *ear.gossip.lock() = Some(gossip.clone());
     let client = host.space();
     let roll = async {
         loop {

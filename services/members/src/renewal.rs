@@ -38,7 +38,7 @@ pub(crate) async fn note(ear: &Ear, host: &Host) -> Result<(), Failure> {
     // Slow writes must not look like a pause.
     let tick = async {
         loop {
-            ear.backlog().observe(|| host.pause_count());
+            ear.backlog.lock().observe(|| host.pause_count());
             sleep(PACE).await;
         }
     };
@@ -62,12 +62,12 @@ pub(crate) async fn note(ear: &Ear, host: &Host) -> Result<(), Failure> {
 
 async fn write_renewals(ear: &Ear, host: &Host, creations: &mpsc::Sender<KeyWrite>) -> Result<(), Failure> {
     loop {
-        let renewals = ear.beats().news(Instant::now());
+        let renewals = ear.beats.lock().news(Instant::now());
         let renew = async |renewal: Renewal| match note_one(ear, host, &renewal).await {
             Ok(None) => {}
             Ok(Some(write)) => {
                 if creations.try_send(write).is_err() {
-                    ear.beats().untold(&renewal.id);
+                    ear.beats.lock().untold(&renewal.id);
                 }
             }
             Err(error) => retry(ear, &renewal.id, &error),
@@ -79,7 +79,7 @@ async fn write_renewals(ear: &Ear, host: &Host, creations: &mpsc::Sender<KeyWrit
 
 fn retry(ear: &Ear, id: &str, error: &Error) {
     tracing::warn!(id, %error, "others do not hear yet that somebody is alive");
-    ear.beats().untold(id);
+    ear.beats.lock().untold(id);
 }
 
 /// Extends a sender's key; returns the write if the key does not exist.
@@ -91,7 +91,7 @@ async fn note_one(ear: &Ear, host: &Host, renewal: &Renewal) -> Result<Option<Ke
         && let Ok(before) = serde_json::from_slice::<Noted>(&before.bytes)
     {
         // Another node has heard of it until now, or this one before it started anew.
-        ear.beats().resume(id, &before.heard);
+        ear.beats.lock().resume(id, &before.heard);
         noted.heard.for_ms += before.heard.for_ms;
     }
     let value = serde_json::to_vec(&noted).expect("strings and numbers are always JSON");
@@ -110,7 +110,7 @@ async fn extend(client: &Client, KeyWrite { id, value, ttl, .. }: &KeyWrite) -> 
 /// Creates a sender's key for the time that its heartbeat has left.
 async fn create(ear: &Ear, host: &Host, write: &KeyWrite) -> Result<(), Error> {
     let (client, key) = (host.space(), format!("{HEARD}{}", write.id));
-    let time_left = || ear.backlog().time_left(write.arrival, write.ttl, || host.pause_count());
+    let time_left = || ear.backlog.lock().time_left(write.arrival, write.ttl, || host.pause_count());
     while let Some(left) = time_left() {
         // A TTL would start when the write is applied, however late. A lease has started by the second check.
         let lease = client.lease_near(&key, left + WRITE_GRACE).await?;

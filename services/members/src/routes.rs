@@ -35,7 +35,7 @@ async fn broadcast(ear: Extension<Arc<Ear>>, Path(name): Path<String>, text: Str
 
 fn gossip(ear: &Ear) -> Result<Gossip, Problem> {
     let closed = "this node takes no part in the gossip: services.members.enabled has it do so";
-    ear.gossip().clone().ok_or_else(|| Problem::new(StatusCode::SERVICE_UNAVAILABLE, closed))
+    ear.gossip.lock().clone().ok_or_else(|| Problem::new(StatusCode::SERVICE_UNAVAILABLE, closed))
 }
 
 async fn list(State(host): State<Host>) -> Result<Json<BTreeMap<String, Noted>>, Problem> {
@@ -53,5 +53,5 @@ async fn events(
 
 /// What this node hears of others, by their names.
 pub(crate) fn by_gossip(ear: &Ear) -> Members {
-    ear.gossip().as_ref().map(|gossip| gossip.members().borrow().clone()).unwrap_or_default()
+    ear.gossip.lock().as_ref().map(|gossip| gossip.members().borrow().clone()).unwrap_or_default()
 }

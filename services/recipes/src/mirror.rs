@@ -6,10 +6,10 @@
 
 use crate::journal::{Journal, MirrorCursor};
 use client::{Change, ChangeKind, Changes, Client, Code, Error, Range, Record, Revision, Watched};
+use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -90,8 +90,8 @@ impl<T> Mirror<T> {
             let value = (self.read)(&record)?;
             Some((record.key.to_vec(), Mirrored { value, revision: record.revision }))
         });
-        *self.items.write().unwrap_or_else(PoisonError::into_inner) = items.collect();
-        self.journal().reset();
+        *self.items.write() = items.collect();
+        self.journal.lock().reset();
         self.changes.send_modify(|changes| *changes += 1);
     }
 
@@ -100,13 +100,13 @@ impl<T> Mirror<T> {
         if told.changes.is_empty() {
             return;
         }
-        let mut items = self.items.write().unwrap_or_else(PoisonError::into_inner);
+        let mut items = self.items.write();
         for Change { kind, key, revision, version, value, .. } in told.changes {
             // A list may have been ahead of what is told after it.
             if items.get(&*key).is_some_and(|known| known.revision >= revision) {
                 continue;
             }
-            self.journal().record(&key);
+            self.journal.lock().record(&key);
             match (kind, version, value) {
                 (ChangeKind::Put, Some(version), Some(value)) => {
                     let record = Record { key, value, version, revision };
@@ -139,16 +139,12 @@ impl<T> Mirror<T> {
     /// The keys that changed after `cursor`, which moves past them; a key may repeat. `None` means that any key may have
     /// changed: the mirror listed its keys again, or the cursor was more than 4,096 changes behind.
     pub fn changed_keys(&self, cursor: &mut MirrorCursor) -> Option<Vec<Vec<u8>>> {
-        self.journal().read(cursor)
-    }
-
-    fn journal(&self) -> MutexGuard<'_, Journal> {
-        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
+        self.journal.lock().read(cursor)
     }
 
     /// Has `look` see all keys that start with `prefix`, in their order, as they are at one moment.
     pub fn each(&self, prefix: &str, mut look: impl FnMut(&[u8], &Mirrored<T>)) {
-        let items = self.items.read().unwrap_or_else(PoisonError::into_inner);
+        let items = self.items.read();
         let prefix = prefix.as_bytes();
         let from = items.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
         from.take_while(|(key, _)| key.starts_with(prefix)).for_each(|(key, item)| look(key, item));
@@ -167,13 +163,13 @@ impl<T> Mirror<T> {
     where
         T: Clone,
     {
-        self.items.read().unwrap_or_else(PoisonError::into_inner).get(key.as_bytes()).cloned()
+        self.items.read().get(key.as_bytes()).cloned()
     }
 }
 
 impl<T> fmt::Debug for Mirror<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let items = self.items.read().unwrap_or_else(PoisonError::into_inner);
+        let items = self.items.read();
         write!(f, "mirror of {} keys", items.len())
     }
 }

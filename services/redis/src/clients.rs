@@ -1,11 +1,12 @@
 //! The connections of a node, as `CLIENT LIST` shows them.
 
 use client::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -70,22 +71,18 @@ impl Clients {
         let known = Mutex::new(Known { command: "NULL".to_owned(), ..Known::default() });
         let client =
             Arc::new(Client { id, peer, local, since: Instant::now(), known, ending: Notify::new() });
-        self.lock().insert(id, client.clone());
+        self.all.lock().insert(id, client.clone());
         Registered { clients: self.clone(), client }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Client>>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn all(&self) -> Vec<Arc<Client>> {
-        self.lock().values().cloned().collect()
+        self.all.lock().values().cloned().collect()
     }
 }
 
 impl Client {
     pub(crate) fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// The address that it connected to; empty where that is unknown.

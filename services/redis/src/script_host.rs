@@ -7,12 +7,13 @@ use crate::walk;
 use bytes::Bytes;
 use client::{ClusterTime, Error};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use service_bus::{Bus, escape_controls};
 use service_host::Host;
 use service_recipes::bad_request;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use tracing::Level;
 
 /// The most keys that the scripts of one transaction list, and the most commands about the node that they call.
@@ -39,7 +40,7 @@ impl ScriptHost {
     }
 
     pub(crate) fn set_node_commands(&self, answer: Arc<NodeCommands>) {
-        *self.node_commands.lock().unwrap_or_else(PoisonError::into_inner) = Some(answer);
+        *self.node_commands.lock() = Some(answer);
     }
 
     /// Prepares a run. The time stays that of the first run, unless the process was paused since: a script that makes a key or a
@@ -86,7 +87,7 @@ impl ScriptHost {
                     return Err(bad_request(why));
                 }
                 ScriptQuery::Node(command) => {
-                    let answer = self.node_commands.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                    let answer = self.node_commands.lock().clone();
                     let answer =
                         answer.ok_or_else(|| bad_request("the Redis service is not enabled".to_owned()))?;
                     inputs.node_replies.insert(command.clone(), Arc::new(answer(command).await));

@@ -11,8 +11,8 @@ use crate::store::{Store, failed};
 use crate::unit::Asked;
 use bytes::Bytes;
 use client::{Error, Range};
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -106,7 +106,7 @@ impl Scripts {
         if self.get(store, sha.as_bytes()).await?.is_none() {
             let lease_end = Instant::now() + LEASE;
             store.database(0).put(format!("{PREFIX}{sha}"), script).await?;
-            self.copies().insert(sha.clone(), script, lease_end);
+            self.0.lock().insert(sha.clone(), script, lease_end);
         }
         Ok(sha)
     }
@@ -116,16 +116,12 @@ impl Scripts {
             return Ok(None);
         }
         let (sha, now) = (String::from_utf8_lossy(sha).to_lowercase(), Instant::now());
-        let copy = self.copies().by_sha.get(&sha).filter(|(_, lease_end)| now < *lease_end).cloned();
+        let copy = self.0.lock().by_sha.get(&sha).filter(|(_, lease_end)| now < *lease_end).cloned();
         if let Some((script, _)) = copy {
             return Ok(Some(script));
         }
         let found = store.database(0).get(format!("{PREFIX}{sha}")).await?;
-        Ok(found.map(|found| self.copies().insert(sha, &found.bytes, now + LEASE)))
-    }
-
-    fn copies(&self) -> MutexGuard<'_, ScriptCopies> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        Ok(found.map(|found| self.0.lock().insert(sha, &found.bytes, now + LEASE)))
     }
 }
 

@@ -12,11 +12,12 @@ use crate::known::At;
 use crate::store::Store;
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, select_all};
+use parking_lot::Mutex;
 use service_host::Host;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tokio::time::sleep;
@@ -105,12 +106,8 @@ impl SharedWatch {
         Arc::new(Self { open_feed, registry: Mutex::default(), widened: Notify::new() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, WaiterRegistry> {
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn register(self: &Arc<Self>, place: Vec<u8>) -> Arc<Key> {
-        let mut registry = self.lock();
+        let mut registry = self.registry.lock();
         if let Some(key) = registry.keys.get(&place).and_then(|(key, _)| key.upgrade()) {
             return key;
         }
@@ -146,7 +143,7 @@ impl SharedWatch {
     async fn deliver(&self, scopes: &[Scope]) -> Infallible {
         let mut feeds = select_all(scopes.iter().cloned().map(&self.open_feed));
         while let Some(wakeup) = feeds.next().await {
-            self.lock().wake(&wakeup);
+            self.registry.lock().wake(&wakeup);
         }
         // The service stops.
         std::future::pending().await
@@ -160,12 +157,12 @@ impl SharedWatch {
                 () = self.widened.notified() => {}
                 () = sleep(SHRINK_INTERVAL) => {
                     // Read under the same lock: once it is empty, the next waiter starts another task.
-                    if self.lock().shrink().is_empty() {
+                    if self.registry.lock().shrink().is_empty() {
                         return Vec::new();
                     }
                 }
             }
-            let registry = self.lock();
+            let registry = self.registry.lock();
             if registry.scopes != current {
                 return registry.scopes.clone();
             }

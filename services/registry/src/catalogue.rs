@@ -10,9 +10,9 @@ use crate::keys::{
 use crate::name_index::{NameIndex, NameKind, Target};
 use crate::program::{Gathering, Item, Machine, Program, Snapshot};
 use client::{Client, Error, NodeId, Revision};
+use parking_lot::Mutex;
 use service_recipes::{Mirror, MirrorCursor, Mirrored};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 use tokio::sync::watch;
 
 /// See the module.
@@ -56,7 +56,7 @@ impl Catalogue {
 
     /// The registered service names that equal `name` but for letter case.
     pub fn service_spellings(&self, name: &str) -> BTreeSet<String> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner).spellings(&self.mirror, name)
+        self.index.lock().spellings(&self.mirror, name)
     }
 
     /// The machines that somebody has told of.
@@ -94,8 +94,7 @@ impl Catalogue {
     }
 
     fn named(&self, kind: NameKind, name: &str) -> Snapshot {
-        let targets =
-            self.index.lock().unwrap_or_else(PoisonError::into_inner).find(&self.mirror, kind, name);
+        let targets = self.index.lock().find(&self.mirror, kind, name);
         self.gather(targets)
     }
 

@@ -4,7 +4,7 @@
 //! still. Only in the second case has time passed. A node that ran meanwhile tells them apart by its monotonic clock.
 
 use client::{Client, ClusterTime, Error};
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The route that returns the agreed wall time. No address of a schedule ends so, also where its name is `clock`.
@@ -42,7 +42,7 @@ impl StepDetector {
     }
 
     fn observe(&self, time: ClusterTime) -> Reading {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         let stepped_at_ms = last.and_then(|(before, read_at)| {
             // The upper bound does not fall behind when a failover costs cluster time a moment, for which the offset makes up later.
             let expected_ms = before.time.to_wall_ms(before.time.advanced_by(read_at.elapsed()).latest_ms());

@@ -1,10 +1,11 @@
 //! A record's fields, and how they come out of what a source holds: JSON, separated lines, a pattern, or the text as it is.
 
 use csv_core::{ReadRecordResult, Reader as Separated, ReaderBuilder};
+use parking_lot::Mutex;
 use regex_lite::Regex;
 use serde_json::{Map, Value};
 use service_work::TextEncoding;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The field that a text without further structure is in.
 pub(crate) const TEXT: &str = "text";
@@ -125,7 +126,7 @@ impl Format {
 }
 
 fn separated(Lines(reader): &Lines, names: &[String], line: &str) -> Result<Fields, String> {
-    let mut reader = reader.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut reader = reader.lock();
     reader.reset();
     let line = format!("{line}\n");
     let (mut values, mut ends) = (vec![0; line.len()], vec![0; names.len() + 1]);

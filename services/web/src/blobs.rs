@@ -4,10 +4,10 @@
 use bytes::Bytes;
 use client::{Client, Consistency, Error};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 use service_recipes::to_hex;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Mutex, PoisonError};
 
 /// The length of a piece, in bytes.
 pub(crate) const PIECE_BYTES: usize = 512 << 10;
@@ -102,7 +102,7 @@ impl Blobs {
 
     /// A piece; `None` where it is nowhere.
     pub(crate) async fn piece(&self, hash: &str, piece: u64) -> Result<Option<Bytes>, Error> {
-        if let Some(bytes) = self.kept.lock().unwrap_or_else(PoisonError::into_inner).get(hash, piece) {
+        if let Some(bytes) = self.kept.lock().get(hash, piece) {
             return Ok(Some(bytes));
         }
         let key = key(hash, piece);
@@ -113,7 +113,7 @@ impl Blobs {
             None => self.client.get(&key).await?,
         };
         let Some(found) = found else { return Ok(None) };
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.kept.lock();
         kept.add(hash, piece, found.bytes.clone(), KEPT_BYTES_MAX);
         Ok(Some(found.bytes))
     }

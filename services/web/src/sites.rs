@@ -7,12 +7,13 @@ use crate::site::{Content, File, Manifest};
 use crate::visitor::Visitor;
 use crate::warnings::Warnings;
 use client::{Client, Error, Record};
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use service_host::Failure;
 use service_http1::name_of;
 use service_recipes::Mirror;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -73,7 +74,7 @@ impl Sites {
 
     /// Whether every published host has a site to serve.
     pub(crate) fn is_loaded(&self) -> bool {
-        let sites = self.sites.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let sites = self.sites.read().clone();
         self.published.is_known() && self.hosts().keys().all(|host| sites.contains_key(host))
     }
 
@@ -91,7 +92,7 @@ impl Sites {
         let mut changes = self.published.changes();
         loop {
             changes.borrow_and_update();
-            let before = self.sites.read().unwrap_or_else(PoisonError::into_inner).clone();
+            let before = self.sites.read().clone();
             let (mut sites, mut is_whole) = (HashMap::new(), true);
             for (host, (version, published)) in self.hosts() {
                 let known = before.values().find(|site| site.published == published);
@@ -108,7 +109,7 @@ impl Sites {
                     sites.insert(host, site);
                 }
             }
-            *self.sites.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(sites);
+            *self.sites.write() = Arc::new(sites);
             match is_whole {
                 true => changes.changed().await?,
                 false => sleep(PAUSE).await,
@@ -140,7 +141,7 @@ impl Sites {
 
     /// What answers a request.
     pub(crate) fn find(&self, visitor: &Visitor<'_>) -> Resolution {
-        let sites = self.sites.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let sites = self.sites.read().clone();
         let named = sites.get(name_of(visitor.request.host)).or_else(|| sites.get(&*visitor.host));
         match named.or_else(|| sites.get(ANY)) {
             Some(site) => resolve(&site.rules, visitor, &|path| site.files.get(path).cloned()),

@@ -2,7 +2,7 @@
 //! cluster now and then, and advances the answer by its monotonic clock. The result is an estimate, so nothing may expire by it.
 
 use client::{Client, ClusterTime, Error};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -19,21 +19,17 @@ impl WorkerClock {
     }
 
     pub(crate) fn now(&self) -> ClusterTime {
-        let (time, read_at) = *self.reading();
+        let (time, read_at) = *self.0.lock();
         time.advanced_by(read_at.elapsed())
     }
 
     /// Asks the cluster unless the last reading is recent.
     pub(crate) async fn refresh(&self, client: &Client) -> Result<(), Error> {
-        let (_, read_at) = *self.reading();
+        let (_, read_at) = *self.0.lock();
         if read_at.elapsed() >= READING_AGE_MAX {
             let time = client.time().await?;
-            *self.reading() = (time, Instant::now());
+            *self.0.lock() = (time, Instant::now());
         }
         Ok(())
-    }
-
-    fn reading(&self) -> MutexGuard<'_, (ClusterTime, Instant)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

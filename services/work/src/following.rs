@@ -8,10 +8,11 @@ use crate::names::{self, Part};
 use crate::order::Known;
 use crate::record::{Begun, Record};
 use client::{Change, ChangeKind, Client, Code, Error, Range, Record as Found, Watched};
+use parking_lot::Mutex;
 use serde_json::Value;
 use service_recipes::from_json;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -201,7 +202,7 @@ impl Following {
     }
 
     fn follow(&self, client: &Client, job: &str) -> watch::Receiver<Heard> {
-        let mut jobs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut jobs = self.0.lock();
         jobs.retain(|_, followed| followed.tell.strong_count() > 0);
         if let Some(tell) = jobs.get(job).and_then(|followed| followed.tell.upgrade()) {
             return tell.subscribe();

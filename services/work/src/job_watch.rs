@@ -4,8 +4,9 @@
 use crate::SPACE;
 use crate::names::{self, Part};
 use client::{Changes, Client, Code, Error, Watched};
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -29,7 +30,7 @@ pub struct JobSubscription {
 impl JobWatch {
     /// Subscribes to a job. Read the job after this call: every later change causes a notification.
     pub fn subscribe(&self, job: &str) -> JobSubscription {
-        let changes = self.jobs().entry(job.to_owned()).or_default().subscribe();
+        let changes = self.0.lock().entry(job.to_owned()).or_default().subscribe();
         JobSubscription { watch: self.clone(), job: job.to_owned(), changes }
     }
 
@@ -62,7 +63,7 @@ impl JobWatch {
     }
 
     fn notify(&self, Changes { changes, compacted }: &Changes) {
-        let jobs = self.jobs();
+        let jobs = self.0.lock();
         if *compacted {
             jobs.values().for_each(|subscribers| subscribers.send_replace(()));
         }
@@ -71,10 +72,6 @@ impl JobWatch {
                 subscribers.send_replace(());
             }
         }
-    }
-
-    fn jobs(&self) -> MutexGuard<'_, HashMap<String, watch::Sender<()>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

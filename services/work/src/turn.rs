@@ -7,9 +7,10 @@ use crate::journal::{Journal, LogWrite};
 use crate::order::Order;
 use crate::piece::Stream;
 use client::{Client, Expect, Transaction};
+use parking_lot::Mutex;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::watch;
 
 /// One attempt under way. Dropped or told that it is [over](Self::over) where the worker loses its claim: then nothing more of it
@@ -61,10 +62,6 @@ impl Turn {
         Self(Arc::new(Inner { claim, worker, environment, client, folder, told, over }))
     }
 
-    fn told(&self) -> MutexGuard<'_, Told> {
-        self.0.told.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// What was asked.
     pub fn order(&self) -> &Order {
         &self.0.claim.record.order
@@ -102,12 +99,12 @@ impl Turn {
 
     /// Adds bytes to the attempt's output. The cluster keeps the last 2 MiB exactly, and readers learn how much precedes them.
     pub fn write(&self, stream: Stream, bytes: &[u8]) {
-        self.told().journal.write(self.0.claim.clock.now().wall_ms(), stream, bytes);
+        self.0.told.lock().journal.write(self.0.claim.clock.now().wall_ms(), stream, bytes);
     }
 
     /// Says how far the attempt is, in whatever form. Others are told at most once a second.
     pub fn progress(&self, now: Value) {
-        self.told().progress = now;
+        self.0.told.lock().progress = now;
     }
 
     /// Resolves when the attempt is to end: the task was called off, is another worker's by now or took too long, or the worker stops.
@@ -141,31 +138,31 @@ impl Turn {
     /// Prepares the output since the last checkpoint for storing. Returns the progress if it has changed since it was
     /// [confirmed](Self::confirm_progress).
     pub(crate) fn checkpoint(&self) -> Option<Value> {
-        let mut told = self.told();
+        let mut told = self.0.told.lock();
         told.journal.checkpoint();
         (told.progress != told.known).then(|| told.progress.clone())
     }
 
     /// Prepares all remaining output for storing.
     pub(crate) fn close_output(&self) {
-        self.told().journal.close();
+        self.0.told.lock().journal.close();
     }
 
     /// The next write of output that the cluster has not confirmed, and whether others follow it.
     pub(crate) fn next_write(&self) -> (Option<LogWrite>, bool) {
-        let told = self.told();
+        let told = self.0.told.lock();
         (told.journal.outbox().front().cloned(), told.journal.outbox().len() > 1)
     }
 
     pub(crate) fn confirm_write(&self) {
-        self.told().journal.confirm();
+        self.0.told.lock().journal.confirm();
     }
 
     pub(crate) fn confirm_progress(&self, progress: Value) {
-        self.told().known = progress;
+        self.0.told.lock().known = progress;
     }
 
     pub(crate) fn last_progress(&self) -> Value {
-        self.told().progress.clone()
+        self.0.told.lock().progress.clone()
     }
 }

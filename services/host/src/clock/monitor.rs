@@ -5,11 +5,12 @@ use crate::pause::{PauseDetector, WallClock};
 use client::{Client, Code, Error, Node};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use proto::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -97,26 +98,26 @@ impl ClockMonitor {
 
     /// The nodes' HTTP addresses, this node's first.
     pub(super) fn addresses(&self) -> Vec<String> {
-        self.lock().nodes.iter().map(|node| node.http.clone()).collect()
+        self.state.lock().nodes.iter().map(|node| node.http.clone()).collect()
     }
 
     /// Whether there was a poll since the start and since the last pause.
     pub(super) fn is_current(&self) -> bool {
-        self.lock().pause_count == Some(self.pauses.count())
+        self.state.lock().pause_count == Some(self.pauses.count())
     }
 
     /// What the last poll found, if the cluster's time of day may be corrected by it.
     pub(super) fn confirmed(&self) -> Option<WallRange> {
-        self.lock().confirmed
+        self.state.lock().confirmed
     }
 
     pub(super) fn has_pending_step(&self) -> bool {
-        self.lock().agreed.has_pending_step()
+        self.state.lock().agreed.has_pending_step()
     }
 
     /// The time that most nodes agreed on last; `None` if no majority has answered this process yet.
     pub(super) fn agreed(&self) -> Option<WallRange> {
-        self.lock().agreed.accepted()
+        self.state.lock().agreed.accepted()
     }
 
     /// This node's own clock.
@@ -127,7 +128,7 @@ impl ClockMonitor {
 
     /// Whether a node's services go by its own wall clock; `None` until one has said so, or all have said otherwise.
     pub(super) fn has_old_builds(&self) -> Option<bool> {
-        self.lock().has_old_builds
+        self.state.lock().has_old_builds
     }
 
     /// Asks the nodes for their clocks, and returns this node's skew if a majority has answered. A poll that a pause
@@ -135,7 +136,7 @@ impl ClockMonitor {
     pub(super) async fn poll(&self, wait: PollWait) -> Option<i64> {
         let pause_count = self.pauses.count();
         let poll = self.pauses.guard(pause_count, self.ask_nodes(wait)).await.ok()?;
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.pause_count = Some(pause_count);
         state.confirmed = poll.filter(|poll| state.agreed.observe(*poll)).map(|poll| poll.range);
         let skew_ms = state.agreed.nearest(poll?).lead_of(self.read_own());
@@ -156,7 +157,7 @@ impl ClockMonitor {
             poll = ClockPoll::of(&clocks, nodes.len(), Instant::now());
         }
         if has_old_builds || (poll.is_some() && clocks.len() == nodes.len()) {
-            self.lock().has_old_builds = Some(has_old_builds);
+            self.state.lock().has_old_builds = Some(has_old_builds);
         }
         poll
     }
@@ -164,9 +165,9 @@ impl ClockMonitor {
     async fn list_nodes(&self) -> Vec<Node> {
         if let Ok(Ok(mut cluster)) = timeout(POLL_TIMEOUT, self.client.cluster()).await {
             cluster.nodes.sort_by_key(|node| node.id != self.node);
-            self.lock().nodes = cluster.nodes;
+            self.state.lock().nodes = cluster.nodes;
         }
-        self.lock().nodes.clone()
+        self.state.lock().nodes.clone()
     }
 
     /// A node's clock, and whether its build is one without cluster time.
@@ -205,9 +206,5 @@ impl ClockMonitor {
             }
             Some(_) | None => {}
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, PollHistory> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,8 +1,8 @@
 //! What an attempt tells of itself while it works on threads: its log, its counters, and how far it is.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The most counters of a task. Reports of further ones stay in the log, with a note.
 const COUNTERS_MAX: usize = 200;
@@ -45,7 +45,7 @@ impl Report {
             && let Some((name, amount)) = String::from_utf8_lossy(counted).rsplit_once(',')
             && let Ok(amount) = amount.trim().parse()
         {
-            let counters = self.counters();
+            let counters = self.counters.lock();
             let fits = counters.len() < COUNTERS_MAX || counters.contains_key(name);
             drop(counters);
             if fits && name.len() <= NAME_BYTES_MAX {
@@ -60,7 +60,7 @@ impl Report {
     /// The limits do not apply here: a program's counters must not displace the count of skipped lines.
     pub(crate) fn count(&self, name: &str, amount: u64) {
         if amount > 0 {
-            let mut counters = self.counters();
+            let mut counters = self.counters.lock();
             let counter = counters.entry(name.to_owned()).or_default();
             *counter = counter.saturating_add(amount);
         }
@@ -68,16 +68,12 @@ impl Report {
 
     /// Forgets what was counted since.
     pub(crate) fn go_back_to(&self, counted: Counters) {
-        *self.counters() = counted;
+        *self.counters.lock() = counted;
     }
 
     /// What was counted.
     pub(crate) fn counted(&self) -> Counters {
-        self.counters().clone()
-    }
-
-    fn counters(&self) -> MutexGuard<'_, Counters> {
-        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.counters.lock().clone()
     }
 
     /// How much there is to do, in bytes.
@@ -108,7 +104,7 @@ mod tests {
         let said = Arc::new(Mutex::new(Vec::new()));
         let heard = said.clone();
         let report =
-            Report::new(move |line| heard.lock().unwrap().push(String::from_utf8_lossy(line).into_owned()));
+            Report::new(move |line| heard.lock().push(String::from_utf8_lossy(line).into_owned()));
         for line in [
             "reporter:counter:words,long,2",
             "reporter:counter:words,long,3",
@@ -121,10 +117,10 @@ mod tests {
         }
         let counted = Counters::from([("words,long".to_owned(), 5), ("a,b, c".to_owned(), 1)]);
         assert_eq!(report.counted(), counted);
-        assert_eq!(*said.lock().unwrap(), ["half", "reporter:counter:odd", "plain"]);
+        assert_eq!(*said.lock(), ["half", "reporter:counter:odd", "plain"]);
         (0..COUNTERS_MAX).for_each(|number| report.hear(format!("{COUNTER}g,{number},1").as_bytes()));
         report.count("own", 1);
         assert_eq!(report.counted().len(), COUNTERS_MAX + 1);
-        assert!(said.lock().unwrap()[3].starts_with("not counted"));
+        assert!(said.lock()[3].starts_with("not counted"));
     }
 }
