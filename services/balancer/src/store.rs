@@ -3,6 +3,7 @@
 use crate::document::{ConfigDocument, FORMAT};
 use client::{Client, Code, Error, Range, Value};
 use futures_util::future::join_all;
+use service_recipes::or_empty;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -46,11 +47,8 @@ impl Revisions {
     /// # Errors
     /// As [`Client::get`].
     pub async fn current(&self) -> Result<Option<(u64, Vec<u8>)>, Error> {
-        match self.client.get(CONFIG).await {
-            Ok(found) => Ok(found.map(|Value { bytes, version, .. }| (version.0, bytes.to_vec()))),
-            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
+        let found = or_empty(self.client.get(CONFIG).await)?;
+        Ok(found.map(|Value { bytes, version, .. }| (version.0, bytes.to_vec())))
     }
 
     /// Has another configuration hold, for all balancers at one moment; its revision. With `expected` only where that is the

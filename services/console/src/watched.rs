@@ -97,7 +97,7 @@ mod tests {
         let (first, second) = (watched.watch().await, watched.watch().await);
         assert_eq!((seen(&first), seen(&second)), (Some(1), Some(1)));
         drop((first, second));
-        while watched.lock().is_some() {
+        while watched.task.lock().is_some() {
             tokio::task::yield_now().await;
         }
         assert!(watched.latest.borrow().is_none());

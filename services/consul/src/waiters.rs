@@ -106,7 +106,7 @@ impl Subscription<'_> {
 
 impl Drop for Subscription<'_> {
     fn drop(&mut self) {
-        let Subscriptions { senders, prefix_lengths } = &mut *self.waiters.lock();
+        let Subscriptions { senders, prefix_lengths } = &mut *self.waiters.0.lock();
         // Under the lock, so that of two subscriptions that end together one finds itself the last.
         self.receiver = None;
         if senders.get(&self.selector).is_some_and(|sender| sender.receiver_count() > 0) {
@@ -147,7 +147,7 @@ mod tests {
             [(Scope::Key, &b"locks/7"[..]), (Scope::Prefix, b"locks/"), (Scope::Prefix, b"locks/7")]
         );
         drop(all);
-        let left = waiters.lock();
+        let left = waiters.0.lock();
         assert_eq!((left.senders.len(), left.prefix_lengths.len()), (0, 0));
     }
 }

@@ -141,7 +141,7 @@ impl ClusterClock {
                 tracing::debug!(node = %this.node, %error, "the cluster time was not read");
                 sleep(RETRY_DELAY).await;
             }
-            this.lock().is_refreshing = false;
+            this.cache.lock().is_refreshing = false;
             this.refreshed.send_replace(error);
         });
     }

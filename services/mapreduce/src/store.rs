@@ -16,7 +16,7 @@ use client::{Client, ClusterTime, Code, Error, Expect, Operation, Range, Value};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use service_host::{Host, found_space};
-use service_recipes::{scan_prefix, to_json};
+use service_recipes::{or_empty, scan_prefix, to_json};
 use service_work::Fence;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -138,10 +138,7 @@ impl Store {
 
     /// A job, with a fence that holds until its record changes.
     pub(crate) async fn fenced_job(&self, id: &str) -> Result<Option<(Record, Fence)>, Error> {
-        let found = match self.space.get(job_key(id)).await {
-            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => None,
-            found => found?,
-        };
+        let found = or_empty(self.space.get(job_key(id)).await)?;
         found.map(|found| Ok((read(&found.bytes)?, Fence::new(SPACE, job_key(id), &found)))).transpose()
     }
 

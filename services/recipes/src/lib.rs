@@ -34,7 +34,7 @@ pub use draw::draw;
 pub use duty::{Duty, OnDuty};
 pub use journal::MirrorCursor;
 pub use mirror::{Mirror, Mirrored};
-pub use records::{bad_request, from_json, scan_prefix, to_hex, to_json};
+pub use records::{bad_request, from_json, or_empty, scan_prefix, to_hex, to_json};
 
 use client::{Client, Consistency};
 

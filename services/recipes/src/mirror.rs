@@ -8,6 +8,7 @@ use crate::journal::{Journal, MirrorCursor};
 use client::{Change, ChangeKind, Changes, Client, Code, Error, Range, Record, Revision, Watched};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::fmt;
 use std::ops::Bound;
 use std::time::Duration;
@@ -45,7 +46,8 @@ impl<T> Mirror<T> {
     /// Keeps the mirror up to date with all keys that start with `prefix`, until something is wrong with that.
     pub async fn follow(&self, client: &Client, prefix: &str) -> Error {
         loop {
-            match self.follow_once(client, prefix).await {
+            let Err(error) = self.follow_once(client, prefix).await;
+            match error {
                 // Nobody has written there yet.
                 Error::Rejected { code: Code::UnknownSpace, .. } => self.replace(Vec::new()),
                 error if error.retryable() => {
@@ -57,19 +59,13 @@ impl<T> Mirror<T> {
         }
     }
 
-    async fn follow_once(&self, client: &Client, prefix: &str) -> Error {
-        let mut watch = match client.watch(Watched::prefix(prefix).with_values()).await {
-            Ok(watch) => watch,
-            Err(error) => return error,
-        };
+    async fn follow_once(&self, client: &Client, prefix: &str) -> Result<Infallible, Error> {
+        let mut watch = client.watch(Watched::prefix(prefix).with_values()).await?;
         let mut is_listed = false;
         loop {
             if !is_listed {
                 // What changes from the watch's beginning on is told by it.
-                match client.scan(Range::prefix(prefix)).collect(usize::MAX).await {
-                    Ok(records) => self.replace(records),
-                    Err(error) => return error,
-                }
+                self.replace(client.scan(Range::prefix(prefix)).collect(usize::MAX).await?);
             }
             match watch.next().await {
                 Ok(told) => {
@@ -80,7 +76,7 @@ impl<T> Mirror<T> {
                     tracing::debug!(prefix, %error, "cannot hear of changes, what is known may be old");
                     sleep(PAUSE).await;
                 }
-                Err(error) => return error,
+                Err(error) => return Err(error),
             }
         }
     }

@@ -8,9 +8,17 @@ use serde::{Deserialize, Serialize};
 /// # Errors
 /// As [`Client::scan`].
 pub async fn scan_prefix(client: &Client, prefix: &str) -> Result<Vec<Record>, Error> {
-    match client.scan(Range::prefix(prefix)).collect(usize::MAX).await {
-        Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(Vec::new()),
-        records => records,
+    or_empty(client.scan(Range::prefix(prefix)).collect(usize::MAX).await)
+}
+
+/// Treats a space that does not exist yet as an empty one: its error becomes `None`, an empty list or `()`.
+///
+/// # Errors
+/// Any other error of `result`.
+pub fn or_empty<T: Default>(result: Result<T, Error>) -> Result<T, Error> {
+    match result {
+        Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(T::default()),
+        result => result,
     }
 }
 

@@ -137,6 +137,6 @@ pub(crate) struct Registered {
 
 impl Drop for Registered {
     fn drop(&mut self) {
-        self.clients.lock().remove(&self.client.id);
+        self.clients.all.lock().remove(&self.client.id);
     }
 }

@@ -93,7 +93,7 @@ impl Key {
 
 impl Drop for Key {
     fn drop(&mut self) {
-        let mut registry = self.watch.lock();
+        let mut registry = self.watch.registry.lock();
         // A new waiter may have replaced the entry already.
         if registry.keys.get(&self.place).is_some_and(|(key, _)| key.strong_count() == 0) {
             registry.keys.remove(&self.place);
@@ -243,7 +243,7 @@ mod tests {
         assert!(scope == Scope::Key(b"first".to_vec()) && wide.is_closed());
         drop(first);
         narrow.closed().await;
-        assert!(watch.lock().keys.is_empty() && feeds.is_empty());
+        assert!(watch.registry.lock().keys.is_empty() && feeds.is_empty());
 
         let _again = watch.register(b"again".to_vec());
         assert_eq!(feeds.recv().await.unwrap().0, Scope::Key(b"again".to_vec()));

@@ -6,7 +6,7 @@ use crate::keys::{CHECKS, MACHINES, PREFIX, REPORTS, key, section_prefix, servic
 use crate::program::{Gathering, Item, Program, Snapshot};
 use client::{Client, Code, Error, LeaseId, Record, Transaction, Value, Watch, Watched};
 use futures_util::future::select_all;
-use service_recipes::{bad_request, scan_prefix};
+use service_recipes::{bad_request, or_empty, scan_prefix};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -71,10 +71,7 @@ impl Registry {
 
     /// A key's value; `None` also before the first registration has created the space.
     pub(crate) async fn get(&self, key: &str) -> Result<Option<Value>, Error> {
-        match self.client.get(key).await {
-            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(None),
-            found => found,
-        }
+        or_empty(self.client.get(key).await)
     }
 
     /// A new lease near `key`. The request goes to any node, possibly a paused one, and an instance's time runs out meanwhile:

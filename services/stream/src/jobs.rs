@@ -15,7 +15,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json, json};
 use service_host::{Failure, found_space};
-use service_recipes::{scan_prefix, to_json};
+use service_recipes::{or_empty, scan_prefix, to_json};
 use service_work::{Known, Order, Orders, Sent, State, Trouble, shebang_problem};
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
@@ -375,10 +375,7 @@ impl Jobs {
 
     async fn job(&self, name: &str) -> Result<Job, Refusal> {
         check_name(name).map_err(Refusal::Wrong)?;
-        let found = match self.space.get(names::job(name)).await {
-            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => None,
-            found => found?,
-        };
+        let found = or_empty(self.space.get(names::job(name)).await)?;
         let found = found.ok_or_else(|| Refusal::Unknown(name.to_owned()))?;
         serde_json::from_slice(&found.bytes).map_err(|error| wrong(format!("{name} is no job: {error}")))
     }

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use service_recipes::from_json;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -233,7 +234,8 @@ async fn unheard(tell: &watch::Sender<Heard>) {
 /// Keeps what is heard up to date, until something is wrong with that.
 async fn follow(client: &Client, job: &str, tell: &watch::Sender<Heard>) -> Error {
     loop {
-        match follow_once(client, job, tell).await {
+        let Err(error) = follow_once(client, job, tell).await;
+        match error {
             Error::Rejected { code: Code::UnknownSpace, .. } => {
                 tell.send_if_modified(|heard| {
                     let is_news = *heard != Ok(Some(Tasks::default()));
@@ -248,31 +250,22 @@ async fn follow(client: &Client, job: &str, tell: &watch::Sender<Heard>) -> Erro
     }
 }
 
-async fn follow_once(client: &Client, job: &str, tell: &watch::Sender<Heard>) -> Error {
-    let mut watch = match client.watch(Watched::prefix(names::states(job)).with_values()).await {
-        Ok(watch) => watch,
-        Err(error) => return error,
-    };
+async fn follow_once(client: &Client, job: &str, tell: &watch::Sender<Heard>) -> Result<Infallible, Error> {
+    let mut watch = client.watch(Watched::prefix(names::states(job)).with_values()).await?;
     let mut is_listed = false;
     loop {
         if !is_listed {
             // What changes from the watch's beginning on is told by it.
-            match list(client, job).await {
-                Ok(tasks) => drop(tell.send_replace(Ok(Some(tasks)))),
-                Err(error) => return error,
-            }
+            let tasks = list(client, job).await?;
+            drop(tell.send_replace(Ok(Some(tasks))));
         }
-        match watch.next().await {
-            Ok(told) => {
-                is_listed = !told.compacted;
-                tell.send_modify(|heard| {
-                    if let Ok(Some(tasks)) = heard {
-                        tasks.learn(job, &told.changes);
-                    }
-                });
+        let told = watch.next().await?;
+        is_listed = !told.compacted;
+        tell.send_modify(|heard| {
+            if let Ok(Some(tasks)) = heard {
+                tasks.learn(job, &told.changes);
             }
-            Err(error) => return error,
-        }
+        });
     }
 }
 

@@ -6,6 +6,7 @@ use crate::names::{self, Part};
 use client::{Changes, Client, Code, Error, Watched};
 use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -38,7 +39,8 @@ impl JobWatch {
     pub async fn follow(&self, client: &Client, prefix: &str) -> Error {
         let space = client.space(SPACE);
         loop {
-            match self.follow_once(&space, prefix).await {
+            let Err(error) = self.follow_once(&space, prefix).await;
+            match error {
                 Error::Rejected { code: Code::UnknownSpace, .. } => {}
                 error if error.retryable() => tracing::debug!(prefix, %error, "cannot watch jobs; retrying"),
                 error => return error,
@@ -47,18 +49,12 @@ impl JobWatch {
         }
     }
 
-    async fn follow_once(&self, space: &Client, prefix: &str) -> Error {
-        let mut watch = match space.watch(Watched::prefix(names::states_of_jobs(prefix))).await {
-            Ok(watch) => watch,
-            Err(error) => return error,
-        };
+    async fn follow_once(&self, space: &Client, prefix: &str) -> Result<Infallible, Error> {
+        let mut watch = space.watch(Watched::prefix(names::states_of_jobs(prefix))).await?;
         // Any job may have changed while no watch was open.
         self.notify(&Changes { changes: Vec::new(), compacted: true });
         loop {
-            match watch.next().await {
-                Ok(changes) => self.notify(&changes),
-                Err(error) => return error,
-            }
+            self.notify(&watch.next().await?);
         }
     }
 
@@ -84,7 +80,7 @@ impl JobSubscription {
 
 impl Drop for JobSubscription {
     fn drop(&mut self) {
-        let mut jobs = self.watch.jobs();
+        let mut jobs = self.watch.0.lock();
         // Releases the receiver under the lock, so that exactly one subscriber finds that it was the last.
         self.changes = watch::channel(()).1;
         if jobs.get(&self.job).is_some_and(watch::Sender::is_closed) {
@@ -121,6 +117,6 @@ mod tests {
         assert_eq!(woken_by(change_of("s/a", Part::Progress)), [false; 3]);
         assert_eq!(woken_by(Changes { changes: Vec::new(), compacted: true }), [true; 3]);
         drop(subscriptions);
-        assert!(watch.jobs().is_empty());
+        assert!(watch.0.lock().is_empty());
     }
 }

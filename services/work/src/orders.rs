@@ -17,7 +17,7 @@ use futures_util::{TryStreamExt, stream};
 use schemars::JsonSchema;
 use serde::Serialize;
 use service_host::found_space;
-use service_recipes::{from_json, scan_prefix, to_json};
+use service_recipes::{from_json, or_empty, scan_prefix, to_json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -387,10 +387,7 @@ impl Orders {
             self.remove(&prefix).await?;
         }
         // Last, so that what was left is found again.
-        match self.commit(self.transaction().delete(names::job(job))).await {
-            Ok(_) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(()),
-            Err(error) => Err(error),
-        }
+        or_empty(self.commit(self.transaction().delete(names::job(job))).await.map(drop))
     }
 
     /// Forgets one task of a job with its logs, once it is over; before that it stays.

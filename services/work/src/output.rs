@@ -7,9 +7,10 @@ use crate::journal::OUTPUT_BYTES_MAX;
 use crate::names::{self, Place};
 use crate::piece::{self, OutputSize, Stream};
 use bytes::Bytes;
-use client::{Client, Code, Error, Range};
+use client::{Client, Error, Range};
 use schemars::JsonSchema;
 use serde::Serialize;
+use service_recipes::or_empty;
 use std::fmt;
 use std::mem::take;
 
@@ -178,11 +179,8 @@ pub(crate) async fn fetch(
     let numbered = |piece: client::Record| {
         Some((str::from_utf8(piece.key.get(log.len()..)?).ok()?.parse().ok()?, piece.value))
     };
-    match client.scan(range).collect(usize::MAX).await {
-        Ok(found) => Ok(found.into_iter().filter_map(numbered).collect()),
-        Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(Vec::new()),
-        Err(error) => Err(error),
-    }
+    let found = or_empty(client.scan(range).collect(usize::MAX).await)?;
+    Ok(found.into_iter().filter_map(numbered).collect())
 }
 
 /// The lines in `pieces` whose number is above `after`, in the order in which they ended. A line without a line feed counts once the

@@ -4,9 +4,10 @@
 //! what remains. The key also holds the offset to the time of day. Every write of the key is conditional.
 
 use super::estimate::Reading;
-use client::{Client, Code, Consistency, Error, Expect, LeaseId, LeaseTtl, Value};
+use client::{Client, Consistency, Error, Expect, LeaseId, LeaseTtl, Value};
 use proto::LEASE_TTL_MS_MAX;
 use serde::{Deserialize, Serialize};
+use service_recipes::or_empty;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -82,10 +83,7 @@ impl AnchorStore {
     }
 
     pub(super) async fn load(&self) -> Result<StoredAnchor, Error> {
-        let value = match self.reader.get(CLOCK_KEY).await {
-            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => None,
-            value => value?,
-        };
+        let value = or_empty(self.reader.get(CLOCK_KEY).await)?;
         let anchor = value.as_ref().and_then(|value| serde_json::from_slice(&value.bytes).ok());
         Ok(StoredAnchor { anchor, unchanged: Value::unchanged(value.as_ref()) })
     }
