@@ -136,7 +136,7 @@ pub(crate) async fn start(
     let (authenticator, tls) = (surroundings.access.authenticator.clone(), surroundings.tls.clone());
     let (tracer, exporting) = Exporting::start(surroundings.traces.clone(), &config)?;
     let clock_skew = ClockSkew::default();
-    let (mount, services) = services::mount(&config, surroundings, tracer.clone(), clock_skew.clone())?;
+    let (hooks, services) = services::mount(&config, surroundings, tracer.clone(), clock_skew.clone())?;
     // The directory that it was started from may be gone from memory when an operator looks for its data.
     let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
     let NodeConfig { cluster, http_listen, peer_listen, .. } = &config;
@@ -149,18 +149,11 @@ pub(crate) async fn start(
         into.single("flotilla_clock_skew_seconds", MetricKind::Gauge, help, clock_skew.ms() as f64 / 1e3);
     });
     let clients = Arc::new(ApiNetwork(parts.clients));
-    let parts = Parts {
-        mount: Some(mount),
-        authenticator: authenticator.clone(),
-        metrics: Some(metrics),
-        tracer,
-        clients,
-        ..parts
-    };
+    let parts =
+        Parts { authenticator: authenticator.clone(), metrics: Some(metrics), tracer, clients, ..parts };
     let readiness = Arc::new(Readiness::new());
     let checked = readiness.clone();
-    let hooks = kvserver::ServiceHooks::new(|_| Vec::new())
-        .with_readiness(Arc::new(move |replicas| checked.check(replicas)));
+    let hooks = hooks.with_readiness(Arc::new(move |replicas| checked.check(replicas)));
     let started = Node::start_with_services(config, parts, hooks).await;
     let node = started.map_err(|error| start_failure(node, error, &data, advice))?;
     let services = services.await.expect("a node that has started has asked for its services");

@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::exporting::Destination;
 use client::Credentials;
 use in_process::InProcessTransport;
-use kvserver::{Mount, NodeConfig};
+use kvserver::{NodeConfig, ServiceHooks};
 use service_host::{
     Access, ClockSkew, CustomSetting, Environment, LogTail, NodeContext, Playground, Services, Settings,
 };
@@ -48,7 +48,7 @@ pub(crate) fn mount(
     surroundings: Surroundings,
     tracer: Tracer,
     clock_skew: ClockSkew,
-) -> Result<(Mount, oneshot::Receiver<Services>), Error> {
+) -> Result<(ServiceHooks, oneshot::Receiver<Services>), Error> {
     let Surroundings { mut settings, custom_settings, log, playground, access, tls, .. } = surroundings;
     let node = config.node;
     let refused = |error| Error::Failed(format!("{node} cannot ask other nodes by HTTP: {error}"));
@@ -80,13 +80,12 @@ pub(crate) fn mount(
             .with_guard(guard)
             .with_clock_skew(clock_skew)
             .with_custom_settings(custom_settings);
-        let authenticator = context.access.authenticator.clone();
         let (services, routes) = Services::assemble_with(environment, context, wanted);
         // A start that was given up needs no services.
         drop(tell.send(services));
-        service_host::into_router(routes, authenticator)
+        routes
     };
-    Ok((Box::new(mount), told))
+    Ok((ServiceHooks::new(mount), told))
 }
 
 /// Where a node's services ask the node itself. First as others reach it: its certificate may name no other address, and one that

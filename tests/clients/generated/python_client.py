@@ -13,9 +13,11 @@ from flotilla_client.types import File
 URL = os.environ["FLOTILLA_URL"]
 BYTES = bytes(range(256))
 admin = AuthenticatedClient(URL, token=os.environ["FLOTILLA_TOKEN"])
-package = importlib.import_module(f"{api.__name__}.default")
+# The node's operations are in the package `default`, a service's in the package of its name.
 operations = {
-    module.name: importlib.import_module(f"{package.__name__}.{module.name}") for module in pkgutil.iter_modules(package.__path__)
+    module.name.rpartition(".")[2]: importlib.import_module(module.name)
+    for module in pkgutil.walk_packages(api.__path__, f"{api.__name__}.")
+    if not module.ispkg
 }
 
 
@@ -125,7 +127,10 @@ def test_every_response_without_arguments_is_parsed():
         paths = json.load(file)["paths"]
     names = {name.replace("_", ""): name for name in operations}
     for path, methods in paths.items():
-        if "get" in methods and "{" not in path and not path.endswith("/watch"):
+        responses = methods.get("get", {}).get("responses", {})
+        is_stream = path.endswith("/watch") or "101" in responses or "text/event-stream" in responses.get("200", {}).get("content", {})
+        # /keys/key and /keys/value need a key in the query.
+        if responses and "{" not in path and not is_stream and not path.startswith("/keys/"):
             assert call(names[methods["get"]["operationId"].lower()]) is not None, path
 
 

@@ -95,8 +95,9 @@ impl Matrix {
         let mut served = BTreeSet::new();
         let api = self.node.admin_json(1, "GET /openapi.json", "").await;
         for (pattern, methods) in api["paths"].as_object().expect("paths") {
-            let methods = methods.as_object().expect("methods").keys();
-            served.extend(methods.map(|method| Endpoint::new("node", None, method, pattern)));
+            // A service's operations have its name as their tag.
+            let methods = methods.as_object().expect("methods").iter().filter(|(_, it)| it["tags"].is_null());
+            served.extend(methods.map(|(method, _)| Endpoint::new("node", None, method, pattern)));
         }
         let table = self.node.admin_json(1, "GET /v1/services/routes", "").await;
         for route in table["routes"].as_array().expect("routes") {

@@ -5,7 +5,7 @@ use super::in_process::InProcessTransport;
 use super::machine::Machine;
 use super::sockets::{DatagramNetwork, SimulatedSockets};
 use crate::fleet::host;
-use kvserver::{Mount, Node, NodeConfig, Parts};
+use kvserver::{Node, NodeConfig, Parts, ServiceHooks};
 use proto::{Level, PROGRAM_HEADER};
 use raftstore::{Clock, Network, SimulatedDisk};
 use service_host::{Access, Environment, Failure, Guard, LogTail, NodeContext, Services};
@@ -29,16 +29,15 @@ pub(super) struct Hardware {
 
 /// Starts a node, and its services once it is ready. Called on the node's machine.
 pub(super) async fn start(config: NodeConfig, hardware: Hardware) -> Result<(Node, Services), Failure> {
-    let (mount, services) = mount(&config, &hardware)?;
+    let (hooks, services) = mount(&config, &hardware)?;
     let parts = Parts {
         disk: Some(Arc::new(hardware.disk)),
         network: hardware.network.clone(),
         clients: hardware.network,
         clock: Arc::new(hardware.machine),
-        mount: Some(mount),
         ..Parts::default()
     };
-    let node = Node::start_from(config, parts).await?;
+    let node = Node::start_with_services(config, parts, hooks).await?;
     let services = services.await?;
     node.ready(READY_TIMEOUT).await?;
     node.reaches(Level::SPACES).await;
@@ -47,7 +46,10 @@ pub(super) async fn start(config: NodeConfig, hardware: Hardware) -> Result<(Nod
 }
 
 /// What assembles the services when the node starts, and the receiver of them.
-fn mount(config: &NodeConfig, hardware: &Hardware) -> Result<(Mount, oneshot::Receiver<Services>), Failure> {
+fn mount(
+    config: &NodeConfig,
+    hardware: &Hardware,
+) -> Result<(ServiceHooks, oneshot::Receiver<Services>), Failure> {
     let (node, http_config) = (config.node, config.http.clone());
     let client_config =
         client::Config { seeds: vec![config.http_listen.clone()], ..client::Config::default() };
@@ -80,13 +82,12 @@ fn mount(config: &NodeConfig, hardware: &Hardware) -> Result<(Mount, oneshot::Re
             (service, settings)
         });
         let environment = environment.with_guard(guard(kvserver::Guard::new(&http_config, frontend)));
-        let authenticator = context.access.authenticator.clone();
         let (services, routes) = Services::assemble_with(environment, context, enabled);
         // The receiver is gone only if the start was given up.
         drop(sender.send(services));
-        service_host::into_router(routes, authenticator)
+        routes
     };
-    Ok((Box::new(mount), receiver))
+    Ok((ServiceHooks::new(mount), receiver))
 }
 
 fn guard(guard: kvserver::Guard) -> Arc<Guard> {
