@@ -4,20 +4,16 @@
 //! A change is sent to one node and never said again: only a node that could not be connected to is passed over for
 //! the next, because nothing can have reached it.
 
-use crate::arguments::{NOTICE, parse_timeout};
-use crate::cause::{self, Cause};
-use crate::credentials;
-use crate::escape;
-use crate::kv::Failure;
-use crate::output::OutputFormat;
-use crate::terminal::{print_data, say};
 use kvserver::service::{ChangedJson, MapJson};
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use service_cli::Nodes;
-use service_cli::Remedy;
+use service_cli::arguments::{NOTICE, parse_timeout};
+use service_cli::cause::{self, Cause};
 use service_cli::nodes::NO_ANSWER_ADVICE;
+use service_cli::output::OutputFormat;
+use service_cli::terminal::{print_data, say};
+use service_cli::{Failure, Nodes, Remedy, credentials, escape};
 use std::fmt::Display;
 use std::pin::pin;
 use std::time::Duration;
@@ -175,35 +171,24 @@ pub(crate) async fn wait_or(
 ) -> Result<MapJson, Failure> {
     let until = Instant::now() + time_max;
     loop {
-        let why = match map(args).await {
-            Ok(map) => match missing(&map) {
+        let check = async {
+            let map: MapJson = fetch(args, Asking::get("/v1/cluster/map")).await?;
+            let why = match missing(&map) {
+                None if !later_map(args, map.shard_map.epoch).await? => return Ok(map),
+                None => "the node is behind the controller's map".to_owned(),
                 Some(why) => why,
-                None => match later_map(args, map.shard_map.epoch).await {
-                    Ok(false) => return Ok(map),
-                    Ok(true) => "the node is behind the controller's map".to_owned(),
-                    Err(failure) => again(failure)?,
-                },
-            },
-            Err(failure) => again(failure)?,
+            };
+            Err(Failure::Failed(why))
+        };
+        let why = match check.await {
+            Err(Failure::Failed(why)) => why,
+            result => return result,
         };
         if Instant::now() >= until {
             return Err(Failure::Failed(timed_out(why)));
         }
         sleep(WAIT_PACE).await;
     }
-}
-
-/// What a failure says, where asking again may help.
-fn again(failure: Failure) -> Result<String, Failure> {
-    match failure {
-        Failure::Failed(why) => Ok(why),
-        other => Err(other),
-    }
-}
-
-async fn map(args: &AdminArgs) -> Result<MapJson, Failure> {
-    let asking = Asking::get("/v1/cluster/map");
-    told(&asking, &send(args, &asking).await?)
 }
 
 /// Whether the controller's map has come beyond `epoch`: it refuses to tell of epochs to come.

@@ -22,12 +22,7 @@ mod spool;
 #[cfg(test)]
 mod tests;
 
-use crate::arguments::parse_bytes;
-use crate::kv::Failure;
 use crate::kv::progress::bar;
-use crate::output::{OutputFormat, write_line};
-use crate::signals::Signals;
-use crate::terminal::human_bytes;
 use base::Base;
 use clap::{Args, Subcommand};
 use client::{Client, Cluster};
@@ -46,7 +41,11 @@ use parts::{PartReader, Written};
 use raftstore::{Clock, SystemClock};
 use rustix::process::{getpriority_process, setpriority_process};
 use serde_json::json;
-use service_cli::Nodes;
+use service_cli::arguments::parse_bytes;
+use service_cli::output::OutputFormat;
+use service_cli::signals::Signals;
+use service_cli::terminal::human_bytes;
+use service_cli::{Failure, Nodes};
 pub(crate) use space_list::RESTORE_SPACE;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -194,11 +193,8 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
         shelf.tidy(&place)?;
     }
     let Manifest { keys, bytes, .. } = manifest;
-    write_line(&match args.output {
-        OutputFormat::Text => format!("{keys} keys, {}: {}", human_bytes(bytes), place.display()),
-        OutputFormat::Json => json!({"folder": place, "keys": keys, "bytes": bytes}).to_string(),
-    })?;
-    Ok(())
+    let text = format!("{keys} keys, {}: {}", human_bytes(bytes), place.display());
+    Ok(args.output.write(text, json!({"folder": place.to_string_lossy(), "keys": keys, "bytes": bytes}))?)
 }
 
 /// Fills `draft` with what `base` does not hold, and completes it.
@@ -320,9 +316,6 @@ async fn check(folder: &Path, output: OutputFormat) -> Result<(), Failure> {
     if keys != *told {
         return Err(Failure::Failed(format!("{} holds {keys} keys, not {told}", folder.display())));
     }
-    write_line(&match output {
-        OutputFormat::Text => format!("{keys} keys as of {taken}, in {} good backups", chain.len()),
-        OutputFormat::Json => json!({"keys": keys, "taken": taken, "backups": chain.len()}).to_string(),
-    })?;
-    Ok(())
+    let text = format!("{keys} keys as of {taken}, in {} good backups", chain.len());
+    Ok(output.write(text, json!({"keys": keys, "taken": taken, "backups": chain.len()}))?)
 }

@@ -1,11 +1,8 @@
 //! `flotilla bench …`: measures a running cluster, or clusters that it starts itself.
 
-use crate::credentials;
-use crate::kv::Failure;
 use clap::{Args, Subcommand};
-use service_cli::Nodes;
-use service_cli::Signal;
 use service_cli::signals::Signals;
+use service_cli::{Failure, Nodes, Signal, credentials};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,10 +11,33 @@ const EXIT_CODES: &str = "Exit codes:
   1  no node answered, or an operation failed: what was printed before it holds, and no more
   2  the command line is wrong";
 
-/// The exit codes beside them, and what a signal has done to what was started or written.
-const INTERRUPTED: &str = "129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
-const SERVERS_GO: &str = "and with it the servers that it had started";
-const KEYS_GO: &str = "and its keys were removed; again to leave them";
+const ROLLING_EXIT_CODES: &str = "Exit codes:
+  0  no operation failed, and no write was lost
+  1  one did or was, and is named; or a node did not do as it was told
+  2  the command line is wrong";
+
+/// The exit codes after a signal, and what it has done to the servers or keys.
+const SERVERS_GO: &str =
+    "129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it, and with it the servers that it had started";
+const KEYS_GO: &str =
+    "129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it, and its keys were removed; again to leave them";
+
+const LOAD_EXAMPLES: &str = "Examples:
+  flotilla bench load --workloads put,get --in-flight 64
+  flotilla bench load --fill                      write all keys once, for several runs
+  flotilla bench load --workloads mixed-95 --rate 5000 --distribution zipfian --html load.html";
+
+const PEERS_EXAMPLES: &str = "Examples:
+  flotilla bench peers --dir /var/tmp --html peers.html
+  flotilla bench peers --vs etcd --etcd ~/etcd/etcd --workloads put --in-flight 1,64 --rounds 3";
+
+const GROWTH_EXAMPLES: &str = "Examples:
+  flotilla bench growth --dir /var/tmp --html growth.html
+  flotilla bench growth --series data-set,clients --keys 1000,10000 --clients 1,64 --seconds 2";
+
+const ROLLING_EXAMPLES: &str = "Examples:
+  flotilla bench rolling --dir /var/tmp
+  flotilla bench rolling --dir /var/tmp --from ~/flotilla-0.1/flotilla --back";
 
 /// How long the cluster may take to answer before anything is measured.
 const CONNECT_TIME: Duration = Duration::from_secs(10);
@@ -35,121 +55,46 @@ pub(crate) struct BenchArgs {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Keep so many operations in flight, or begin so many a second: throughput, latencies, and what the servers spent
-    #[command(after_help = load_help())]
+    #[command(after_help = format!("{LOAD_EXAMPLES}\n\n{EXIT_CODES}\n  {KEYS_GO}"))]
     Load(bench::LoadArgs),
     /// Move a shard to and fro while clients use it: how long they wait, and whether others notice
-    #[command(after_help = move_help())]
+    #[command(after_help = format!("{EXIT_CODES}\n  {KEYS_GO}"))]
     Move(bench::MoveArgs),
     /// Have many watch keys that change: how soon they hear of it
-    #[command(after_help = move_help())]
+    #[command(after_help = format!("{EXIT_CODES}\n  {KEYS_GO}"))]
     Watch(bench::WatchArgs),
     /// Transactions beside puts, leases that are kept alive, numbers of sequences
-    #[command(after_help = move_help())]
+    #[command(after_help = format!("{EXIT_CODES}\n  {KEYS_GO}"))]
     Agree(bench::AgreeArgs),
     /// Start flotilla, etcd and Redis on this machine and measure them in turns; --nodes is not asked
-    #[command(after_help = peers_help())]
+    #[command(after_help = format!("{PEERS_EXAMPLES}\n\n{EXIT_CODES}\n  {SERVERS_GO}"))]
     Peers(bench::PeersArgs),
     /// Start flotilla on this machine again and again, with larger values, more keys, groups or clients: how throughput,
     /// memory and recovery grow; --nodes is not asked
-    #[command(after_help = growth_help())]
+    #[command(after_help = format!("{GROWTH_EXAMPLES}\n\n{EXIT_CODES}\n  {SERVERS_GO}"))]
     Growth(bench::GrowthArgs),
     /// Start flotilla on this machine, then restart one node after the other, upgrade them and give them new certificates,
     /// under clients that check what they have written; --nodes is not asked
-    #[command(after_help = rolling_help())]
+    #[command(after_help = format!("{ROLLING_EXAMPLES}\n\n{ROLLING_EXIT_CODES}\n  {SERVERS_GO}"))]
     Rolling(bench::RollingArgs),
-}
-
-/// Of many runs on the same keys only the first needs to write them.
-fn load_help() -> String {
-    format!(
-        "Examples:
-  flotilla bench load --workloads put,get --in-flight 64
-  flotilla bench load --fill                      write all keys once, for several runs
-  flotilla bench load --workloads mixed-95 --rate 5000 --distribution zipfian --html load.html
-
-{EXIT_CODES}
-  {INTERRUPTED}, {KEYS_GO}"
-    )
-}
-
-fn move_help() -> String {
-    format!(
-        "{EXIT_CODES}
-  {INTERRUPTED}, {KEYS_GO}"
-    )
-}
-
-fn peers_help() -> String {
-    format!(
-        "Examples:
-  flotilla bench peers --dir /var/tmp --html peers.html
-  flotilla bench peers --vs etcd --etcd ~/etcd/etcd --workloads put --in-flight 1,64 --rounds 3
-
-{EXIT_CODES}
-  {INTERRUPTED}, {SERVERS_GO}"
-    )
-}
-
-fn growth_help() -> String {
-    format!(
-        "Examples:
-  flotilla bench growth --dir /var/tmp --html growth.html
-  flotilla bench growth --series data-set,clients --keys 1000,10000 --clients 1,64 --seconds 2
-
-{EXIT_CODES}
-  {INTERRUPTED}, {SERVERS_GO}"
-    )
-}
-
-fn rolling_help() -> String {
-    format!(
-        "Examples:
-  flotilla bench rolling --dir /var/tmp
-  flotilla bench rolling --dir /var/tmp --from ~/flotilla-0.1/flotilla --back
-
-Exit codes:
-  0  no operation failed, and no write was lost
-  1  one did or was, and is named; or a node did not do as it was told
-  2  the command line is wrong
-  {INTERRUPTED}, {SERVERS_GO}"
-    )
 }
 
 /// Measures.
 pub(crate) async fn run(args: BenchArgs) -> Result<(), Failure> {
-    const NO_SERVER: &str = "no server is left";
-    const NO_KEY: &str = "its keys are removed";
-    let cluster = async || running_cluster(&args).await;
-    match &args.command {
-        Command::Load(load) => {
-            let (nodes, mut signals) = (cluster().await?, Signals::catch()?);
-            ended(bench::load(&nodes, load, async || signals.recv().await).await, NO_KEY)
-        }
-        Command::Move(moves) => {
-            let (nodes, mut signals) = (cluster().await?, Signals::catch()?);
-            ended(bench::moves(&nodes, moves, async || signals.recv().await).await, NO_KEY)
-        }
-        Command::Watch(watch) => {
-            let (nodes, mut signals) = (cluster().await?, Signals::catch()?);
-            ended(bench::watch(&nodes, watch, async || signals.recv().await).await, NO_KEY)
-        }
-        Command::Agree(agree) => {
-            let (nodes, mut signals) = (cluster().await?, Signals::catch()?);
-            ended(bench::agree(&nodes, agree, async || signals.recv().await).await, NO_KEY)
-        }
-        Command::Peers(peers) => {
-            let mut signals = Signals::catch()?;
-            ended(bench::peers(peers, &executable()?, signals.recv()).await, NO_SERVER)
-        }
-        Command::Growth(growth) => {
-            let mut signals = Signals::catch()?;
-            ended(bench::growth(growth, &executable()?, signals.recv()).await, NO_SERVER)
-        }
-        Command::Rolling(rolling) => {
-            let mut signals = Signals::catch()?;
-            ended(bench::rolling(rolling, &executable()?, signals.recv()).await, NO_SERVER)
-        }
-    }
+    let starts_servers = matches!(args.command, Command::Peers(_) | Command::Growth(_) | Command::Rolling(_));
+    let nodes = if starts_servers { Vec::new() } else { running_cluster(&args).await? };
+    let mut signals = Signals::catch()?;
+    let mut signal = async || signals.recv().await;
+    let run = match &args.command {
+        Command::Load(load) => bench::load(&nodes, load, signal).await,
+        Command::Move(moves) => bench::moves(&nodes, moves, signal).await,
+        Command::Watch(watch) => bench::watch(&nodes, watch, signal).await,
+        Command::Agree(agree) => bench::agree(&nodes, agree, signal).await,
+        Command::Peers(peers) => bench::peers(peers, &executable()?, signal()).await,
+        Command::Growth(growth) => bench::growth(growth, &executable()?, signal()).await,
+        Command::Rolling(rolling) => bench::rolling(rolling, &executable()?, signal()).await,
+    };
+    ended(run, if starts_servers { "no server is left" } else { "its keys are removed" })
 }
 
 /// The nodes of the cluster to measure. Where none answers, it says so like every command, before it measures

@@ -2,10 +2,7 @@
 
 mod host;
 
-use crate::arguments::parse_time;
-use crate::error::Error;
 use crate::ownership::note_required_owner;
-use crate::terminal::say;
 use crate::whole_file::{OPEN, SECRET, WholeFile};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
@@ -16,6 +13,9 @@ use rcgen::{
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use service_cli::Failure;
+use service_cli::arguments::parse_time;
+use service_cli::terminal::say;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -67,14 +67,14 @@ fn parse_node(text: &str) -> Result<Node, String> {
 }
 
 /// Runs the command.
-pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Error> {
-    let failed = |error: rcgen::Error| Error::Failed(format!("cannot make a certificate: {error}"));
+pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Failure> {
+    let failed = |error: rcgen::Error| Failure::Failed(format!("cannot make a certificate: {error}"));
     fs::create_dir_all(&args.folder).map_err(|error| unwritten(&args.folder, &error))?;
     let authority = authority(&args.folder)?;
     for node in &args.nodes {
         let key = KeyPair::generate().map_err(failed)?;
         let mut params = CertificateParams::new(node.hosts.clone())
-            .map_err(|error| Error::Usage(format!("{}: no host of a certificate: {error}", node.name)))?;
+            .map_err(|error| Failure::Usage(format!("{}: no host of a certificate: {error}", node.name)))?;
         params.distinguished_name = named(&node.name);
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -97,8 +97,8 @@ pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Error> {
 }
 
 /// The folder's authority, made where there is none.
-fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, Error> {
-    let failed = |error: rcgen::Error| Error::Failed(format!("cannot make an authority: {error}"));
+fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
+    let failed = |error: rcgen::Error| Failure::Failed(format!("cannot make an authority: {error}"));
     let (path, key_path) = (folder.join("authority.pem"), folder.join("authority-key.pem"));
     let mut params = CertificateParams::default();
     params.distinguished_name = named(AUTHORITY);
@@ -108,14 +108,14 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, Error> {
     let key = match fs::read_to_string(&key_path) {
         Ok(text) => {
             let key = KeyPair::from_pem(&text)
-                .map_err(|error| Error::Failed(format!("{} is no key: {error}", key_path.display())))?;
+                .map_err(|error| Failure::Failed(format!("{} is no key: {error}", key_path.display())))?;
             check_pair(&path, &key_path, &key)?;
             key
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             if path.exists() {
                 let why = format!("{} is there without its key {}", path.display(), key_path.display());
-                return Err(Error::Failed(why));
+                return Err(Failure::Failed(why));
             }
             let key = KeyPair::generate().map_err(failed)?;
             write(&key_path, &key.serialize_pem(), SECRET)?;
@@ -123,27 +123,27 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, Error> {
             say(&format!("{} and {}\n", path.display(), key_path.display()))?;
             key
         }
-        Err(error) => return Err(Error::Failed(format!("cannot read {}: {error}", key_path.display()))),
+        Err(error) => return Err(Failure::Failed(format!("cannot read {}: {error}", key_path.display()))),
     };
     Ok(Issuer::new(params, key))
 }
 
 /// Refuses a key that makes certificates which nobody takes who trusts the authority beside it. That file may be elsewhere, and may
 /// name others as well, while one authority follows another.
-fn check_pair(path: &Path, key_path: &Path, key: &KeyPair) -> Result<(), Error> {
+fn check_pair(path: &Path, key_path: &Path, key: &KeyPair) -> Result<(), Failure> {
     let text = match fs::read(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        text => text.map_err(|error| Error::Failed(format!("cannot read {}: {error}", path.display())))?,
+        text => text.map_err(|error| Failure::Failed(format!("cannot read {}: {error}", path.display())))?,
     };
     let known = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
     let known = known.map_err(|error| {
-        Error::Failed(format!("{} has a certificate that cannot be read: {error}", path.display()))
+        Failure::Failed(format!("{} has a certificate that cannot be read: {error}", path.display()))
     })?;
     // A certificate has its public key in the same bytes as the key itself tells it.
     let own = key.public_key_raw();
     match known.iter().any(|certificate| certificate.windows(own.len()).any(|bytes| bytes == own)) {
         true => Ok(()),
-        false => Err(Error::Failed(format!(
+        false => Err(Failure::Failed(format!(
             "{} does not belong to {}: put the right key there, or begin in an empty folder",
             key_path.display(),
             path.display()
@@ -173,13 +173,13 @@ fn lasting(params: &mut CertificateParams, lasts: Duration) {
     params.not_after = moment(after(SignedDuration::try_from(lasts).unwrap_or(SignedDuration::MAX)));
 }
 
-fn write(path: &Path, text: &str, mode: u32) -> Result<(), Error> {
+fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     let written = WholeFile::beside(path, mode).and_then(|file| file.put(text));
     written.map_err(|error| unwritten(path, &error))
 }
 
-fn unwritten(path: &Path, error: &std::io::Error) -> Error {
-    Error::Failed(format!("cannot write {}: {error}", path.display()))
+fn unwritten(path: &Path, error: &std::io::Error) -> Failure {
+    Failure::Failed(format!("cannot write {}: {error}", path.display()))
 }
 
 #[cfg(test)]

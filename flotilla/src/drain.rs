@@ -1,11 +1,11 @@
 //! `flotilla node drain --wait`: follows the map until a node holds no replica, and says what holds the drain up.
 
 use crate::admin::{self, AdminArgs};
-use crate::kv::Failure;
-use crate::output;
-use crate::terminal::human_time;
 use kvserver::service::{GroupJson, MapJson};
 use serde_json::json;
+use service_cli::Failure;
+use service_cli::arguments::millis;
+use service_cli::terminal::{human_time, note};
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -24,15 +24,13 @@ pub(crate) async fn wait(admin: &AdminArgs, node: u64, epoch: u64, timeout: Dura
             return None;
         }
         let progress = progress(map, node);
-        if shown.replace(left) != left
-            && let Err(error) = output::write_stderr(&format!("{progress}\n"))
-        {
-            tracing::debug!(%error, "progress cannot be shown");
+        if shown.replace(left) != left {
+            note(&progress);
         }
         Some(progress)
     };
     let map = admin::wait_or(&admin.without_expect(), timeout, pending, |why| {
-        let waited = human_time(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
+        let waited = human_time(millis(timeout));
         format!("n{node} is not drained after {waited}: {why}. The drain continues; `flotilla node undrain n{node}` cancels it")
     })
     .await?;

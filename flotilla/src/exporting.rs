@@ -1,12 +1,12 @@
 //! What becomes of a node's traces: they go to the collector that its settings name, until the node has stopped.
 
-use crate::error::Error;
 use bytes::Bytes;
 use kvserver::NodeConfig;
 use raftstore::{Clock, SystemClock, random};
 use rand::Rng;
 use reqwest::Url;
 use reqwest::redirect::Policy;
+use service_cli::Failure;
 use std::sync::Arc;
 use std::time::Duration;
 use traces::Tracer;
@@ -37,12 +37,12 @@ impl Exporting {
     pub(crate) fn start(
         destination: Option<Destination>,
         config: &NodeConfig,
-    ) -> Result<(Tracer, Self), Error> {
+    ) -> Result<(Tracer, Self), Failure> {
         let Some(Destination { url, service, share }) = destination else {
             return Ok((Tracer::default(), Self(None)));
         };
         tracing::info!(node = %config.node, collector = url.host_str(), "requests are traced");
-        let refused = |error| Error::Failed(format!("{} cannot send traces: {error}", config.node));
+        let refused = |error| Failure::Failed(format!("{} cannot send traces: {error}", config.node));
         let collector = Arc::new(collector(url).map_err(refused)?);
         let (tracer, ended) = Tracer::new(share, || SystemClock.now_ns(), || random().next_u64());
         let exporter = Exporter::start(ended, resource(service, config), collector);

@@ -1,11 +1,11 @@
 //! `flotilla group …`: groups that share the shards among them.
 
-use crate::admin::{self, AdminCommand, Asking, EXIT_CODES};
-use crate::arguments::{parse_group, parse_node};
-use crate::kv::Failure;
+use crate::admin::{self, AdminCommand, Asking};
 use clap::Subcommand;
 use kvserver::service::{ChangedJson, LeaderJson};
 use serde_json::json;
+use service_cli::Failure;
+use service_cli::arguments::{parse_group, parse_node};
 
 const LEAD_EXIT_CODES: &str = "Exit codes:
   0  the node leads
@@ -17,7 +17,6 @@ const LEAD_EXIT_CODES: &str = "Exit codes:
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Add groups, which then take their share of shards over
-    #[command(after_help = EXIT_CODES)]
     Add {
         /// How many [default: 1]
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
@@ -30,7 +29,6 @@ pub(crate) enum Command {
         weight: u32,
     },
     /// Give a group another share of shards, beside the others'
-    #[command(after_help = EXIT_CODES)]
     Weight {
         /// The group, as g2 or 2
         #[arg(value_parser = parse_group)]
@@ -53,7 +51,6 @@ pub(crate) enum Command {
         node: u64,
     },
     /// Move all shards off a group, then end it
-    #[command(after_help = EXIT_CODES)]
     Remove {
         /// The group, as g2 or 2
         #[arg(value_parser = parse_group)]

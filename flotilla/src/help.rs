@@ -33,7 +33,18 @@ pub(crate) fn definition(commands: &[CliCommand]) -> Command {
         .help_template(template)
         .subcommand_required(true)
         .arg_required_else_help(true)
-        .subcommands(commands.iter().map(|command| command.definition.clone()))
+        .subcommands(commands.iter().map(|command| share_exit_codes(command.definition.clone())))
+}
+
+/// Repeats a command's list of exit codes in the help of its subcommands, unless they have their own.
+fn share_exit_codes(command: Command) -> Command {
+    let codes = command.get_after_help().filter(|help| help.to_string().starts_with("Exit codes:")).cloned();
+    command.mut_subcommands(|subcommand| match &codes {
+        Some(codes) if subcommand.get_after_help().is_none() => {
+            share_exit_codes(subcommand.after_help(codes.clone()))
+        }
+        _ => subcommand,
+    })
 }
 
 /// A line for each command that is not hidden, under its group's heading.

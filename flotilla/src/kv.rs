@@ -14,13 +14,12 @@ mod transaction;
 mod watch;
 mod who;
 
-use crate::arguments::parse_time;
-use crate::output::OutputFormat;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
-pub(crate) use removal::confirm;
-pub(crate) use service_cli::Failure;
-use service_cli::Nodes;
+pub(crate) use removal::{check_terminal, confirm};
+use service_cli::arguments::parse_time;
+use service_cli::output::OutputFormat;
+use service_cli::{Failure, Nodes};
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -56,7 +55,6 @@ pub(crate) struct KvArgs {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Print the value of a key
-    #[command(after_help = EXIT_CODES)]
     Get {
         /// The key
         #[arg(value_parser = key_parser())]
@@ -67,7 +65,6 @@ enum Command {
         token: Option<String>,
     },
     /// Set a key, whatever it was
-    #[command(after_help = EXIT_CODES)]
     Put {
         /// The key
         #[arg(value_parser = key_parser())]
@@ -78,7 +75,6 @@ enum Command {
         stay: single::StayArgs,
     },
     /// Write a value under a prefix and the next number, as jobs/0000000042, and print the key
-    #[command(after_help = EXIT_CODES)]
     Next {
         /// What the key begins with, as jobs/
         #[arg(value_parser = key_parser())]
@@ -87,7 +83,6 @@ enum Command {
         value: single::ValueArgs,
     },
     /// Add to the end of a value; an absent key counts as empty
-    #[command(after_help = EXIT_CODES)]
     Append {
         /// The key
         #[arg(value_parser = key_parser())]
@@ -96,7 +91,6 @@ enum Command {
         value: single::ValueArgs,
     },
     /// Set a key only if it is at a version
-    #[command(after_help = EXIT_CODES)]
     Cas {
         /// The key
         #[arg(value_parser = key_parser())]
@@ -111,7 +105,6 @@ enum Command {
     #[command(after_help = removal::HELP)]
     Del(removal::Args),
     /// List keys and values in byte order: key, tab, value
-    #[command(after_help = EXIT_CODES)]
     Scan {
         /// Only keys that start so
         #[arg(long, default_value = "")]
@@ -127,26 +120,26 @@ enum Command {
         keys_only: bool,
     },
     /// Carry out a transaction
-    #[command(long_about = transaction::ABOUT, after_help = EXIT_CODES)]
+    #[command(long_about = transaction::ABOUT)]
     Txn(single::ValueArgs),
     /// Grant leases, and keep them alive
-    #[command(subcommand, after_help = EXIT_CODES)]
+    #[command(subcommand)]
     Lease(lease::Command),
     /// Print changes as they happen
-    #[command(long_about = watch::ABOUT, after_help = EXIT_CODES)]
+    #[command(long_about = watch::ABOUT)]
     Watch(watch::Args),
     /// Show who changed a key last, and when
-    #[command(long_about = who::ABOUT, after_help = EXIT_CODES)]
+    #[command(long_about = who::ABOUT)]
     Who {
         /// The key
         #[arg(value_parser = key_parser())]
         key: OsString,
     },
     /// Put every line of a file
-    #[command(long_about = import::ABOUT, after_help = EXIT_CODES)]
+    #[command(long_about = import::ABOUT)]
     Import(import::ImportArgs),
     /// Write keys and values to a file
-    #[command(long_about = export::ABOUT, after_help = EXIT_CODES)]
+    #[command(long_about = export::ABOUT)]
     Export(export::ExportArgs),
 }
 

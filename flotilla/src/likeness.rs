@@ -1,25 +1,12 @@
 //! What a mistyped name may have meant, of those that there are.
 
+use strsim::levenshtein as distance;
+
 /// The candidate that `name` most likely meant, where one is near enough to be worth saying.
 pub(crate) fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let far = 2.max(name.len() / 3);
     let ranked = candidates.into_iter().map(|candidate| (distance(name, candidate), candidate));
     ranked.filter(|(distance, _)| *distance <= far).min().map(|(_, candidate)| candidate)
-}
-
-/// Levenshtein's distance: how many single bytes must be added, removed or replaced.
-fn distance(from: &str, to: &str) -> usize {
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (i, a) in from.bytes().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, b) in to.bytes().enumerate() {
-            let replaced = diagonal + usize::from(a != b);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[to.len()]
 }
 
 #[cfg(test)]

@@ -8,8 +8,8 @@ mod tail;
 
 pub(crate) use filter::canonical;
 
-use crate::error::Error;
 use fields::EscapedFields;
+use service_cli::Failure;
 use service_host::LogTail;
 use std::sync::Arc;
 use tail::TailLayer;
@@ -44,7 +44,7 @@ pub(crate) struct Log {
 }
 
 /// Starts logging what `filter` names, or `default` where that is empty; in colours where the terminal shows them.
-pub(crate) fn start(filter: &str, default: &str, in_colours: bool) -> Result<Log, Error> {
+pub(crate) fn start(filter: &str, default: &str, in_colours: bool) -> Result<Log, Failure> {
     let builder = tracing_subscriber::fmt()
         .fmt_fields(EscapedFields)
         .with_env_filter(parse(filter, default)?)
@@ -56,7 +56,7 @@ pub(crate) fn start(filter: &str, default: &str, in_colours: bool) -> Result<Log
     let handle = builder.reload_handle();
     let tail = Arc::new(LogTail::new(TAIL_LINES_MAX));
     let log = builder.finish().with(TailLayer(tail.clone()));
-    log.try_init().map_err(|error| Error::Failed(format!("cannot start the log: {error}")))?;
+    log.try_init().map_err(|error| Failure::Failed(format!("cannot start the log: {error}")))?;
     Ok(Log { change: Box::new(move |filter| handle.reload(filter)), tail })
 }
 
@@ -67,14 +67,14 @@ impl Log {
     }
 
     /// Logs what `filter` names from now on, or `default` where that is empty.
-    pub(crate) fn change(&self, filter: &str, default: &str) -> Result<(), Error> {
+    pub(crate) fn change(&self, filter: &str, default: &str) -> Result<(), Failure> {
         let changed = (self.change)(parse(filter, default)?);
-        changed.map_err(|error| Error::Failed(format!("cannot change the log: {error}")))
+        changed.map_err(|error| Failure::Failed(format!("cannot change the log: {error}")))
     }
 }
 
-fn parse(filter: &str, default: &str) -> Result<EnvFilter, Error> {
-    let refuse = |why: String| Error::Usage(format!("log filter \"{filter}\" makes no sense: it {why}"));
+fn parse(filter: &str, default: &str) -> Result<EnvFilter, Failure> {
+    let refuse = |why: String| Failure::Usage(format!("log filter \"{filter}\" makes no sense: it {why}"));
     let known = canonical(filter).map_err(refuse)?;
     let known = if known.is_empty() { default.to_owned() } else { filter::with_quiet_libraries(&known) };
     EnvFilter::try_new(known).map_err(|error| refuse(format!("cannot be read: {error}")))

@@ -1,9 +1,9 @@
 //! What shells and `man` know of the command line, made of what it says of itself.
 
-use crate::error::Error;
-use crate::terminal::say;
 use clap::Command;
 use clap_complete::Shell;
+use service_cli::Failure;
+use service_cli::terminal::say;
 use std::path::PathBuf;
 
 /// Prints what has a shell complete commands and options.
@@ -29,7 +29,7 @@ pub(crate) struct ManArgs {
 }
 
 /// Prints the completions of `command`.
-pub(crate) fn completions(args: &CompletionsArgs, mut command: Command) -> Result<(), Error> {
+pub(crate) fn completions(args: &CompletionsArgs, mut command: Command) -> Result<(), Failure> {
     let name = command.get_name().to_owned();
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut command, name, &mut script);
@@ -37,8 +37,8 @@ pub(crate) fn completions(args: &CompletionsArgs, mut command: Command) -> Resul
 }
 
 /// Writes the pages of `command` and all below it.
-pub(crate) fn pages(args: &ManArgs, command: Command) -> Result<(), Error> {
+pub(crate) fn pages(args: &ManArgs, command: Command) -> Result<(), Failure> {
     let directory = &args.directory;
-    let refuse = |why| Error::Failed(format!("cannot write the manual to {}: {why}", directory.display()));
+    let refuse = |why| Failure::Failed(format!("cannot write the manual to {}: {why}", directory.display()));
     clap_mangen::generate_to(command, directory).map_err(refuse)
 }

@@ -1,13 +1,13 @@
 //! `flotilla node …`: lists the nodes, and empties, keeps or forgets them.
 
-use crate::admin::{self, AdminCommand, Asking, EXIT_CODES};
-use crate::arguments::{parse_node, parse_time, parse_wait};
+use crate::admin::{self, AdminCommand, Asking};
 use crate::drain;
-use crate::kv::Failure;
-use crate::terminal::{columns, human_time};
 use clap::Subcommand;
 use kvserver::service::{ChangedJson, MapJson};
 use serde_json::json;
+use service_cli::Failure;
+use service_cli::arguments::{millis, parse_node, parse_time, parse_wait};
+use service_cli::terminal::{human_time, table};
 use shardctrler::bounds::DEAD_AFTER_MIN_MS;
 use std::time::Duration;
 
@@ -15,10 +15,8 @@ use std::time::Duration;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Show the nodes on the map, where they are, and whether they count as dead
-    #[command(after_help = EXIT_CODES)]
     List,
     /// Move all replicas off a node
-    #[command(after_help = EXIT_CODES)]
     Drain {
         /// The node, as n2 or 2
         #[arg(value_parser = parse_node)]
@@ -31,21 +29,18 @@ pub(crate) enum Command {
         time_max: Duration,
     },
     /// Take a drain back
-    #[command(after_help = EXIT_CODES)]
     Undrain {
         /// The node, as n2 or 2
         #[arg(value_parser = parse_node)]
         node: u64,
     },
     /// Forget a node that holds no replica
-    #[command(after_help = EXIT_CODES)]
     Remove {
         /// The node, as n2 or 2
         #[arg(value_parser = parse_node)]
         node: u64,
     },
     /// Say how long any node may be silent before it counts as dead and its replicas are rebuilt on others
-    #[command(after_help = EXIT_CODES)]
     DeadAfter {
         /// How long: 30s (or 30), 10m; at least 5s
         #[arg(value_parser = parse_silence)]
@@ -84,7 +79,7 @@ pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
             (asking, format!("n{node} is forgotten"))
         }
         Command::DeadAfter { time } => {
-            let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+            let ms = millis(time);
             let asking = Asking::put("/v1/cluster/nodes", json!({ "dead_after_ms": ms }));
             (asking, format!("a node counts as dead after {} of silence", silence(ms)))
         }
@@ -98,19 +93,14 @@ fn silence(ms: u64) -> String {
 }
 
 fn list(map: &MapJson) -> String {
-    let mut rows =
-        vec![["NODE", "STATE", "ADDRESS", "PEER ADDRESS", "ZONE", "WEIGHT"].map(String::from).to_vec()];
     let said = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
-    rows.extend(map.nodes.iter().map(|of| {
+    let rows = map.nodes.iter().map(|of| {
         let (id, weight) = (format!("n{}", of.id), of.weight.to_string());
         vec![id, of.state.clone(), said(&of.http), said(&of.peer), said(&of.zone), weight]
-    }));
-    let dead_after = silence(map.settings.dead_after_ms);
-    format!(
-        "epoch {}, a node counts as dead after {dead_after} of silence\n\n{}",
-        map.shard_map.epoch,
-        columns(&rows)
-    )
+    });
+    let nodes = table(&["NODE", "STATE", "ADDRESS", "PEER ADDRESS", "ZONE", "WEIGHT"], rows);
+    let (epoch, dead_after) = (map.shard_map.epoch, silence(map.settings.dead_after_ms));
+    format!("epoch {epoch}, a node counts as dead after {dead_after} of silence\n\n{nodes}")
 }
 
 #[cfg(test)]

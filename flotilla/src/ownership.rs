@@ -1,11 +1,11 @@
 //! The owners of the data directory and of secret files. A node often runs as another user than the one that
 //! made them, and "permission denied" alone does not say what to do.
 
-use crate::error::Error;
-use crate::output::write_stderr;
 use proto::NodeId;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
+use service_cli::Failure;
+use service_cli::output::write_stderr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -14,25 +14,25 @@ pub(crate) const NEW_ID_ADVICE: &str = "a data directory keeps its first node id
                                         keys and can be removed";
 
 /// Refuses a directory that this process may not write to, or cannot make.
-pub(crate) fn check(node: NodeId, data: &Path) -> Result<(), Error> {
+pub(crate) fn check(node: NodeId, data: &Path) -> Result<(), Failure> {
     let folder = data.ancestors().find(|folder| folder.exists()).unwrap_or(Path::new("."));
     if access(folder, Access::WRITE_OK | Access::EXEC_OK) != Err(Errno::ACCESS) {
         return Ok(());
     }
     let owner = folder.metadata().map_or("another user".to_owned(), |about| format!("user {}", about.uid()));
     let (own, folder) = (rustix::process::geteuid().as_raw(), folder.display());
-    Err(Error::Failed(format!(
+    Err(Failure::Failed(format!(
         "{node} may not write to {folder}, which belongs to {owner}, and this process runs as user {own}: give it to that \
          user (chown {own} {folder}), or run as the one that it belongs to"
     )))
 }
 
 /// Tells the operator, on stderr, who must own the secret file that a command has just written for a node.
-pub(crate) fn note_required_owner(what: &str, example: &Path) -> Result<(), Error> {
+pub(crate) fn note_required_owner(what: &str, example: &Path) -> Result<(), Failure> {
     let note = format!(
         "Only its owner can read {what}. On the node's machine, the user that runs the node must own it: \
          chown flotilla {}\n",
         example.file_name().unwrap_or_default().display()
     );
-    write_stderr(&note).map_err(|error| Error::Failed(format!("cannot write to stderr: {error}")))
+    write_stderr(&note).map_err(|error| Failure::Failed(format!("cannot write to stderr: {error}")))
 }

@@ -1,32 +1,29 @@
 //! `flotilla shard …`: which group serves which shard, and what would or shall move.
 
-use crate::admin::{self, AdminArgs, AdminCommand, Asking, EXIT_CODES};
-use crate::arguments::{parse_bytes, parse_group, parse_shard, parse_wait};
-use crate::kv::Failure;
-use crate::terminal::columns;
+use crate::admin::{self, AdminArgs, AdminCommand, Asking};
 use clap::{Args, Subcommand};
 use kvserver::service::{MapJson, PlanJson, SetbackJson, ShardMapJson};
 use serde_json::{Value, json};
+use service_cli::Failure;
+use service_cli::arguments::{parse_bytes, parse_group, parse_shard, parse_wait};
+use service_cli::terminal::table;
 use std::time::Duration;
 
 /// The subcommand.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Show which group serves which shards, and what moves
-    #[command(after_help = EXIT_CODES)]
     Map {
         /// Which group served which shards at this epoch
         #[arg(long, value_name = "EPOCH")]
         epoch: Option<u64>,
     },
     /// Show which shards a change of groups would move, without changing anything
-    #[command(after_help = EXIT_CODES)]
     Plan {
         #[command(flatten)]
         of: PlanOf,
     },
     /// Move a shard to another group; it stays there until shards are next balanced
-    #[command(after_help = EXIT_CODES)]
     Move {
         /// The shard, as s7 or 7
         #[arg(value_parser = parse_shard)]
@@ -36,30 +33,24 @@ pub(crate) enum Command {
         to: u64,
     },
     /// Leave a shard where it is, also where its move has begun
-    #[command(after_help = EXIT_CODES)]
     Cancel {
         /// The shard, as s7 or 7
         #[arg(value_parser = parse_shard)]
         shard: u32,
     },
     /// Wait until no shard moves are pending and no group is leaving
-    #[command(after_help = EXIT_CODES)]
     Wait {
         /// How long: 30s (or 30), 10m; at most 1440m
         #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = parse_wait)]
         time_max: Duration,
     },
     /// Bring the shards to where balance wants them, those that were moved by hand as well
-    #[command(after_help = EXIT_CODES)]
     Rebalance,
     /// Let copies rest until they are resumed; a shard that is about to change hands still does
-    #[command(after_help = EXIT_CODES)]
     Pause,
     /// Let copies go on
-    #[command(after_help = EXIT_CODES)]
     Resume,
     /// Say how fast shards may move
-    #[command(after_help = EXIT_CODES)]
     Throttle {
         /// The most moves at once
         #[arg(long, value_name = "COUNT")]
@@ -151,12 +142,16 @@ fn range(first: u32, last: u32) -> String {
 }
 
 fn shards(map: &ShardMapJson, paused: &str) -> String {
-    let mut rows = vec![["SHARDS", "GROUP", "TO"].map(String::from).to_vec()];
-    for (first, last, owner, target) in &map.shard_runs {
+    let rows = map.shard_runs.iter().map(|(first, last, owner, target)| {
         let to = if owner == target { "-".to_owned() } else { format!("g{target}") };
-        rows.push(vec![range(*first, *last), format!("g{owner}"), to]);
-    }
-    format!("epoch {}, {} shards{paused}\n\n{}", map.epoch, map.shards, columns(&rows))
+        vec![range(*first, *last), format!("g{owner}"), to]
+    });
+    format!(
+        "epoch {}, {} shards{paused}\n\n{}",
+        map.epoch,
+        map.shards,
+        table(&["SHARDS", "GROUP", "TO"], rows)
+    )
 }
 
 /// Who owns what, and what is on its way.
@@ -164,11 +159,10 @@ fn map(map: &MapJson) -> String {
     let paused = if map.settings.moves_paused { ", moves are paused" } else { "" };
     let mut text = shards(&map.shard_map, paused);
     if !map.moves.is_empty() {
-        let mut rows = vec![["MOVE", "FROM", "TO", "STATE"].map(String::from).to_vec()];
-        rows.extend(map.moves.iter().map(|of| {
+        let rows = map.moves.iter().map(|of| {
             vec![of.shard.to_string(), format!("g{}", of.from), format!("g{}", of.to), of.state.clone()]
-        }));
-        text += &format!("\n{}", columns(&rows));
+        });
+        text += &format!("\n{}", table(&["MOVE", "FROM", "TO", "STATE"], rows));
     }
     for of in &map.setbacks {
         text += &format!("\n{}\n", setback(of));
@@ -179,13 +173,11 @@ fn map(map: &MapJson) -> String {
 fn plan(plan: &PlanJson) -> String {
     let mut text = format!("at epoch {} these {} shards would move\n", plan.epoch, plan.moves.len());
     if !plan.moves.is_empty() {
-        let mut rows = vec![["SHARD", "FROM", "TO"].map(String::from).to_vec()];
-        rows.extend(
-            plan.moves
-                .iter()
-                .map(|of| vec![of.shard.to_string(), format!("g{}", of.from), format!("g{}", of.to)]),
-        );
-        text += &format!("\n{}", columns(&rows));
+        let rows = plan
+            .moves
+            .iter()
+            .map(|of| vec![of.shard.to_string(), format!("g{}", of.from), format!("g{}", of.to)]);
+        text += &format!("\n{}", table(&["SHARD", "FROM", "TO"], rows));
     }
     text
 }

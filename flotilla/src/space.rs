@@ -1,22 +1,20 @@
 //! `flotilla space …`: named sets of keys, with limits and permissions of their own.
 
-use crate::admin::{self, AdminCommand, Asking, EXIT_CODES};
-use crate::arguments::parse_bytes;
-use crate::kv::{Failure, confirm};
-use crate::terminal::{columns, human_bytes};
+use crate::admin::{self, AdminCommand, Asking};
+use crate::kv::{check_terminal, confirm};
 use clap::{Subcommand, ValueEnum};
 use kvserver::service::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
 use serde_json::json;
-use std::io::IsTerminal;
+use service_cli::Failure;
+use service_cli::arguments::parse_bytes;
+use service_cli::terminal::{self, human_bytes};
 
 /// The subcommand.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Show the spaces, and how much each holds
-    #[command(after_help = EXIT_CODES)]
     List,
     /// Create a space
-    #[command(after_help = EXIT_CODES)]
     Add {
         /// Its name: lowercase letters, digits, dashes, dots and underscores
         name: String,
@@ -24,7 +22,6 @@ pub(crate) enum Command {
         rules: Rules,
     },
     /// Give a space other limits or another access; what is left out stays
-    #[command(after_help = EXIT_CODES)]
     Set {
         /// Its name
         name: String,
@@ -32,7 +29,6 @@ pub(crate) enum Command {
         rules: Rules,
     },
     /// Remove a space with all its keys
-    #[command(after_help = EXIT_CODES)]
     Remove {
         /// Its name
         name: String,
@@ -128,7 +124,8 @@ pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
         Command::Remove { name, yes } => {
             let asking = Asking::delete(path(&name)?);
             if !yes {
-                ask(&name).await?;
+                check_terminal(format!("every key in {name}"))?;
+                confirm(format!("Remove the space {name} with all its keys? [y/N] ")).await?;
             }
             admin::change(&admin, asking, &format!("{name} is gone, its keys are being freed")).await
         }
@@ -143,23 +140,13 @@ fn path(name: &str) -> Result<String, Failure> {
     }
 }
 
-async fn ask(name: &str) -> Result<(), Failure> {
-    if !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal()) {
-        let why =
-            format!("this removes every key in {name}: say --yes, since there is no terminal to ask on");
-        return Err(Failure::Usage(why));
-    }
-    confirm(format!("Remove the space {name} with all its keys? [y/N] ")).await
-}
-
 /// A table of spaces.
 pub(crate) fn table(spaces: &[SpaceJson]) -> String {
-    let mut rows = vec![["SPACE", "KEYS", "BYTES", "ACCESS", "LIMITS"].map(String::from).to_vec()];
-    rows.extend(spaces.iter().map(|space| {
+    let rows = spaces.iter().map(|space| {
         let (keys, bytes) = (space.keys.to_string(), human_bytes(space.bytes));
         vec![space.name.clone(), keys, bytes, word(space.access).to_owned(), limits(space)]
-    }));
-    columns(&rows)
+    });
+    terminal::table(&["SPACE", "KEYS", "BYTES", "ACCESS", "LIMITS"], rows)
 }
 
 fn word(access: AccessJson) -> &'static str {

@@ -1,16 +1,16 @@
 //! `flotilla token …` and `flotilla audit`: who may ask the cluster, and what admins did.
 
 use crate::admin::{self, AdminArgs, AdminCommand, Asking, EXIT_CODES};
-use crate::arguments::parse_time;
-use crate::kv::Failure;
 use crate::ownership::note_required_owner;
-use crate::terminal::{columns, say};
 use crate::whole_file::{SECRET, WholeFile};
 use access::{Grant, Keys, NODE_PREFIX, TokenRole, is_token_name};
 use clap::Subcommand;
 use kvserver::fresh_token;
 use kvserver::service::{AuditJson, DeedJson, MadeTokenJson, TokenJson, TokensJson};
 use serde_json::json;
+use service_cli::Failure;
+use service_cli::arguments::{millis, parse_time};
+use service_cli::terminal::{self, say};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,7 +27,6 @@ pub(crate) struct Goal {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Make a token, and print it this once
-    #[command(after_help = EXIT_CODES)]
     Create {
         /// Its name: lowercase letters, digits and dashes
         #[arg(value_parser = parse_name)]
@@ -48,10 +47,8 @@ pub(crate) enum Command {
         goal: Goal,
     },
     /// Show the tokens, without their secrets
-    #[command(after_help = EXIT_CODES)]
     List,
     /// Have a token refused by all nodes
-    #[command(after_help = EXIT_CODES)]
     Revoke {
         /// Its name; that of a node only once the node is removed
         #[arg(value_parser = parse_any_name)]
@@ -61,7 +58,6 @@ pub(crate) enum Command {
         yes: bool,
     },
     /// Give a token a new secret, and print it this once
-    #[command(after_help = EXIT_CODES)]
     Rotate {
         /// Its name
         #[arg(value_parser = parse_name)]
@@ -140,12 +136,12 @@ pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
         Command::First { name, goal } => {
             let token = format!("{}\n", fresh_token(&name).reveal());
             match goal.to {
-                None => Ok(say(&token)?),
+                None => say(&token),
                 Some(file) => {
                     let written = WholeFile::beside(&file, SECRET).and_then(|place| place.put(&token));
                     written.map_err(|error| unwritten(&file, &error))?;
                     say(&format!("{name} is in {}\n", file.display()))?;
-                    Ok(note_required_owner("this file", &file)?)
+                    note_required_owner("this file", &file)
                 }
             }
         }
@@ -180,8 +176,7 @@ pub(crate) async fn audit(args: AuditArgs) -> Result<(), Failure> {
 }
 
 fn table(tokens: &[TokenJson]) -> String {
-    let mut rows = vec![["TOKEN", "ROLE", "KEYS", "SERVICES", "GOOD UNTIL"].map(String::from).to_vec()];
-    rows.extend(tokens.iter().map(|token| {
+    let rows = tokens.iter().map(|token| {
         let is_limited = !(token.keys.is_empty() && token.services.is_empty());
         let named = |names: &[String]| match names {
             [] if is_limited => "none".to_owned(),
@@ -195,8 +190,8 @@ fn table(tokens: &[TokenJson]) -> String {
             role => (role, named(&token.keys), named(&token.services)),
         };
         vec![token.name.clone(), role.to_string(), keys, services, until.join(", ")]
-    }));
-    columns(&rows)
+    });
+    terminal::table(&["TOKEN", "ROLE", "KEYS", "SERVICES", "GOOD UNTIL"], rows)
 }
 
 /// The role that a listed token was created with.
@@ -206,19 +201,13 @@ fn role_of(token: &TokenJson) -> TokenRole {
 }
 
 fn deeds(deeds: &[DeedJson]) -> String {
-    let mut rows = vec![["WHEN", "WHO", "STATUS", "WHAT"].map(String::from).to_vec()];
     let row = |deed: &DeedJson| {
         vec![time(deed.at_ms), deed.who.clone(), deed.status.to_string(), deed.what.clone()]
     };
-    rows.extend(deeds.iter().map(row));
-    columns(&rows)
+    terminal::table(&["WHEN", "WHO", "STATUS", "WHAT"], deeds.iter().map(row))
 }
 
 fn time(ms: u64) -> String {
     let seconds = i64::try_from(ms / 1_000).unwrap_or(i64::MAX);
     jiff::Timestamp::from_second(seconds).map_or_else(|_| "never".to_owned(), |time| time.to_string())
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

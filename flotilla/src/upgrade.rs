@@ -1,10 +1,10 @@
 //! `flotilla upgrade`: which builds the nodes run while they are exchanged, and the end of that.
 
 use crate::admin::{self, AdminArgs, Asking, EXIT_CODES};
-use crate::kv::Failure;
-use crate::terminal::columns;
 use clap::{Args, Subcommand};
 use kvserver::service::{NodeBuildJson, UpgradeJson};
+use service_cli::Failure;
+use service_cli::terminal::columns;
 
 const PATH: &str = "/v1/cluster/upgrade";
 
@@ -21,7 +21,6 @@ pub(crate) struct UpgradeArgs {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Have the cluster use all that the nodes' builds can do; no node goes back to an earlier build from then on
-    #[command(after_help = EXIT_CODES)]
     Finish,
 }
 

@@ -3,10 +3,10 @@
 //! one idea has one name, and a script that uses another is told so.
 
 use crate::likeness::nearest;
-use crate::{escape, terminal};
 use clap::ArgMatches;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use service_cli::{escape, terminal};
 use std::ffi::OsString;
 
 /// The command before the unknown word, the words, and what does that here.

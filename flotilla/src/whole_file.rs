@@ -1,24 +1,49 @@
-//! A file that takes the place of another at once: who reads it meanwhile has the old one or the new one whole.
+//! A file that replaces another atomically: a reader finds the whole old one or the whole new one. Until then it has no name, or
+//! a temporary one if the file system needs that, so an incomplete file leaves nothing behind.
 
-use std::fs::{self, File, Permissions};
-use std::io::{self, Error, ErrorKind, Write};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use rustix::fs::{AtFlags, CWD, linkat};
+use service_cli::arguments::folder_of;
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, BufWriter, Error, ErrorKind, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
-use tempfile::NamedTempFile;
+use tempfile::TempPath;
 
 /// The permissions of what its owner alone may read, and of what all may.
 pub(crate) const SECRET: u32 = 0o600;
 pub(crate) const OPEN: u32 = 0o644;
 
-/// See the module. Where it is not [put](Self::put) in its place, nothing is left of it.
+/// The flag that opens a file without a name in a folder.
+#[cfg(target_os = "linux")]
+const UNNAMED: Option<u32> = Some(rustix::fs::OFlags::TMPFILE.bits());
+#[cfg(not(target_os = "linux"))]
+const UNNAMED: Option<u32> = None;
+
+const TEMPORARY_PREFIX: &str = ".partial-";
+
+/// See the module.
 #[derive(Debug)]
 pub(crate) struct WholeFile {
-    place: PathBuf,
-    file: NamedTempFile,
+    pub(crate) place: PathBuf,
+    pub(crate) file: BufWriter<File>,
+    /// The temporary name, if there is one. Dropping it removes the file.
+    name: Option<TempPath>,
 }
 
 impl WholeFile {
-    /// A new file beside `place`, or beside what `place` links to.
+    /// A new file for `place`, which is no link.
+    pub(crate) fn create(place: PathBuf, mode: u32) -> io::Result<Self> {
+        if let Some(file) = unnamed(folder_of(&place), mode) {
+            return Ok(Self { place, file: BufWriter::new(file), name: None });
+        }
+        let mut builder = tempfile::Builder::new();
+        builder.prefix(TEMPORARY_PREFIX).permissions(Permissions::from_mode(mode));
+        let (file, name) = builder.tempfile_in(folder_of(&place))?.into_parts();
+        Ok(Self { place, file: BufWriter::new(file), name: Some(name) })
+    }
+
+    /// A new file for `place`, or for what `place` links to, with the owner of the old one.
     pub(crate) fn beside(place: &Path, mode: u32) -> io::Result<Self> {
         let place = match fs::metadata(place) {
             Ok(found) if found.is_file() => place.canonicalize()?,
@@ -26,26 +51,42 @@ impl WholeFile {
             Err(error) if error.kind() == ErrorKind::NotFound => place.to_path_buf(),
             Err(error) => return Err(error),
         };
-        let mut builder = tempfile::Builder::new();
-        let file =
-            builder.prefix(".new-").permissions(Permissions::from_mode(mode)).tempfile_in(folder(&place))?;
-        keep_owner(&place, file.as_file())?;
-        Ok(Self { place, file })
+        let new = Self::create(place, mode)?;
+        keep_owner(&new.place, new.file.get_ref())?;
+        Ok(new)
     }
 
-    /// Writes it, and puts it in its place, durably.
+    /// Appends `text`, and puts the file in its place, durably.
     pub(crate) fn put(mut self, text: &str) -> io::Result<()> {
         self.file.write_all(text.as_bytes())?;
-        self.file.as_file().sync_all()?;
-        self.file.persist(&self.place)?;
-        File::open(folder(&self.place))?.sync_all()
+        let (file, folder) = (self.file.into_inner()?, folder_of(&self.place));
+        file.sync_all()?;
+        let link = |path: &Path| Ok(linkat(CWD, descriptor_path(&file), CWD, path, AtFlags::SYMLINK_FOLLOW)?);
+        let name = match self.name {
+            Some(name) => name,
+            None => tempfile::Builder::new().prefix(TEMPORARY_PREFIX).make_in(folder, link)?.into_temp_path(),
+        };
+        name.persist(&self.place)?;
+        File::open(folder)?.sync_all()
     }
+}
+
+/// A file in `folder` that ends with this process, however that ends; `None` if the system has no such files, or no way to name
+/// them later.
+pub(crate) fn unnamed(folder: &Path, mode: u32) -> Option<File> {
+    let flags = i32::try_from(UNNAMED?).ok()?;
+    let file = OpenOptions::new().write(true).mode(mode).custom_flags(flags).open(folder).ok()?;
+    descriptor_path(&file).exists().then_some(file)
+}
+
+fn descriptor_path(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 /// Gives `file` the owner of the file at `place` if root replaces that one: a node must still be able to read a key that root
 /// has renewed. Not in a directory such as /tmp, where any user may have created the old file to receive the secret.
 fn keep_owner(place: &Path, file: &File) -> io::Result<()> {
-    let is_shared = fs::metadata(folder(place))?.mode() & 0o002 != 0;
+    let is_shared = fs::metadata(folder_of(place))?.mode() & 0o002 != 0;
     if is_shared || !rustix::process::geteuid().is_root() {
         return Ok(());
     }
@@ -54,10 +95,6 @@ fn keep_owner(place: &Path, file: &File) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }
-}
-
-fn folder(place: &Path) -> &Path {
-    place.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]

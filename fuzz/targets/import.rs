@@ -28,6 +28,4 @@ mod table;
 #[path = "../../flotilla/src/kv/import/text.rs"]
 mod text;
 
-use service_cli::output;
-
 libfuzzer_sys::fuzz_target!(|file: &[u8]| hostile::read(file));

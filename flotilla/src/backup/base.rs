@@ -1,8 +1,9 @@
 //! The earlier backup on which a new one builds, so that it holds only what has changed.
 
-use super::manifest::{Backup, CHAIN_MAX, Since, beside};
+use super::manifest::{Backup, CHAIN_MAX, Since};
 use super::verify;
-use crate::kv::Failure;
+use service_cli::Failure;
+use service_cli::arguments::folder_of;
 use std::path::{Path, PathBuf};
 
 /// See the [module](self).
@@ -89,6 +90,6 @@ fn way(place: &Path, folder: &Path) -> Result<PathBuf, Failure> {
     let folder = whole(folder)?;
     let name = folder
         .file_name()
-        .filter(|_| whole(beside(place)).is_ok_and(|here| folder.parent() == Some(here.as_path())));
+        .filter(|_| whole(folder_of(place)).is_ok_and(|here| folder.parent() == Some(here.as_path())));
     Ok(name.map_or_else(|| folder.clone(), PathBuf::from))
 }

@@ -4,9 +4,9 @@
 
 use super::pace::{self, Pace};
 use super::setback::Setback;
-use crate::kv::Failure;
 use futures_util::future::join_all;
 use indicatif::ProgressBar;
+use service_cli::Failure;
 use std::time::Duration;
 use tokio::time::Instant;
 

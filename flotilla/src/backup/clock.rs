@@ -2,12 +2,12 @@
 //!
 //! It only reads the nodes' status, so it works with the role `backup` and on a cluster that takes no writes.
 
-use crate::kv::Failure;
-use crate::terminal::human_time;
 use client::{Client, Node};
 use futures_util::future::join_all;
 use kvserver::service::NodeStatus;
 use raftstore::{Clock, SystemClock};
+use service_cli::Failure;
+use service_cli::terminal::human_time;
 use std::time::Duration;
 
 /// How long a node may take to report its clock. Smaller offsets than this may be the request's latency, and are ignored.

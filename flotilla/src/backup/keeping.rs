@@ -1,10 +1,11 @@
 //! A folder of dated backups: how they are named, on which the next one builds, and which are removed.
 
 use super::base::{Base, say_why_whole};
-use super::manifest::{Backup, CHAIN_MAX, beside};
+use super::manifest::{Backup, CHAIN_MAX};
 use super::order::{BackupOrder, RankedBackup, is_dated};
-use crate::kv::Failure;
 use jiff::Timestamp;
+use service_cli::Failure;
+use service_cli::arguments::folder_of;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
@@ -150,7 +151,7 @@ fn make_folder(folder: &Path) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());
     }
-    let above = beside(folder);
+    let above = folder_of(folder);
     make_folder(above)?;
     match std::fs::create_dir(folder) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !folder.is_dir() => Err(error),

@@ -2,11 +2,11 @@
 
 use super::keeping::Shelf;
 use super::order::RankedBackup;
-use crate::kv::Failure;
-use crate::output::{OutputFormat, write_line};
-use crate::terminal::{columns, human_bytes};
 use raftstore::{Clock, SystemClock};
 use serde_json::{Value, json};
+use service_cli::Failure;
+use service_cli::output::OutputFormat;
+use service_cli::terminal::{human_bytes, table};
 use std::path::Path;
 
 /// Prints the backups, the newest last. Those whose place is unknown come first.
@@ -14,17 +14,9 @@ pub(super) fn print(folder: &Path, output: OutputFormat) -> Result<(), Failure> 
     let timeline = Shelf::of(folder, None).timeline(SystemClock.now_ms())?;
     let mut backups: Vec<&RankedBackup> = timeline.iter().rev().collect();
     backups.sort_by_key(|ranked| !ranked.is_order_unknown);
-    match output {
-        OutputFormat::Text => {
-            let header = ["BACKUP", "NUMBER", "KEYS", "BYTES", "BUILDS ON"].map(String::from).to_vec();
-            let rows: Vec<_> = [header].into_iter().chain(backups.into_iter().map(row)).collect();
-            write_line(columns(&rows).trim_end())?;
-        }
-        OutputFormat::Json => {
-            write_line(&json!({"backups": backups.into_iter().map(object).collect::<Vec<_>>()}).to_string())?
-        }
-    }
-    Ok(())
+    let text = table(&["BACKUP", "NUMBER", "KEYS", "BYTES", "BUILDS ON"], backups.iter().copied().map(row));
+    Ok(output
+        .write(text.trim_end(), json!({"backups": backups.into_iter().map(object).collect::<Vec<_>>()}))?)
 }
 
 fn row(RankedBackup { backup, is_order_unknown, .. }: &RankedBackup) -> Vec<String> {

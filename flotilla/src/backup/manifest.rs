@@ -9,9 +9,10 @@
 //! A folder is complete or not there: it is filled under another name.
 
 use super::parts::{PartReader, Written, sum_of};
-use crate::kv::Failure;
 use kvserver::service::SpaceJson;
 use serde::{Deserialize, Serialize};
+use service_cli::Failure;
+use service_cli::arguments::folder_of;
 use std::collections::HashMap;
 use std::fs::{File, Permissions, TryLockError};
 use std::io;
@@ -103,7 +104,7 @@ impl Draft {
         let mut builder = tempfile::Builder::new();
         builder.prefix(&prefix).suffix(".partial").permissions(Permissions::from_mode(MODE));
         let folder = builder
-            .tempdir_in(beside(place))
+            .tempdir_in(folder_of(place))
             .map_err(|error| failed("make a folder beside", place, error))?;
         Ok(Self { folder, place: place.to_owned() })
     }
@@ -144,20 +145,12 @@ impl Draft {
             }
             // A folder takes the place of an empty one at most.
             std::fs::rename(folder, place)?;
-            File::open(beside(place))?.sync_all()
+            File::open(folder_of(place))?.sync_all()
         };
         put().map_err(|error| failed("complete", place, error))?;
         // It has another name by now.
         drop(self.folder.keep());
         Ok(())
-    }
-}
-
-/// The folder that holds `place`.
-pub(crate) fn beside(place: &Path) -> &Path {
-    match place.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
     }
 }
 
@@ -265,7 +258,7 @@ impl Backup {
     /// The backup on which it builds, where there is one.
     fn earlier(&self) -> Option<Result<Self, Failure>> {
         let since = self.manifest.since.as_ref()?;
-        let folder = beside(&self.folder).join(&since.folder);
+        let folder = folder_of(&self.folder).join(&since.folder);
         let missing = |why: &dyn std::fmt::Display| {
             Failure::Failed(format!("{} builds on {}: {why}", self.folder.display(), folder.display()))
         };

@@ -1,7 +1,7 @@
 //! Several runs of entries as one, in their order: where more than one has something to say of a place, the latest counts.
 
 use super::entry::{Entry, Place};
-use crate::kv::Failure;
+use service_cli::Failure;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;

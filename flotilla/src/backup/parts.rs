@@ -8,10 +8,10 @@
 
 use super::entry::{Entry, Place, Thing};
 use super::merge::Entries;
-use crate::kv::Failure;
 use flate2::Compression;
 use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
+use service_cli::Failure;
 use sha2::{Digest, Sha256};
 use std::fmt::Write as _;
 use std::fs::File;

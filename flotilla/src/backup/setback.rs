@@ -1,6 +1,6 @@
 //! Why a step of a copy did not succeed, by what is done next.
 
-use crate::kv::Failure;
+use service_cli::Failure;
 
 /// See the [module](self).
 #[derive(Debug)]

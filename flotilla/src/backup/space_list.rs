@@ -5,11 +5,10 @@
 
 use super::setback::Setback;
 use crate::admin::{self, AdminArgs, Asking};
-use crate::kv::Failure;
 use client::Client;
 use kvserver::service::{SpaceJson, SpacesJson};
 use proto::{KnownSpaces, SpaceId};
-use service_cli::Nodes;
+use service_cli::{Failure, Nodes};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

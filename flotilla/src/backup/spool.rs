@@ -5,7 +5,7 @@
 
 use super::entry::{Entry, Place, Stored};
 use super::merge::{Ahead, Entries, Merge};
-use crate::kv::Failure;
+use service_cli::Failure;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};

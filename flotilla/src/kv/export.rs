@@ -3,16 +3,15 @@
 pub(super) mod render;
 mod target;
 
-use super::Failure;
 use super::format::{self, Format};
 use super::progress::bar;
-use crate::output::{OutputFormat, write_line};
-use crate::signals::Signals;
 use clap::Args;
-use client::{Client, Range};
-use indicatif::ProgressBar;
+use client::{Client, Range, Record};
 use render::Rendering;
 use serde_json::json;
+use service_cli::Failure;
+use service_cli::output::OutputFormat;
+use service_cli::signals::Signals;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use target::Target;
@@ -65,11 +64,7 @@ pub(crate) async fn run(client: &Client, output: OutputFormat, args: ExportArgs)
             return Err(Failure::Interrupted(signal, message));
         }
     };
-    match output {
-        OutputFormat::Text => write_line(&format!("{keys} keys exported"))?,
-        OutputFormat::Json => write_line(&json!({"keys": keys}).to_string())?,
-    }
-    Ok(())
+    Ok(output.write(format!("{keys} keys exported"), json!({"keys": keys}))?)
 }
 
 /// The format that a file's ending stands for. Who opens the file takes it for what its ending says.
@@ -91,67 +86,36 @@ async fn write(
     mut target: Target,
     prefix: &[u8],
     format: Format,
-    rendering: Rendering,
+    mut rendering: Rendering,
 ) -> Result<u64, Failure> {
     let progress = bar(None, "keys");
     let range = Range { page_bytes: 1 << 20, page_records: 10_000, ..Range::prefix(prefix) };
     target.write(rendering.header())?;
-    let (target, keys) = match format {
-        Format::Lines => by_line_number(client, range, target, rendering, &progress).await?,
-        Format::Tsv | Format::Csv | Format::Jsonl => {
-            by_key(client, range, target, rendering, &progress).await?
-        }
+    let mut line = Vec::new();
+    let mut write_record = |key: &[u8], value: &[u8]| {
+        line.clear();
+        rendering.add(key, value, &mut line).map_err(Failure::Failed)?;
+        target.write(&line)
     };
+    let (mut scan, mut keys) = (client.scan(range), 0);
+    // Lines wait for the end: they are written in the order of their numbers.
+    let mut numbered = Vec::new();
+    while let Some(page) = scan.next_page().await? {
+        keys += page.records.len() as u64;
+        for Record { key, value, .. } in page.records {
+            if format == Format::Lines {
+                numbered.push((line_number(&key, &value).map_err(Failure::Failed)?, key));
+            } else {
+                write_record(&key, &value)?;
+            }
+        }
+        progress.set_position(keys);
+    }
+    numbered.sort_unstable();
+    numbered.iter().try_for_each(|(_, key)| write_record(key, &[]))?;
     target.complete()?;
     progress.finish_and_clear();
     Ok(keys)
-}
-
-async fn by_key(
-    client: &Client,
-    range: Range,
-    mut target: Target,
-    mut rendering: Rendering,
-    progress: &ProgressBar,
-) -> Result<(Target, u64), Failure> {
-    let mut scan = client.scan(range);
-    let mut keys = 0;
-    while let Some(page) = scan.next_page().await? {
-        let mut lines = Vec::new();
-        for record in &page.records {
-            rendering.add(&record.key, &record.value, &mut lines).map_err(Failure::Failed)?;
-        }
-        target.write(&lines)?;
-        keys += page.records.len() as u64;
-        progress.set_position(keys);
-    }
-    Ok((target, keys))
-}
-
-async fn by_line_number(
-    client: &Client,
-    range: Range,
-    mut target: Target,
-    mut rendering: Rendering,
-    progress: &ProgressBar,
-) -> Result<(Target, u64), Failure> {
-    let mut scan = client.scan(range);
-    let mut numbered = Vec::new();
-    while let Some(page) = scan.next_page().await? {
-        for record in page.records {
-            let number = line_number(&record.key, &record.value).map_err(Failure::Failed)?;
-            numbered.push((number, record.key));
-        }
-        progress.set_position(numbered.len() as u64);
-    }
-    numbered.sort_unstable();
-    let mut line = Vec::new();
-    for (_, key) in &numbered {
-        line.clear();
-        rendering.add(key, &[], &mut line).map_err(Failure::Failed)?;
-        target.write(&line)?;
-    }
-    Ok((target, numbered.len() as u64))
 }
 
 /// The line number that an import as lines stored, or what is wrong with the value.

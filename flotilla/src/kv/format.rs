@@ -1,6 +1,9 @@
 //! The formats of files to import and to export: what they are called, which endings stand for them, and what text in
 //! them must bear.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
 use std::path::Path;
 
 /// What a line of a file means.
@@ -62,6 +65,33 @@ pub(crate) fn is_called(cell: &str, name: &str) -> bool {
     cell.trim().to_lowercase() == name.trim().to_lowercase()
 }
 
+/// A key and a value in JSON: as text where both are UTF-8, otherwise both in base64.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JsonPair {
+    pub(crate) key: String,
+    pub(crate) value: String,
+    #[serde(default)]
+    pub(crate) b64: bool,
+}
+
+impl JsonPair {
+    pub(crate) fn new(key: &[u8], value: &[u8]) -> Self {
+        match (std::str::from_utf8(key), std::str::from_utf8(value)) {
+            (Ok(key), Ok(value)) => Self { key: key.to_owned(), value: value.to_owned(), b64: false },
+            _ => Self { key: STANDARD.encode(key), value: STANDARD.encode(value), b64: true },
+        }
+    }
+
+    /// The bytes again, or what is wrong with the base64.
+    pub(crate) fn bytes(self) -> Result<(Vec<u8>, Vec<u8>), String> {
+        let decode = |text: String| match self.b64 {
+            true => STANDARD.decode(&text).map_err(|error| format!("base64 is malformed: {error}")),
+            false => Ok(text.into_bytes()),
+        };
+        Ok((decode(self.key)?, decode(self.value)?))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -91,6 +121,20 @@ mod tests {
         }
         for text in ["", "a=1", "-12.5", "'-3", "'tis", "12", "1-2", "'"] {
             assert!(!reads_as_formula(text), "{text}");
+        }
+    }
+
+    /// Any bytes come back from JSON as they went in, readable where that is possible.
+    #[test]
+    fn json_keeps_any_bytes() {
+        for (key, value, b64) in
+            [(&b"k"[..], &b"v\n\"\xc3\xa4"[..], false), (b"k", b"\xff\0", true), (b"", b"", false)]
+        {
+            let pair = JsonPair::new(key, value);
+            assert_eq!(pair.b64, b64);
+            let text = serde_json::to_string(&pair).unwrap();
+            let again: JsonPair = serde_json::from_str(&text).unwrap();
+            assert_eq!(again.bytes().unwrap(), (key.to_vec(), value.to_vec()));
         }
     }
 }

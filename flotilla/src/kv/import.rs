@@ -20,19 +20,19 @@ mod samples;
 mod table;
 mod text;
 
-use super::Failure;
 #[cfg(test)]
 use super::export::render;
 use super::format;
 use super::progress::bar;
-use crate::output::OutputFormat;
-use crate::signals::Signals;
 use clap::Args;
 use client::Client;
 use fault::Fault;
 use options::Reading;
 use puts::Puts;
 use records::{Record, Records};
+use service_cli::Failure;
+use service_cli::output::OutputFormat;
+use service_cli::signals::Signals;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};

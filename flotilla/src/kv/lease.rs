@@ -1,12 +1,12 @@
 //! `flotilla kv lease …`: claims that end by themselves, for scripts that keep them alive.
 
-use super::Failure;
-use crate::arguments::parse_time;
-use crate::output::{OutputFormat, write_line};
 use clap::Subcommand;
 use client::{Client, Error, LeaseId};
 use serde::Deserialize;
 use serde_json::json;
+use service_cli::Failure;
+use service_cli::arguments::parse_time;
+use service_cli::output::OutputFormat;
 use std::ffi::OsString;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -60,10 +60,7 @@ pub(super) async fn run(client: &Client, output: OutputFormat, command: Command)
                 None => client.lease(ttl).await?,
             };
             let (number, ttl_ms) = (lease.id(), lease.ttl().as_millis());
-            write_line(&match output {
-                OutputFormat::Text => number.to_string(),
-                OutputFormat::Json => json!({"lease": number.0, "ttl_ms": ttl_ms}).to_string(),
-            })?;
+            output.write(number, json!({"lease": number.0, "ttl_ms": ttl_ms}))?;
         }
         Command::Look { lease } => look(client, output, lease).await?,
         Command::Keep { lease, once } => {
@@ -97,11 +94,7 @@ async fn look(client: &Client, output: OutputFormat, lease: u64) -> Result<(), F
     let text = String::from_utf8_lossy(&seen).into_owned();
     let View { ttl_ms, left_ms } = serde_json::from_str(&text)
         .map_err(|error| Failure::Failed(format!("answer is none: {error}: {text}")))?;
-    write_line(&match output {
-        OutputFormat::Text => format!("{left_ms} ms left of {ttl_ms}"),
-        OutputFormat::Json => text,
-    })?;
-    Ok(())
+    Ok(output.write(format!("{left_ms} ms left of {ttl_ms}"), text)?)
 }
 
 fn ended(lease: u64, error: Error) -> Failure {

@@ -5,13 +5,13 @@
 //! true.
 
 use super::progress::bar;
-use super::{Failure, bytes, key_parser, single};
-use crate::output::{OutputFormat, write_line, write_stderr};
+use super::{bytes, key_parser, single};
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use client::{Client, Error, Expect, Operation, Outcome, Page, Range};
 use serde_json::json;
-use service_cli::Signal;
+use service_cli::output::{OutputFormat, write_stderr};
 use service_cli::signals::Signals;
+use service_cli::{Failure, Signal};
 use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::pin::pin;
@@ -72,12 +72,7 @@ fn prefix_parser() -> impl TypedValueParser<Value = OsString> {
 impl Args {
     /// Refuses what needs a yes where there is no terminal to ask on, before the command asks any node.
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        let can_ask = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
-        if self.key.is_some() || self.yes || can_ask {
-            return Ok(());
-        }
-        let what = What::of(self);
-        Err(Failure::Usage(format!("this removes {what}: say --yes, since there is no terminal to ask on")))
+        if self.key.is_some() || self.yes { Ok(()) } else { check_terminal(What::of(self)) }
     }
 }
 
@@ -116,11 +111,7 @@ pub(super) async fn run(client: &Client, output: OutputFormat, args: Args) -> Re
     }
     // Until here a signal ends the process as ever: nothing was done.
     let removed = remove(client, &what, Signals::catch()?).await?;
-    match output {
-        OutputFormat::Text => write_line(&format!("{removed} keys deleted"))?,
-        OutputFormat::Json => write_line(&json!({ "deleted": removed }).to_string())?,
-    }
-    Ok(())
+    Ok(output.write(format!("{removed} keys deleted"), json!({ "deleted": removed }))?)
 }
 
 /// What is about to go, as far as a first look tells.
@@ -137,6 +128,14 @@ fn shown(key: &[u8]) -> String {
     let text = String::from_utf8_lossy(key);
     let cut = if text.chars().count() > SHOWN_CHARS { "…" } else { "" };
     format!("\"{}{cut}\"", text.chars().take(SHOWN_CHARS).collect::<String>().escape_debug())
+}
+
+/// Refuses to remove `what` if there is no terminal on which to [`confirm`] it.
+pub(crate) fn check_terminal(what: impl std::fmt::Display) -> Result<(), Failure> {
+    if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
+        return Ok(());
+    }
+    Err(Failure::Usage(format!("this removes {what}: say --yes, since there is no terminal to ask on")))
 }
 
 /// Asks on the terminal.

@@ -1,11 +1,12 @@
 //! The commands that concern one key, and the listing.
 
-use super::Failure;
-use crate::arguments::parse_time;
-use crate::output::{JsonPair, OutputFormat, field, write_bytes, write_line, write_value};
+use super::format::JsonPair;
 use clap::Args;
 use client::{Client, Deleted, Expect, LeaseId, Range, Record, Transaction, Version, Written};
 use serde_json::{Value as Json, json};
+use service_cli::Failure;
+use service_cli::arguments::parse_time;
+use service_cli::output::{OutputFormat, field, write_bytes, write_line, write_value};
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::Read;
@@ -41,18 +42,13 @@ const VALUE_BYTES_READ_MAX: u64 = 64 << 20;
 
 /// All of a file or of standard input, and no more than shows that it is too long.
 fn read_bounded(file: Option<PathBuf>) -> Result<Vec<u8>, Failure> {
-    let bytes_max = VALUE_BYTES_READ_MAX;
     let mut value = Vec::new();
-    match &file {
-        Some(path) => File::open(path)
-            .and_then(|file| file.take(bytes_max).read_to_end(&mut value))
-            .map_err(|error| Failure::Failed(format!("{}: {error}", path.display())))?,
-        None => std::io::stdin()
-            .lock()
-            .take(bytes_max)
-            .read_to_end(&mut value)
-            .map_err(|error| Failure::Failed(format!("standard input: {error}")))?,
+    let mut read = |source: &mut dyn Read| source.take(VALUE_BYTES_READ_MAX).read_to_end(&mut value);
+    let (name, result) = match &file {
+        Some(path) => (path.display().to_string(), File::open(path).and_then(|mut file| read(&mut file))),
+        None => ("standard input".to_owned(), read(&mut std::io::stdin())),
     };
+    result.map_err(|error| Failure::Failed(format!("{name}: {error}")))?;
     Ok(value)
 }
 
@@ -99,11 +95,7 @@ pub(crate) async fn put(
     };
     let demanded = stay.if_lease.map(LeaseId);
     demanded.into_iter().fold(transaction, Transaction::while_alive).commit().await?;
-    match output {
-        OutputFormat::Text => write_line("written")?,
-        OutputFormat::Json => write_line(&json!({"written": true}).to_string())?,
-    }
-    Ok(())
+    Ok(output.write("written", json!({"written": true}))?)
 }
 
 /// Writes a value under the next number, and prints its key.
@@ -151,16 +143,9 @@ pub(crate) async fn compare_and_set(
 /// Tells what was written, and by `client`, which has written nothing else, its token.
 fn report_written(output: OutputFormat, client: &Client, written: Written) -> Result<(), Failure> {
     let Written { version, revision, length } = written;
-    match output {
-        OutputFormat::Text => write_line(&format!("version {version}"))?,
-        OutputFormat::Json => {
-            let (version, revision) = (version.0, revision.0);
-            let line =
-                json!({"version": version, "revision": revision, "length": length, "token": client.token()});
-            write_line(&line.to_string())?;
-        }
-    }
-    Ok(())
+    let json =
+        json!({"version": version.0, "revision": revision.0, "length": length, "token": client.token()});
+    Ok(output.write(format!("version {version}"), json)?)
 }
 
 pub(crate) async fn delete(
@@ -172,13 +157,7 @@ pub(crate) async fn delete(
     let expect = version.map_or(Expect::Any, |version| Expect::Version(Version(version)));
     let client = client.following("")?;
     let Deleted { revision } = client.delete_if(key, expect).await?;
-    match output {
-        OutputFormat::Text => write_line("deleted")?,
-        OutputFormat::Json => {
-            write_line(&json!({"revision": revision.0, "token": client.token()}).to_string())?;
-        }
-    }
-    Ok(())
+    Ok(output.write("deleted", json!({"revision": revision.0, "token": client.token()}))?)
 }
 
 /// Lists page by page, so that the first lines come at once and memory stays bounded.
@@ -226,7 +205,7 @@ fn render(output: OutputFormat, record: &Record, keys_only: bool, lines: &mut Ve
     lines.push(b'\n');
 }
 
-fn record_json(key: &[u8], value: &[u8], version: Version, revision: client::Revision) -> Json {
+pub(super) fn record_json(key: &[u8], value: &[u8], version: Version, revision: client::Revision) -> Json {
     let JsonPair { key, value, b64 } = JsonPair::new(key, value);
     json!({"key": key, "value": value, "b64": b64, "version": version.0, "revision": revision.0})
 }

@@ -1,13 +1,14 @@
 //! `flotilla kv txn`: conditions, and what to do where they hold or do not, in the JSON that nodes take.
 
-use super::Failure;
-use super::single::ValueArgs;
-use crate::output::{JsonPair, OutputFormat, field, write_bytes, write_line};
+use super::format::JsonPair;
+use super::single::{ValueArgs, record_json};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Client, Expect, LeaseId, Revision, Transaction, Version};
 use serde::Deserialize;
 use serde_json::json;
+use service_cli::Failure;
+use service_cli::output::{OutputFormat, field, write_bytes, write_line};
 use std::time::Duration;
 
 pub(super) const ABOUT: &str = "Carry out a transaction
@@ -150,11 +151,7 @@ pub(super) async fn run(
             }
             (OutputFormat::Text, None) => {}
             (OutputFormat::Json, Some(found)) => {
-                let JsonPair { key, value, b64 } = JsonPair::new(&key, &found.bytes);
-                let (version, revision) = (found.version.0, found.revision.0);
-                let line =
-                    json!({"key": key, "value": value, "b64": b64, "version": version, "revision": revision});
-                write_line(&line.to_string())?;
+                write_line(&record_json(&key, &found.bytes, found.version, found.revision).to_string())?;
             }
             (OutputFormat::Json, None) => {
                 let JsonPair { key, b64, .. } = JsonPair::new(&key, b"");

@@ -1,9 +1,11 @@
 //! `flotilla kv watch`: a line for each change, until it is stopped.
 
-use super::{Failure, bytes};
-use crate::output::{JsonPair, OutputFormat, field, write_bytes, write_line};
+use super::bytes;
+use super::format::JsonPair;
 use client::{Change, ChangeKind, Client, Watched};
 use serde_json::json;
+use service_cli::Failure;
+use service_cli::output::{OutputFormat, field, write_bytes, write_line};
 use std::ffi::OsString;
 
 pub(super) const ABOUT: &str = "Print changes as they happen
@@ -45,12 +47,7 @@ pub(super) async fn run(client: &Client, output: OutputFormat, args: Args) -> Re
     loop {
         let told = watch.next().await?;
         if told.compacted {
-            match output {
-                OutputFormat::Text => write_line("compacted")?,
-                OutputFormat::Json => {
-                    write_line(&json!({"type": "compacted", "token": watch.token()}).to_string())?;
-                }
-            }
+            output.write("compacted", json!({"type": "compacted", "token": watch.token()}))?;
         }
         let last = told.changes.len();
         for (change, number) in told.changes.iter().zip(1..) {

@@ -1,10 +1,10 @@
 //! `flotilla kv who`: who changed a key last, and when.
 
-use super::Failure;
-use crate::output::{OutputFormat, write_line};
 use client::Client;
 use kvserver::service::LastChangeJson;
 use serde_json::json;
+use service_cli::Failure;
+use service_cli::output::OutputFormat;
 
 pub(super) const ABOUT: &str = "Show who changed a key last, and when
 
@@ -21,10 +21,7 @@ pub(super) async fn run(
         return Err(Failure::Usage(format!("no space can have this name: {space}")));
     }
     let change = LastChangeJson::from(client.space(space).last_change(key).await?);
-    Ok(write_line(&match output {
-        OutputFormat::Text => text(&change),
-        OutputFormat::Json => json!(change).to_string(),
-    })?)
+    Ok(output.write(text(&change), json!(change))?)
 }
 
 fn text(LastChangeJson { who, at_ms, deleted, version, revision, .. }: &LastChangeJson) -> String {

@@ -1,7 +1,7 @@
 //! Formats the message and fields of a log line with control characters escaped, so that a user's text can neither forge a line
 //! nor control the terminal that shows the log. It also redacts the secrets of tokens, wherever a caller has pasted one.
 
-use crate::escape;
+use service_cli::escape;
 use std::fmt;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::FormatFields;

@@ -1,7 +1,7 @@
 //! The way of the log's lines into its tail, which the console shows: the same events that are printed, as plain text.
 
-use crate::escape;
 use raftstore::{Clock, SystemClock};
+use service_cli::escape;
 use service_host::{LogLine, LogTail};
 use std::fmt::{self, Debug, Write};
 use std::sync::Arc;

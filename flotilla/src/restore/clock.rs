@@ -4,8 +4,8 @@
 //! therefore come before any other key: by a new cluster's own time those deadlines would pass early.
 
 use crate::backup::{self, Backup, Entries, Entry, Thing};
-use crate::kv::Failure;
 use client::{Client, Error, Expect};
+use service_cli::Failure;
 use service_host::{CLOCK_KEY, CLOCK_SPACE};
 use tokio::task::coop::consume_budget;
 

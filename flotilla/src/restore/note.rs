@@ -6,12 +6,12 @@
 
 pub(super) use crate::backup::RESTORE_SPACE as SPACE;
 use crate::backup::{Place, random};
-use crate::kv::Failure;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 use client::{Client, Code, Error, Expect, Transacted, Transaction};
 use kvserver::service::SpaceJson;
 use serde::{Deserialize, Serialize};
+use service_cli::Failure;
 
 const KEY: &str = "note";
 

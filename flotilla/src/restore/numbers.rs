@@ -4,11 +4,11 @@
 //! what was there before would not be told from what was restored.
 
 use crate::backup::{self, Backup, Entries, Entry, Thing};
-use crate::kv::Failure;
 use client::{Client, Code, Error};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kvserver::service::SpaceJson;
+use service_cli::Failure;
 use std::collections::BTreeMap;
 use tokio::task::coop::consume_budget;
 

@@ -1,10 +1,10 @@
 //! What nodes write of themselves: in the spaces of services which of them does a task and where it hears gossip, among the
 //! tokens who they are. It is there in a cluster that is new, and false in any other.
 
-use crate::kv::Failure;
 use crate::services;
 use client::{Client, Range};
 use proto::Consistency;
+use service_cli::Failure;
 use service_host::CLOCK_SPACE;
 use std::collections::BTreeSet;
 

@@ -1,11 +1,11 @@
 //! Writes keys of a backup to a cluster, many at the same time.
 
 use crate::backup::{Place, Stay};
-use crate::kv::Failure;
 use client::{Client, Error, Expect};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use service_cli::Failure;
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -1,9 +1,9 @@
 //! Which spaces of a backup a restore writes, and under which names.
 
 use crate::backup::RESTORE_SPACE;
-use crate::kv::Failure;
 use kvserver::service::SpaceJson;
 use proto::{DEFAULT_SPACE, is_space_name};
+use service_cli::Failure;
 use service_host::CLOCK_SPACE;
 use std::collections::BTreeSet;
 

@@ -7,13 +7,12 @@
 use super::note::{self, Before, RestoreRun};
 use crate::admin::{self, AdminArgs, Asking};
 use crate::backup;
-use crate::kv::Failure;
 use crate::space::command_for;
 use client::Client;
 use kvserver::service::{ChangedJson, NewSpaceJson, SpaceChangeJson, SpaceJson};
 use serde_json::json;
-use service_cli::Nodes;
 use service_cli::nodes::REQUEST_TIMEOUT;
+use service_cli::{Failure, Nodes};
 
 /// See the [module](self).
 pub(super) struct Spaces {

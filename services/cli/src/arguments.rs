@@ -1,5 +1,6 @@
-//! Parsers for ids, times and sizes on the command line. They accept every form that a command prints.
+//! Parsers for ids, times, sizes and paths on the command line. They accept every form that a command prints.
 
+use std::path::Path;
 use std::time::Duration;
 
 /// The longest time that one question may be given.
@@ -81,6 +82,11 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let number: f64 = number.parse().map_err(|_| wrong())?;
     // What is beyond 64 bits is as much as they hold.
     Ok((number * 1024_f64.powi(power as i32)).round() as u64)
+}
+
+/// The folder that holds `path`; `.` for a bare name.
+pub fn folder_of(path: &Path) -> &Path {
+    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// A time that one question may take.

@@ -7,10 +7,8 @@
 //! text for people is always [escaped](crate::escape), and data is escaped on a terminal and exact everywhere else.
 
 use crate::escape;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
+use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 use std::sync::LazyLock;
 
@@ -26,34 +24,10 @@ pub enum OutputFormat {
     Json,
 }
 
-/// A key and a value in JSON: as text where both are UTF-8, otherwise both in base64.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JsonPair {
-    /// The key.
-    pub key: String,
-    /// The value.
-    pub value: String,
-    /// Whether both are in base64.
-    #[serde(default)]
-    pub b64: bool,
-}
-
-impl JsonPair {
-    /// The pair in the form that fits its bytes.
-    pub fn new(key: &[u8], value: &[u8]) -> Self {
-        match (std::str::from_utf8(key), std::str::from_utf8(value)) {
-            (Ok(key), Ok(value)) => Self { key: key.to_owned(), value: value.to_owned(), b64: false },
-            _ => Self { key: STANDARD.encode(key), value: STANDARD.encode(value), b64: true },
-        }
-    }
-
-    /// The bytes again, or what is wrong with the base64.
-    pub fn bytes(self) -> Result<(Vec<u8>, Vec<u8>), String> {
-        let decode = |text: String| match self.b64 {
-            true => STANDARD.decode(&text).map_err(|error| format!("base64 is malformed: {error}")),
-            false => Ok(text.into_bytes()),
-        };
-        Ok((decode(self.key)?, decode(self.value)?))
+impl OutputFormat {
+    /// Writes one line of data to stdout: `text` or `json`.
+    pub fn write(self, text: impl Display, json: impl Display) -> io::Result<()> {
+        write_line(&if self == Self::Text { text.to_string() } else { json.to_string() })
     }
 }
 
@@ -185,20 +159,6 @@ mod tests {
                 let source = harmless.iter().fold(source, |source, harmless| source.replace(harmless, ""));
                 assert!(!source.contains("stdout()") && !source.contains("stderr()"), "{}", path.display());
             }
-        }
-    }
-
-    /// Any bytes come back from JSON as they went in, readable where that is possible.
-    #[test]
-    fn json_keeps_any_bytes() {
-        for (key, value, b64) in
-            [(&b"k"[..], &b"v\n\"\xc3\xa4"[..], false), (b"k", b"\xff\0", true), (b"", b"", false)]
-        {
-            let pair = JsonPair::new(key, value);
-            assert_eq!(pair.b64, b64);
-            let text = serde_json::to_string(&pair).unwrap();
-            let again: JsonPair = serde_json::from_str(&text).unwrap();
-            assert_eq!(again.bytes().unwrap(), (key.to_vec(), value.to_vec()));
         }
     }
 }

@@ -70,6 +70,12 @@ pub fn text_lines(lines: impl IntoIterator<Item = String>) -> String {
     lines.into_iter().map(|line| escape::line(line) + "\n").collect()
 }
 
+/// `rows` in [`columns`] under a header.
+pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+    let header = header.iter().map(ToString::to_string).collect();
+    columns(&[header].into_iter().chain(rows).collect::<Vec<_>>())
+}
+
 /// `rows` in columns as wide as their widest cell, two spaces between them. Control characters in cells are escaped.
 pub fn columns(rows: &[Vec<String>]) -> String {
     columns_within(rows, usize::MAX)

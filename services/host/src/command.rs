@@ -1,16 +1,21 @@
 //! The simple form of a service's command: `flotilla <name> WORD…`, which takes words and returns text. It uses the cluster from
 //! outside, as any program does. A command with flags and subcommands of its own is a [`CliCommand`].
 
-use crate::error::Failure;
+use crate::error::{Failure, deepest};
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
 use client::{Client, Error};
 use futures_util::future::BoxFuture;
+use reqwest::Method;
+use serde_json::Value;
 use service_cli::arguments::parse_time;
 use service_cli::terminal::{print_data, say};
 use service_cli::{CliCommand, Group, Nodes, block_on};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// How long a command waits for the answer to a change. The node gives up earlier and says why.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 type Run = dyn Fn(Client, Vec<String>) -> BoxFuture<'static, Result<String, Failure>> + Send + Sync;
 
@@ -157,6 +162,49 @@ impl Command {
         };
         print(&text.map_err(|error| service_cli::Failure::Failed(error.to_string()))?)
     }
+}
+
+/// Sends a change with a JSON `body` to a service's route, at the first node that runs the service, and returns the response's
+/// JSON. `path` follows `/v1/<service>`. The request is never repeated, since that could undo another admin's change.
+///
+/// # Errors
+/// The node's refusal; or a message that ends in `if_unknown`, if the change may have taken effect.
+pub async fn send_change(
+    client: &Client,
+    (method, service, path): (Method, &str, &str),
+    body: Vec<u8>,
+    if_unknown: &str,
+) -> Result<Value, Failure> {
+    let (node, credentials) = (serving_node(client, service).await?, client.credentials());
+    let url = credentials.url(&node, &format!("/v1/{service}{path}"));
+    let request = credentials.http().timeout(CHANGE_TIMEOUT).build()?.request(method, url);
+    let unanswered = |error: reqwest::Error| match error.is_connect() {
+        true => format!("cannot connect to {node}: {}", deepest(&error)),
+        false => format!("{node} did not answer: {}; {if_unknown}", deepest(&error)),
+    };
+    let response =
+        request.header("content-type", "application/json").body(body).send().await.map_err(unanswered)?;
+    let status = response.status();
+    let answer: Value =
+        serde_json::from_slice(&response.bytes().await.map_err(unanswered)?).unwrap_or_default();
+    let text = |member: &str| answer[member].as_str().unwrap_or_default();
+    match text("outcome") {
+        _ if status.is_success() => Ok(answer),
+        "none" => Err(format!("{}: {}", text("code"), text("detail")).into()),
+        _ => Err(format!("{node} answered {status}: {}; {if_unknown}", text("detail")).into()),
+    }
+}
+
+/// The address of a node that runs the service and answers.
+async fn serving_node(client: &Client, service: &str) -> Result<String, Failure> {
+    let mut last = Failure::from("no node is known");
+    for node in client.cluster().await?.nodes {
+        match client.look(&node.http, &format!("/v1/{service}")).await {
+            Ok(_) => return Ok(node.http),
+            Err(error) => last = error.into(),
+        }
+    }
+    Err(last)
 }
 
 /// Has a node create the space of a service's keys, as it does when its service is first asked: programs outside may not.

@@ -71,7 +71,7 @@ mod web;
 pub use access::{COOKIE, Caller, is_protected_space};
 pub use adapter::JsonBody;
 pub use clock::{CLOCK_KEY, CLOCK_PATH, CLOCK_SKEW_MS_MAX, CLOCK_SPACE, ClockSkew, NodeClock};
-pub use command::{Command, CommandOption, Tell, found_space};
+pub use command::{Command, CommandOption, Tell, found_space, send_change};
 pub use connection::Connection;
 pub use descriptors::{ConnectionKind, descriptor_reserve};
 pub use door::{Datagram, Door};

@@ -4,19 +4,15 @@ mod messages;
 
 use crate::overview::{Overview, TopicSummary};
 use crate::setting::{Setting, check};
+use axum::http::Method;
 use client::Client;
 use jiff::SignedDuration;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::Value;
 use service_cli::{CliCommand, Group};
-use service_host::{Command, Failure, deepest};
-use std::time::Duration;
+use service_host::html::url_encode;
+use service_host::{Command, Failure, send_change};
 
 const ABOUT: &str =
     "List and configure persistent topics\n\n`TOPIC` shows one; `keep TOPIC` makes a topic persistent.";
-
-/// How long the command waits for the answer to a change.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn all() -> Vec<CliCommand> {
     vec![
@@ -54,7 +50,9 @@ async fn run(client: Client, words: Vec<String>) -> Result<String, Failure> {
             let mut setting =
                 overview.setting_of(topic).map(|(_, setting)| setting.clone()).unwrap_or_default();
             setting.ack_timeout_ms = ack_timeout.map(parse_ms).transpose()?.or(setting.ack_timeout_ms);
-            put(&client, topic, &setting).await?;
+            let path = format!("/settings/{}", url_encode(topic));
+            let route = (Method::PUT, "pubsub", path.as_str());
+            send_change(&client, route, serde_json::to_vec(&setting)?, "run the command again").await?;
             Ok(describe(topic, &setting))
         }
         ([topic] | ["show", topic], None) => {
@@ -91,36 +89,4 @@ fn parse_ms(time: &str) -> Result<u64, String> {
     let duration = time.parse().map(SignedDuration::from_secs).or_else(|_| time.parse());
     let ms = duration.ok().and_then(|duration| u64::try_from(duration.as_millis()).ok());
     ms.ok_or_else(|| format!("--ack-timeout takes a time such as 90s, 5m or 1h: {time}"))
-}
-
-/// Stores a setting through the first node that runs the service.
-async fn put(client: &Client, topic: &str, setting: &Setting) -> Result<(), Failure> {
-    let path = format!("/v1/pubsub/settings/{}", utf8_percent_encode(topic, NON_ALPHANUMERIC));
-    let mut last = Failure::from("no node is known");
-    for node in client.cluster().await?.nodes {
-        if let Err(error) = client.look(&node.http, "/v1/pubsub").await {
-            last = error.into();
-            continue;
-        }
-        let (credentials, body) = (client.credentials(), serde_json::to_vec(setting)?);
-        let request =
-            credentials.http().timeout(CHANGE_TIMEOUT).build()?.put(credentials.url(&node.http, &path));
-        let response = request.header("content-type", "application/json").body(body).send().await;
-        let response = response.map_err(|error| {
-            format!("{} did not answer: {}; run the command again", node.http, deepest(&error))
-        })?;
-        let status = response.status();
-        if status.is_success() {
-            return Ok(());
-        }
-        let body = response.text().await?;
-        let problem = serde_json::from_str::<Value>(&body).unwrap_or_default();
-        return Err(format!(
-            "{} answered {status}: {}",
-            node.http,
-            problem["detail"].as_str().unwrap_or(&body)
-        )
-        .into());
-    }
-    Err(last)
 }

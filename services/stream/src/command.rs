@@ -8,7 +8,7 @@ use crate::jobs::{Glance, Jobs, Pace, Part, Refusal, Shown};
 use clap::{Args, Subcommand};
 use client::Client;
 use serde_json::{Map, Value, json};
-use service_cli::arguments::parse_time;
+use service_cli::arguments::{folder_of, parse_time};
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::signals::Signals;
 use service_cli::terminal::note;
@@ -135,10 +135,6 @@ fn read(file: &Path) -> Result<Description, Failure> {
     description.sink.file = description.sink.file.as_ref().map(whole);
     description.check().map_err(wrong)?;
     Ok(description)
-}
-
-fn folder_of(file: &Path) -> &Path {
-    file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 async fn send_files(jobs: &Jobs, description: &Description, file: &Path) -> Result<Vec<Sent>, Failure> {

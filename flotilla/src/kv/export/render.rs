@@ -1,8 +1,7 @@
 //! Keys and values as lines of a file, such that an import of that file gives the same ones: what a format cannot hold so
 //! is refused with the format that can.
 
-use super::format::{BYTE_ORDER_MARK, Format, is_called, reads_as_formula};
-use crate::output::JsonPair;
+use super::format::{BYTE_ORDER_MARK, Format, JsonPair, is_called, reads_as_formula};
 
 /// An import looks for the names of columns in no later line.
 const NAMES_WITHIN: u64 = 20;

@@ -1,35 +1,17 @@
-//! Where an export goes. A file in the making has no name, or a temporary one beside its place where the file system wants
-//! one: incomplete, it leaves nothing behind. Only a regular file is ever replaced, a device or a pipe never.
+//! Where an export goes: to stdout, or to a file that appears when it is complete. It replaces only a regular file.
 
-use crate::kv::Failure;
-use crate::output::DataWriter;
-use rustix::fs::{AtFlags, CWD, linkat};
-use std::fs::{File, OpenOptions, Permissions};
+use crate::whole_file::WholeFile;
+use service_cli::Failure;
+use service_cli::output::DataWriter;
 use std::io::{self, BufWriter, ErrorKind, Write};
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use tempfile::{NamedTempFile, TempPath};
 
 /// An export has the permissions of any file that its user makes.
 const MODE: u32 = 0o666;
 
-/// What opens a file without a name in a folder.
-#[cfg(target_os = "linux")]
-const UNNAMED: Option<u32> = Some(rustix::fs::OFlags::TMPFILE.bits());
-#[cfg(not(target_os = "linux"))]
-const UNNAMED: Option<u32> = None;
-
 pub(super) enum Target {
     Stdout(BufWriter<DataWriter>),
-    File {
-        /// Where it goes once it is complete, links resolved.
-        place: PathBuf,
-        folder: PathBuf,
-        file: BufWriter<File>,
-        /// Its name until then, if it has one. Removed when dropped.
-        name: Option<TempPath>,
-    },
+    File(WholeFile),
 }
 
 impl Target {
@@ -40,72 +22,26 @@ impl Target {
     /// A file that takes the place of `place`, or of what `place` links to.
     pub(super) fn file(place: &Path) -> Result<Self, Failure> {
         let place = resolve(place)?;
-        let folder = match place.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => parent.to_path_buf(),
-            _ => PathBuf::from("."),
-        };
-        let made = match unnamed(&folder) {
-            Some(file) => Ok((file, None)),
-            None => named(&folder).map(|file| {
-                let (file, name) = file.into_parts();
-                (file, Some(name))
-            }),
-        };
-        let (file, name) = made.map_err(|error| failed(&place, &error))?;
-        Ok(Self::File { place, folder, file: BufWriter::new(file), name })
+        WholeFile::create(place.clone(), MODE).map(Self::File).map_err(|error| failed(&place, &error))
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         match self {
             Self::Stdout(stdout) => Ok(stdout.write_all(bytes)?),
-            Self::File { place, file, .. } => file.write_all(bytes).map_err(|error| failed(place, &error)),
+            Self::File(new) => new.file.write_all(bytes).map_err(|error| failed(&new.place, &error)),
         }
     }
 
     /// Puts a file in its place, durably.
     pub(super) fn complete(self) -> Result<(), Failure> {
-        let (place, folder, file, name) = match self {
-            Self::Stdout(mut stdout) => return Ok(stdout.flush()?),
-            Self::File { place, folder, file, name } => (place, folder, file, name),
-        };
-        let put = || -> io::Result<()> {
-            let file = file.into_inner().map_err(io::IntoInnerError::into_error)?;
-            file.sync_all()?;
-            let name = name.map_or_else(|| give_name(&file, &folder), Ok)?;
-            name.persist(&place)?;
-            File::open(&folder)?.sync_all()
-        };
-        put().map_err(|error| failed(&place, &error))
+        match self {
+            Self::Stdout(mut stdout) => Ok(stdout.flush()?),
+            Self::File(new) => {
+                let place = new.place.clone();
+                new.put("").map_err(|error| failed(&place, &error))
+            }
+        }
     }
-}
-
-/// A file in `folder` that ends with this process, however that ends; nothing where the system has no such files, or no way
-/// to name them later.
-fn unnamed(folder: &Path) -> Option<File> {
-    let flags = i32::try_from(UNNAMED?).ok()?;
-    let file = OpenOptions::new().write(true).mode(MODE).custom_flags(flags).open(folder).ok()?;
-    way_to(&file).exists().then_some(file)
-}
-
-/// Where the system shows a file of this process.
-fn way_to(file: &File) -> PathBuf {
-    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
-}
-
-/// Names a file that has no name, for the moment in which it takes its place.
-fn give_name(file: &File, folder: &Path) -> io::Result<TempPath> {
-    let link = |path: &Path| Ok(linkat(CWD, way_to(file), CWD, path, AtFlags::SYMLINK_FOLLOW)?);
-    Ok(temporary().make_in(folder, link)?.into_temp_path())
-}
-
-fn named(folder: &Path) -> io::Result<NamedTempFile> {
-    temporary().permissions(Permissions::from_mode(MODE)).tempfile_in(folder)
-}
-
-fn temporary() -> tempfile::Builder<'static, 'static> {
-    let mut builder = tempfile::Builder::new();
-    builder.prefix(".export-").suffix(".partial");
-    builder
 }
 
 /// Where the file at `place` really lies, or `place` itself where nothing is yet.
@@ -138,7 +74,7 @@ mod tests {
         std::fs::write(&place, "earlier").unwrap();
         let mut target = Target::file(&place).unwrap();
         target.write(b"new").unwrap();
-        let is_seen = unnamed(folder.path()).is_none();
+        let is_seen = crate::whole_file::unnamed(folder.path(), MODE).is_none();
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1 + usize::from(is_seen));
         drop(target);
         assert_eq!(std::fs::read(&place).unwrap(), b"earlier");

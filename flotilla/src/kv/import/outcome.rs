@@ -1,10 +1,9 @@
 //! What came of an import, and how to go on where it ended early.
 
-use crate::kv::Failure;
-use crate::output::{OutputFormat, write_line};
 use client::{Error, Written};
 use serde_json::json;
-use service_cli::Signal;
+use service_cli::output::{OutputFormat, write_line};
+use service_cli::{Failure, Signal};
 use std::fmt::Write;
 
 /// After so many failures the rest is not tried.

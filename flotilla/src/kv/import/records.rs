@@ -3,13 +3,12 @@
 use super::ahead::Ahead;
 use super::columns;
 use super::fault::Fault;
-use super::format::Format;
+use super::format::{Format, JsonPair};
 use super::lines::{Ends, Lines, SEPARATORS, without_end};
 use super::options::{Reading, Spaces};
 use super::rows::Rows;
 use super::table::{Blanks, Pair, Table};
 use super::text::{self, Letters, Text};
-use crate::output::JsonPair;
 use std::io::{self, Read};
 use std::path::Path;
 

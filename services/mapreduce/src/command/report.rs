@@ -2,10 +2,9 @@
 
 use crate::jobs::{Jobs, Seen};
 use client::{Client, Code, Error};
-use service_cli::Failure;
-use service_cli::escape;
 use service_cli::output::write_bytes;
 use service_cli::terminal::{columns, human_time, note, say, text_lines};
+use service_cli::{Failure, escape};
 use service_work::{Orders, State as Task};
 
 /// The job with this id, or with the name that `mapreduce list`, `work`, `hadoop jar` or a program's environment gives it.

@@ -3,10 +3,9 @@
 use crate::jobs::{Jobs, Seen};
 use crate::record::State;
 use client::{Client, Error};
-use service_cli::Failure;
-use service_cli::escape;
 use service_cli::output::write_text;
 use service_cli::signals::Signals;
+use service_cli::{Failure, escape};
 use service_host::found_space;
 use service_work::Orders;
 use service_work::command::{self, DelayNotice, wait_or_cancel};

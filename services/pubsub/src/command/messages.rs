@@ -2,9 +2,8 @@
 
 use clap::Args;
 use client::Delivery;
-use service_cli::Failure;
-use service_cli::Nodes;
 use service_cli::output::{field, write_bytes, write_stderr};
+use service_cli::{Failure, Nodes};
 use std::io::{BufRead, stdin};
 
 /// Publish a message on a topic, or each line of the standard input.

@@ -1,9 +1,8 @@
 //! Waits for the end of a batch, and stops it on a signal.
 
 use crate::jobs::{Begun, Jobs};
-use service_cli::Failure;
-use service_cli::escape;
 use service_cli::signals::Signals;
+use service_cli::{Failure, escape};
 use service_work::command::{DelayNotice, wait_or_cancel};
 use service_work::{Known, State};
 use std::time::Duration;

@@ -7,8 +7,7 @@ use crate::orders::Orders;
 use crate::output::OutputPosition;
 use crate::roster::WaitReason;
 use client::{Error, Outcome};
-use service_cli::Failure;
-use service_cli::escape;
+use service_cli::{Failure, escape};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

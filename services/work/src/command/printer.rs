@@ -4,9 +4,8 @@ use crate::order::Known;
 use crate::orders::Orders;
 use crate::output::Output;
 use crate::piece::Stream;
-use service_cli::Failure;
-use service_cli::output;
 use service_cli::terminal::{note, note_text};
+use service_cli::{Failure, output};
 use std::io::{self, IsTerminal};
 use tokio::task::spawn_blocking;
 
