@@ -6,8 +6,9 @@
 //! The node that authenticates a request names its author. Nothing that a caller sends is taken for one.
 
 use crate::machine::{Author, read_step};
+use crate::request::space_name;
 use access::{Authenticator, Caller};
-use proto::{DEFAULT_SPACE, Item, Operation, SpaceId, Spaces, Step};
+use proto::{Item, Operation, SpaceId, Spaces, Step};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -51,11 +52,7 @@ pub(crate) fn author_of(
 ) -> Option<Author> {
     let mut spaces = BTreeSet::new();
     let mut add = |space: SpaceId| {
-        let name = if space == SpaceId::DEFAULT {
-            Some(DEFAULT_SPACE)
-        } else {
-            list.live.get(&space).map(|space| &*space.name)
-        };
+        let name = space_name(list, space);
         if audited.iter().any(|audited| Some(audited.as_str()) == name) {
             spaces.insert(space);
         }

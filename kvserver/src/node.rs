@@ -39,7 +39,7 @@ use crate::tokens::{Follower, Store};
 use crate::transactions::Shards;
 use crate::transactions::driver::TransactionDriver;
 use crate::watching;
-use crate::watching::hub::{Hub, NARROW_WATCH_SERVICE, WATCH_SERVICE};
+use crate::watching::hub::{NARROW_WATCH_SERVICE, WATCH_SERVICE};
 use access::{Authenticator, Mode, Token};
 use bytes::Bytes;
 use frontend::Frontend;
@@ -150,13 +150,10 @@ impl Default for Parts {
 /// test that starts a node, as an `async fn` would have it.
 pub struct Node {
     router: Arc<Router>,
-    controller: Arc<ControllerHandle>,
     frontend: Arc<Frontend>,
     /// The other nodes' peer addresses as the disk remembered them at the start; `None` if it knew no cluster.
     remembered_peers: Option<BTreeMap<NodeId, String>>,
     server: http::Server,
-    moves: Arc<Progress>,
-    voter_readiness: Arc<VoterReadiness>,
     spread_groups: Arc<AtomicBool>,
     #[cfg(feature = "watch")]
     latency_monitor: tokio::task::AbortHandle,
@@ -258,8 +255,8 @@ impl Node {
         let vouched = level::vouched(&disk).await?;
         renewal::reconsider(&disk, &host_config, &network, &clock).await?;
         let is_renewed = renewal::carry_out(&disk, config.node).await?;
-        let recalled = Recalled::find(&config, &host_config, &disk, &network, &clock).await?;
-        let recalled = Recalled { is_renewed, vouched, ..recalled };
+        let (born, known) = recall_cluster(&config, &host_config, &disk, &network, &clock).await?;
+        let recalled = Recalled { born, known, is_renewed, vouched };
         let host = Host::start(host_config, disk.clone(), network, clock).await?;
         match Self::assemble(&config, recalled, &host, &disk, parts, hooks).await {
             Ok(node) => Ok(node),
@@ -308,7 +305,6 @@ impl Node {
         tasks.spawn(level::keep(disk.clone(), controller.clone().found_level()));
         let replicas = Arc::new(LocalReplicas::default());
         let source = Arc::new(Source::new(replicas.clone()));
-        let progress = Arc::new(Progress::default());
         let router = Arc::new(Router {
             host: host.clone(),
             replicas: replicas.clone(),
@@ -340,19 +336,19 @@ impl Node {
         let is_new = known.as_ref().is_none_or(|known| known.named == Epoch(0));
         let voter_readiness = VoterReadiness::load(disk, host.node(), host.incarnation(), is_new).await?;
         let voter_readiness = Arc::new(voter_readiness);
-        let hub = Arc::new(Hub::new(router.clone()));
-        let frontend = Frontend::new(
-            config,
-            router.clone(),
-            hub.clone(),
-            controller.clone(),
-            progress.clone(),
-            voter_readiness.clone(),
-            leadership.clone(),
-        )
-        .with_renewal(is_renewed);
+        let frontend = Arc::new(Frontend {
+            is_renewed,
+            more_metrics: metrics,
+            readiness_hook: hooks.readiness,
+            ..Frontend::new(
+                config,
+                router.clone(),
+                controller.clone(),
+                voter_readiness.clone(),
+                leadership.clone(),
+            )
+        });
         let (address, http) = (&config.http_listen, config.http.clone());
-        let frontend = Arc::new(frontend.with_metrics(metrics).with_readiness_hook(hooks.readiness));
         let mounted = mount.map(|mount| mount(frontend.clone()));
         let store =
             Store { service: frontend.clone(), clock: clock.clone(), authenticator: authenticator.clone() };
@@ -371,18 +367,17 @@ impl Node {
         if let Some(join) = &config.join {
             tasks.spawn(joining::seek(host.clone(), controller.clone(), join.clone()));
         }
-        let followed = controller.clone();
         let (host, controller) = (host.clone(), controller.clone());
         let moves = Moves {
             host: host.clone(),
             controller: controller.clone(),
             replicas: replicas.clone(),
             source,
-            progress: progress.clone(),
+            progress: frontend.moves.clone(),
         };
         tasks.spawn(moves.run());
         tasks.spawn(router.clone().follow_spaces());
-        tasks.spawn(hub.run());
+        tasks.spawn(frontend.hub.clone().run());
         tasks.spawn(TransactionDriver { shards: Shards::new(router.clone()) }.run());
         tasks.spawn(SpaceDriver { spaces: controller.spaces(), replicas: replicas.clone() }.run());
         let renewal = Renewal {
@@ -409,7 +404,7 @@ impl Node {
             host,
             controller,
             replicas,
-            voter_readiness: voter_readiness.clone(),
+            voter_readiness,
             bounds,
             born,
             known,
@@ -418,12 +413,9 @@ impl Node {
         tasks.spawn(reconciler.run());
         Ok(Self {
             router,
-            controller: followed,
             frontend,
             remembered_peers,
             server,
-            moves: progress,
-            voter_readiness,
             spread_groups,
             #[cfg(feature = "watch")]
             latency_monitor: _latency_monitor,
@@ -444,7 +436,7 @@ impl Node {
     /// This node's replicas, for tests.
     #[cfg(feature = "watch")]
     pub fn watch(&self) -> crate::moves::watch::Watch {
-        crate::moves::watch::Watch::new(self.router.replicas.clone(), self.controller.clone())
+        crate::moves::watch::Watch::new(self.router.replicas.clone(), self.frontend.controller.clone())
     }
 
     /// Stops this node's latency probes, for simulations whose seeds depend on every message.
@@ -471,7 +463,7 @@ impl Node {
 
     /// The moves that this node drives.
     pub fn moves(&self) -> &Progress {
-        &self.moves
+        &self.frontend.moves
     }
 
     /// Waits until all replicas of data that the map wants on this node are open, know a leader and have recovered; for
@@ -488,8 +480,8 @@ impl Node {
         let until = Instant::now() + deadline;
         let mut missing = "the node has not heard of the cluster's map yet".to_owned();
         loop {
-            if !self.controller.is_member_of_cluster() {
-                if let Some(why) = self.controller.refused() {
+            if !self.frontend.controller.is_member_of_cluster() {
+                if let Some(why) = self.frontend.controller.refused() {
                     missing = format!("the node has not joined the cluster yet: {why}");
                 }
             } else if let Ok(map) = self.router.routes.map() {
@@ -502,7 +494,7 @@ impl Node {
                         for replica in open.into_iter().filter_map(|(_, replica)| replica) {
                             replica.ready(until.saturating_duration_since(Instant::now())).await?;
                         }
-                        let lacking = self.voter_readiness.missing(&map);
+                        let lacking = self.frontend.voter_readiness.missing(&map);
                         if lacking.is_empty() {
                             return Ok(());
                         }
@@ -601,44 +593,34 @@ struct Recalled {
     vouched: Level,
 }
 
-impl Recalled {
-    /// What the disk remembers, what the configuration says, or what the seeds tell. Nothing is written.
-    async fn find(
-        config: &NodeConfig,
-        host_config: &HostConfig,
-        disk: &Arc<dyn Disk>,
-        network: &Arc<dyn Network>,
-        clock: &Arc<dyn Clock>,
-    ) -> Result<Self, StartError> {
-        let told = ClusterShape { shards: config.shards, groups: config.groups };
-        let (born, known) = (cluster_shape::recall(disk).await?, KnownPeers::load(disk).await?);
-        let has_formed = has_formed(disk).await?;
-        match (born, known, &config.join) {
-            // It has joined before, or was a first member: the rest of its configuration says nothing new.
-            (Some(born), Some(known), join) if born.groups == 0 || join.is_some() => {
-                Ok(Self { born, known: Some(known), is_renewed: false, vouched: Level::FIRST })
-            }
-            (Some(born), None, Some(_)) if born.groups > 0 && has_formed => {
-                let why = "join must be left out: the data directory is that of a first member, which needs members; to \
-                           join another cluster, give --data an empty directory";
-                Err(StartError::Config(why.to_owned()))
-            }
-            (_, _, Some(join)) => {
-                let (network, clock) = (network.clone(), clock.clone());
-                let told = joining::introduce(config, join, host_config.clone(), network, clock).await?;
-                Ok(Self {
-                    born: told.born,
-                    known: Some(told.known),
-                    is_renewed: false,
-                    vouched: Level::FIRST,
-                })
-            }
-            (Some(born), None, None) if born.groups == 0 => {
-                let why = "join must name a node to ask: this one had not met its cluster when it stopped";
-                Err(StartError::Config(why.to_owned()))
-            }
-            (_, known, None) => Ok(Self { born: told, known, is_renewed: false, vouched: Level::FIRST }),
+/// The cluster's shape and peers, from the disk, the configuration or the seeds. Nothing is written.
+async fn recall_cluster(
+    config: &NodeConfig,
+    host_config: &HostConfig,
+    disk: &Arc<dyn Disk>,
+    network: &Arc<dyn Network>,
+    clock: &Arc<dyn Clock>,
+) -> Result<(ClusterShape, Option<KnownPeers>), StartError> {
+    let (born, known) = (cluster_shape::recall(disk).await?, KnownPeers::load(disk).await?);
+    let has_formed = has_formed(disk).await?;
+    match (born, known, &config.join) {
+        // It has joined before, or was a first member: the rest of its configuration says nothing new.
+        (Some(born), Some(known), join) if born.groups == 0 || join.is_some() => Ok((born, Some(known))),
+        (Some(born), None, Some(_)) if born.groups > 0 && has_formed => {
+            let why = "join must be left out: the data directory is that of a first member, which needs members; to \
+                       join another cluster, give --data an empty directory";
+            Err(StartError::Config(why.to_owned()))
         }
+        (_, _, Some(join)) => {
+            let (network, clock) = (network.clone(), clock.clone());
+            let introduction = joining::introduce(config, join, host_config.clone(), network, clock).await?;
+            Ok((introduction.born, Some(introduction.known)))
+        }
+        (Some(born), None, None) if born.groups == 0 => {
+            let why = "join must name a node to ask: this one had not met its cluster when it stopped";
+            Err(StartError::Config(why.to_owned()))
+        }
+        (_, known, None) => Ok((ClusterShape { shards: config.shards, groups: config.groups }, known)),
     }
 }
 
@@ -714,10 +696,9 @@ impl Services for Peers {
         let source = self.source.clone();
         async move {
             match service {
-                BATCH_SERVICE => router.serve(body, deadline).await,
-                SPACE_BATCH_SERVICE => router.serve_in_space(body, deadline).await,
-                AUTHORED_BATCH_SERVICE => router.serve_authored(&body, deadline, None).await,
-                TRACED_SERVICE => router.serve_traced(&body, deadline).await,
+                BATCH_SERVICE | SPACE_BATCH_SERVICE | AUTHORED_BATCH_SERVICE | TRACED_SERVICE => {
+                    router.serve(service, &body, deadline).await
+                }
                 SPACE_USAGE_SERVICE => Ok(Bytes::from(proto::encode(&led_here(&router.replicas)))),
                 CONTROLLER_SERVICE => {
                     let members = |group| members_of(&router.replicas, &controller, group);

@@ -2,7 +2,7 @@
 
 use crate::encoded::Encoded;
 use crate::machine::Author;
-use proto::{Consistency, Error, Item, Revision, ShardId, SpaceId, WriteToken};
+use proto::{Consistency, DEFAULT_SPACE, Error, Item, Revision, ShardId, SpaceId, Spaces, WriteToken};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -23,6 +23,14 @@ pub(crate) struct RequestScope<S = SpaceId> {
     pub(crate) space: S,
     pub(crate) deadline: Instant,
     pub(crate) request_id: u128,
+}
+
+/// The name of a space; `None` if it was dropped.
+pub(crate) fn space_name(spaces: &Spaces, space: SpaceId) -> Option<&str> {
+    match space {
+        SpaceId::DEFAULT => Some(DEFAULT_SPACE),
+        _ => spaces.live.get(&space).map(|space| &*space.name),
+    }
 }
 
 /// The writes that a read must see, whichever replica answers it.

@@ -143,15 +143,15 @@ fn value(
     condition: &Condition<'_>,
     answers: &mut Answers,
 ) -> Result<Response, Problem> {
-    let (value, version, revision) = match answers.answers.pop() {
-        Some(Ok(Reply::Value { value, version, revision })) => (value, version, revision),
-        Some(Err(error)) if error.code == Code::NotFound => {
+    let (value, version, revision) = match answers.answers.swap_remove(0) {
+        Ok(Reply::Value { value, version, revision }) => (value, version, revision),
+        Err(error) if error.code == Code::NotFound => {
             return match condition.evaluate(State::ABSENT) {
                 Evaluation::Failed => Err(Problem::version_mismatch(Version(0))),
                 Evaluation::Serve | Evaluation::Matched => Err(error.into()),
             };
         }
-        Some(Err(error)) => return Err(error.into()),
+        Err(error) => return Err(error.into()),
         _ => return Err(Problem::internal("a read was answered by something else", Outcome::None)),
     };
     let mut response = match condition.evaluate(State { version, revision }) {
@@ -226,52 +226,51 @@ impl KeyWriter<'_> {
         key: &Bytes,
         condition: &Condition<'_>,
         operation: &(dyn Fn(Expect) -> Operation + Sync),
-    ) -> Result<Option<Answer>, Problem> {
+    ) -> Result<Answer, Problem> {
         loop {
             let state = match self.execute(Operation::Get { key: key.clone() }).await? {
-                Some(Ok(Reply::Value { version, revision, .. })) => State { version, revision },
-                Some(Err(error)) if error.code == Code::NotFound => State::ABSENT,
+                Ok(Reply::Value { version, revision, .. }) => State { version, revision },
+                Err(error) if error.code == Code::NotFound => State::ABSENT,
                 other => return Ok(other),
             };
             if condition.evaluate(state) != Evaluation::Serve {
                 return Err(Problem::version_mismatch(state.version));
             }
             match self.execute(operation(state.expect(self.asked.front.service.level()))).await? {
-                Some(Err(error))
-                    if matches!(error.code, Code::VersionMismatch { .. }) && self.name.is_none() => {}
+                Err(error) if matches!(error.code, Code::VersionMismatch { .. }) && self.name.is_none() => {}
                 answer => return Ok(answer),
             }
         }
     }
 
-    async fn execute(&self, operation: Operation) -> Result<Option<Answer>, Problem> {
+    async fn execute(&self, operation: Operation) -> Result<Answer, Problem> {
         let Self { asked, deadline, .. } = *self;
         if let Some(terms) = self.terms.filter(|_| !operation.is_read()) {
             let write = request::Operation::LeasedWrite { write: operation, terms };
-            return Ok(Some(asked.send(asked.request(deadline, write)).await));
+            return Ok(asked.send(asked.request(deadline, write)).await);
         }
         let items = Items { idempotency_key: self.name.clone(), ..Items::new(vec![operation]) };
-        Ok(asked.execute(deadline, items).await?.answers.pop())
+        Ok(asked.execute(deadline, items).await?.answers.swap_remove(0))
     }
 }
 
-fn written(front: &Front, key: &[u8], is_delete: bool, answer: Option<Answer>) -> Result<Response, Problem> {
+fn written(front: &Front, key: &[u8], is_delete: bool, answer: Answer) -> Result<Response, Problem> {
     let shard = shard_of(key, front.shards);
     let mut response = match answer {
-        Some(Ok(Reply::Written { version, revision, length })) if !is_delete => {
+        Ok(Reply::Written { version, revision, length }) if !is_delete => {
             let mut response = front::empty(written_status(version));
             identify(front, &mut response, version, revision);
             response.headers_mut().insert(LENGTH, HeaderValue::from(length));
             response.headers_mut().insert(calls::TOKEN_HEADER, calls::token(shard, revision));
             response
         }
-        Some(Ok(Reply::Deleted { revision })) if is_delete => {
+        Ok(Reply::Deleted { revision }) if is_delete => {
             let mut response = front::empty(StatusCode::NO_CONTENT);
             response.headers_mut().insert(REVISION, HeaderValue::from(revision.0));
             response.headers_mut().insert(calls::TOKEN_HEADER, calls::token(shard, revision));
             response
         }
-        Some(Err(error)) => return Err(error.into()),
+        Err(error) => return Err(error.into()),
         _ => return Err(Problem::internal("a write was answered by something else", Outcome::Unknown)),
     };
     response.headers_mut().insert(SHARD, HeaderValue::from(shard.0));

@@ -45,7 +45,7 @@ const DISK_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The disk's size as it was measured last. May block: who comes while it is measured waits for the result.
 #[derive(Default)]
-struct DiskUsage(Mutex<Option<(Instant, u64)>>);
+pub(super) struct DiskUsage(Mutex<Option<(Instant, u64)>>);
 
 impl DiskUsage {
     fn bytes<E>(&self, measure: impl FnOnce() -> Result<u64, E>) -> Result<u64, E> {
@@ -66,46 +66,44 @@ impl DiskUsage {
 /// It must not block.
 pub type ReadinessHook = Arc<dyn Fn(Result<(), String>) -> Result<(), String> + Send + Sync>;
 
-/// What the HTTP server asks.
+/// The parts of a node that requests reach.
 pub(crate) struct Frontend {
     pub(super) router: Arc<Router>,
     pub(super) hub: Arc<Hub>,
     pub(super) controller: Arc<ControllerHandle>,
-    leadership: Arc<Leadership>,
-    moves: Arc<Progress>,
-    voter_readiness: Arc<VoterReadiness>,
+    pub(super) leadership: Arc<Leadership>,
+    pub(super) moves: Arc<Progress>,
+    pub(super) voter_readiness: Arc<VoterReadiness>,
     pub(super) stamps: Stamps,
     pub(super) coordinator: Coordinator,
     pub(super) cluster: String,
-    members: BTreeMap<NodeId, Address>,
+    pub(super) members: BTreeMap<NodeId, Address>,
     /// The longest time that a batch may take, whatever it asks for.
     pub(super) batch_time_max: Duration,
-    disk: DiskUsage,
-    started: Instant,
+    pub(super) disk: DiskUsage,
+    pub(super) started: Instant,
     /// Whether the node's disk was emptied when it started, for it was put back from an older copy.
-    is_renewed: bool,
-    more_metrics: Option<MoreMetrics>,
-    readiness_hook: ReadinessHook,
+    pub(super) is_renewed: bool,
+    pub(super) more_metrics: Option<MoreMetrics>,
+    pub(super) readiness_hook: ReadinessHook,
 }
 
 impl Frontend {
     pub(crate) fn new(
         config: &NodeConfig,
         router: Arc<Router>,
-        hub: Arc<Hub>,
         controller: Arc<ControllerHandle>,
-        moves: Arc<Progress>,
         voter_readiness: Arc<VoterReadiness>,
         leadership: Arc<Leadership>,
     ) -> Self {
         let http_time_max = Duration::from_millis(config.http.timeout_ms_max);
         Self {
             coordinator: Coordinator::new(Shards::new(router.clone())),
+            hub: Arc::new(Hub::new(router.clone())),
             router,
-            hub,
             controller,
             leadership,
-            moves,
+            moves: Arc::default(),
             voter_readiness,
             stamps: Stamps::default(),
             cluster: config.cluster.clone(),
@@ -117,18 +115,6 @@ impl Frontend {
             more_metrics: None,
             readiness_hook: Arc::new(|readiness| readiness),
         }
-    }
-
-    pub(super) fn with_renewal(self, is_renewed: bool) -> Self {
-        Self { is_renewed, ..self }
-    }
-
-    pub(super) fn with_metrics(self, more_metrics: Option<MoreMetrics>) -> Self {
-        Self { more_metrics, ..self }
-    }
-
-    pub(super) fn with_readiness_hook(self, readiness_hook: ReadinessHook) -> Self {
-        Self { readiness_hook, ..self }
     }
 
     /// Readiness before the hook has seen it.
@@ -537,18 +523,8 @@ mod tests {
         let voter_readiness = voter_readiness(router);
         voter_readiness.follow(&ClusterMap { groups: vec![], ..map.clone() });
         controller.learn(map);
-        (
-            Frontend::new(
-                &config,
-                router.clone(),
-                Arc::new(Hub::new(router.clone())),
-                controller.clone(),
-                Arc::default(),
-                voter_readiness.into(),
-                Leadership::new(router.host.clone(), controller, router.replicas.clone()),
-            ),
-            tasks,
-        )
+        let leadership = Leadership::new(router.host.clone(), controller.clone(), router.replicas.clone());
+        (Frontend::new(&config, router.clone(), controller, voter_readiness.into(), leadership), tasks)
     }
 
     fn voter_readiness(router: &Router) -> VoterReadiness {

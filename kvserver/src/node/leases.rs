@@ -2,11 +2,11 @@
 
 use super::frontend::Frontend;
 use crate::machine::{attached_in, attached_to};
-use crate::request::{RequestOptions, Routed};
+use crate::request::{RequestOptions, Routed, space_name};
 use crate::routing::router::Route;
 use crate::service::KeyPlace;
 use bytes::Bytes;
-use proto::{DEFAULT_SPACE, Error, Item, LeaseId, Operation, Reply, SpaceId, request};
+use proto::{Error, Item, LeaseId, Operation, Reply, SpaceId, request};
 use tokio::time::Instant;
 
 /// How long the list may be, in bytes.
@@ -38,12 +38,8 @@ impl Frontend {
         };
         let spaces = self.router.spaces.list();
         let place = |(space, key): (SpaceId, &[u8])| {
-            let name = match space {
-                SpaceId::DEFAULT => DEFAULT_SPACE,
-                // A space that was dropped takes its keys along.
-                _ => &spaces.live.get(&space)?.name,
-            };
-            Some(KeyPlace { space: name.to_owned(), key: Bytes::copy_from_slice(key) })
+            // A space that was dropped takes its keys along.
+            Some(KeyPlace { space: space_name(&spaces, space)?.to_owned(), key: Bytes::copy_from_slice(key) })
         };
         let attached = records.iter().map_while(|record| attached_in(record.key, lease));
         Ok(request::Reply::Keys(attached.filter_map(place).collect()))

@@ -2,10 +2,11 @@
 
 use crate::machine::{KvMachine, SpaceUsage, Usage};
 use crate::replica::Replica;
+use crate::request::space_name;
 use crate::routing::router::Router;
 use crate::routing::shard_traffic::ShardTraffic;
 use crate::service::{MetricKind, MetricsText};
-use proto::{DEFAULT_SPACE, GroupId, ShardId, SpaceId};
+use proto::{GroupId, ShardId, SpaceId};
 use raftstore::{
     DiskRoom, Group, GroupStatus, Host, LATENCY_BUCKETS, LaneStats, RaftCalls, Role, Shortage, StorageStats,
 };
@@ -168,10 +169,7 @@ fn samples<T>(samples: &[Sample<T>], groups: &[(String, T)], into: &mut MetricsT
 /// What each replica holds of each space; of one that was dropped, and is being freed, no name is left to show it under.
 fn spaces(router: &Router, replicas: &[Arc<Replica>], into: &mut MetricsText) {
     let list = router.spaces.list();
-    let name = |space: SpaceId| match space {
-        SpaceId::DEFAULT => Some(DEFAULT_SPACE),
-        _ => list.live.get(&space).map(|space| &*space.name),
-    };
+    let name = |space| space_name(&list, space);
     let of = |replica: &Arc<Replica>| {
         (replica.group.id().0.to_string(), replica.group.read_stale(KvMachine::space_usage))
     };

@@ -9,7 +9,7 @@
 //! Relies on stamps for writes that are sent again, which is its callers' business. Must never report "no effect"
 //! for a write of which any attempt may be in a log, nor answer more than a reply may hold.
 
-mod authored;
+mod envelope;
 mod forward;
 mod in_space;
 mod listing;
@@ -17,9 +17,10 @@ mod listing;
 pub(crate) mod tests;
 mod traced;
 
-pub(crate) use authored::AUTHORED_BATCH_SERVICE;
-pub(crate) use traced::{TRACED_SERVICE, Traceless};
+pub(crate) use envelope::{AUTHORED_BATCH_SERVICE, BATCH_SERVICE, SPACE_BATCH_SERVICE, TRACED_SERVICE};
+pub(crate) use traced::Traceless;
 
+use crate::audit;
 use crate::encoded::{self, Encoded};
 use crate::machine::{Author, KvMachine};
 use crate::refusal::{lost, not_leader, within};
@@ -31,6 +32,7 @@ use crate::routing::spaces::{SpaceDirectory, SpaceRules};
 use crate::stages::{SlowLog, Stages};
 use access::Authenticator;
 use bytes::Bytes;
+use envelope::Envelope;
 use futures_util::future::join_all;
 use proto::{
     BatchRequest, ClusterMap, Code, Consistency, ControllerError, Error, GroupId, Item, Level, Limits,
@@ -45,14 +47,8 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
-use traces::{Context, Tracer};
+use traces::{Kind, Tracer};
 use tracing::Instrument;
-
-/// The number on the request lane under which nodes send each other batches.
-pub(crate) const BATCH_SERVICE: u8 = 16;
-
-/// The number under which they send each other batches that concern another space than `default`.
-pub(crate) const SPACE_BATCH_SERVICE: u8 = 19;
 
 /// How long a message waits, where a shard is to arrive, before it is told that it has not: an arrival takes
 /// milliseconds, and one that takes longer may have been given up.
@@ -166,6 +162,13 @@ impl Router {
         }
         self.bound(items, &mut all.routed.answers);
         (all.routed, all.sent_on.into_iter().filter(|sent_on| *sent_on).count())
+    }
+
+    /// The author of `items`, where they change an audited space and all nodes can read one.
+    fn author_of(&self, items: &[Item<'_>], space: SpaceId) -> Option<Box<Author>> {
+        let audited = self.authenticator.audited_spaces().filter(|_| self.level() >= Level::AUDIT)?;
+        let spaces = (&*audited, &*self.spaces.list());
+        audit::author_of((items, space), spaces, &self.authenticator, || self.host.clock_ms()).map(Box::new)
     }
 
     /// Whether an answer says that its question was sent to the wrong place, and was not carried out there: a shard has
@@ -447,40 +450,24 @@ impl Router {
     ///
     /// # Errors
     /// [`Refusal::Unsupported`], with nothing done, where the sender speaks another format.
-    pub(crate) async fn serve(&self, body: Bytes, deadline: Duration) -> Result<Bytes, Refusal> {
-        self.serve_in(SpaceId::DEFAULT, &body, deadline, None, None).await
-    }
-
-    /// Answers a batch as [`serve`](Self::serve) does, that names the space of its keys.
-    ///
-    /// # Errors
-    /// As [`serve`](Self::serve).
-    pub(crate) async fn serve_in_space(&self, body: Bytes, deadline: Duration) -> Result<Bytes, Refusal> {
-        let (space, batch) =
-            forward::of_space(&body).ok_or_else(|| Refusal::Unsupported("batch names no space".into()))?;
-        self.serve_in(space, batch, deadline, None, None).await
-    }
-
-    /// Answers a batch in a space, in the trace that `came` with it.
-    async fn serve_in(
-        &self,
-        space: SpaceId,
-        body: &[u8],
-        deadline: Duration,
-        came: Option<Context>,
-        author: Option<&Author>,
-    ) -> Result<Bytes, Refusal> {
-        let (group, request) =
-            forward::of_group(body).ok_or_else(|| Refusal::Unsupported("batch names no group".into()))?;
+    pub(crate) async fn serve(&self, service: u8, body: &[u8], deadline: Duration) -> Result<Bytes, Refusal> {
+        let malformed = || Refusal::Unsupported(format!("message for service {service} holds no batch"));
+        let Envelope { trace, author, space, group, batch } =
+            Envelope::decode(service, body).ok_or_else(malformed)?;
         let request: BatchRequest<'_> =
-            proto::decode(request).map_err(|error| Refusal::Unsupported(error.to_string()))?;
+            proto::decode(batch).map_err(|error| Refusal::Unsupported(error.to_string()))?;
         if request.items.len() > ITEMS_MAX {
             let why = format!("batch has {} items, limit is {}", request.items.len(), ITEMS_MAX);
             return Err(Refusal::Unsupported(why));
         }
         let deadline = Instant::now() + deadline.min(Duration::from_millis(u64::from(request.deadline_ms)));
         let terms = RequestOptions::new(space, deadline, request.request_id);
-        let terms = RequestOptions { consistency: request.consistency, forward: false, author, ..terms };
+        let terms = RequestOptions {
+            consistency: request.consistency,
+            forward: false,
+            author: author.as_ref(),
+            ..terms
+        };
         let items: Vec<&Item<'_>> = request.items.iter().collect();
         let answering = async {
             match self.routes.map() {
@@ -490,7 +477,11 @@ impl Router {
         };
         let span = tracing::debug_span!("forwarded", id = %format_args!("{:032x}", terms.request_id), %group);
         let began = Instant::now();
-        let traced = came.and_then(|came| self.go_on(came, group, &terms));
+        let mut traced = trace.and_then(|trace| self.tracer.go_on(trace, "forwarded", Kind::Server));
+        if let Some(span) = &mut traced {
+            span.set("flotilla.group", group.0);
+            span.set("flotilla.request_id", format!("{:032x}", terms.request_id));
+        }
         let (routed, stages) = Stages::of(traced, answering.instrument(span)).await;
         let took = began.elapsed();
         if let Some(unsaid) = self.slow_log.names(took) {

@@ -172,9 +172,17 @@ pub(super) fn check(transaction: &Transaction<SpaceId>, class: SizeClass) -> Res
 impl Run {
     async fn finish(self) -> Result<(Transacted, Rest), Error> {
         self.admit()?;
+        self.retry(|attempt| self.attempt(attempt)).await
+    }
+
+    /// Repeats `attempt`, which gets its number, until it succeeds, fails for good or has no time left.
+    pub(super) async fn retry<T, F: Future<Output = Result<T, Setback>>>(
+        &self,
+        attempt: impl Fn(u32) -> F,
+    ) -> Result<T, Error> {
         let mut backoff = Backoff::until(self.transaction.deadline);
-        for attempt in 0.. {
-            match self.attempt(attempt).await {
+        for number in 0.. {
+            match attempt(number).await {
                 Ok(done) => return Ok(done),
                 Err(setback) => setback.wait_out(&mut backoff).await?,
             }
@@ -185,29 +193,21 @@ impl Run {
     /// Refuses what the sizes of keys and values and the rules of their spaces forbid.
     pub(super) fn admit(&self) -> Result<(), Error> {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
-        let router = &self.shards.router;
-        let judge = |place: &Key, operation: proto::Operation<'_>| self.admit_operation(place, &operation);
-        let expect = Expect::Any;
+        let (router, expect) = (&self.shards.router, Expect::Any);
         for (place, _) in conditions {
-            judge(place, proto::Operation::Get { key: &place.key })?;
+            self.admit_operation(place, &proto::Operation::Get { key: &place.key })?;
         }
+        let mut total = 0;
         for action in then.iter().chain(otherwise) {
-            let place = action.place();
-            let key = &place.key;
-            judge(
-                place,
-                match action {
-                    KeyAction::Get(_) => proto::Operation::Get { key },
-                    KeyAction::Put(_, value, _) => proto::Operation::Put { key, value, expect },
-                    KeyAction::Delete(_) => proto::Operation::Delete { key, expect },
-                },
-            )?;
+            let key = &action.place().key;
+            let operation = match action {
+                KeyAction::Get(_) => proto::Operation::Get { key },
+                KeyAction::Put(_, value, _) => proto::Operation::Put { key, value, expect },
+                KeyAction::Delete(_) => proto::Operation::Delete { key, expect },
+            };
+            self.admit_operation(action.place(), &operation)?;
+            total += operation.payload_bytes();
         }
-        let bytes = |action: &KeyAction<SpaceId>| match action {
-            KeyAction::Put(place, value, _) => place.key.len() + value.len(),
-            KeyAction::Get(place) | KeyAction::Delete(place) => place.key.len(),
-        };
-        let total: usize = then.iter().chain(otherwise).map(bytes).sum();
         let most = match self.class {
             SizeClass::Ordinary => router.limits.batch_bytes_max,
             SizeClass::Bulk => router.limits.batch_bytes_max.max(BULK_BYTES_MAX),
@@ -253,7 +253,7 @@ impl Run {
                 return if is_snapshot { Ok((answer, None)) } else { Err(Setback::changed()) };
             }
         }
-        self.has_room(&plan.changes, &seen).await.map_err(Setback::Final)?;
+        self.has_room(&plan.changes, &seen).await?;
         match self.commit(&plan, None).await? {
             Committed::Yes(_, rest) => Ok((answer, rest)),
             Committed::No | Committed::Overtaken(_) => Err(Setback::changed()),
@@ -314,7 +314,7 @@ impl Run {
             seen.map(|(key, answer)| Ok((key.clone(), found(answer)?))).collect::<Result<Vec<_>, Error>>()
         });
         let read: Result<Vec<_>, Error> = join_all(reads).await.into_iter().collect();
-        Ok(read.map_err(Setback::Final)?.into_iter().flatten().collect())
+        Ok(read?.into_iter().flatten().collect())
     }
 
     /// Executes linearizable reads, whose answers may take as many bytes as one message between nodes.
@@ -461,6 +461,12 @@ impl Run {
         };
         shards.conclude(transaction, others, None).await;
         decided
+    }
+}
+
+impl From<Error> for Setback {
+    fn from(error: Error) -> Self {
+        Self::Final(error)
     }
 }
 

@@ -43,18 +43,9 @@ impl Coordinator {
         operation: Operation,
         terms: LeaseTerms,
     ) -> Answer {
-        let RequestScope { space, deadline, request_id } = scope;
-        let run = self.run(deadline, request_id);
-        let work = async move {
-            let mut backoff = Backoff::until(deadline);
-            loop {
-                match run.write_once(space, &operation, terms).await {
-                    Ok(done) => return Ok(done),
-                    Err(setback) => setback.wait_out(&mut backoff).await?,
-                }
-            }
-        };
-        self.see_through(work).await
+        let run = self.run(scope.deadline, scope.request_id);
+        self.see_through(async move { run.retry(|_| run.write_once(scope.space, &operation, terms)).await })
+            .await
     }
 }
 
@@ -66,41 +57,43 @@ impl Run {
         operation: &Operation,
         terms: LeaseTerms,
     ) -> Result<(Reply, Rest), Setback> {
-        let wire = operation.wire();
-        let Some(key) = wire.key() else {
-            return Err(Setback::Final(Error::new(Code::BadRequest, "only writes rest on leases")));
+        let (key, expect, value) = match operation {
+            Operation::Put { key, value, expect } | Operation::Append { key, value, expect } => {
+                (key, *expect, Some(value))
+            }
+            Operation::Delete { key, expect } => (key, *expect, None),
+            _ => return Err(Error::new(Code::BadRequest, "only writes rest on leases").into()),
         };
-        let place = Key { space, key: Bytes::copy_from_slice(key) };
-        self.admit_operation(&place, &wire).map_err(Setback::Final)?;
+        let place = Key { space, key: key.clone() };
+        self.admit_operation(&place, &operation.wire())?;
         let seen = self.read(&BTreeSet::from([place.clone()])).await?;
         let found = seen[&place].as_ref();
-        let (expect, value, stay) = match operation {
-            Operation::Put { value, expect, .. } => (*expect, Some(value.clone()), terms.stay),
-            Operation::Append { value, expect, .. } => {
+        let (value, stay) = match (value, operation) {
+            (Some(more), Operation::Append { .. }) => {
                 // More of a value is no other: it stays as long as it would have.
                 let stay = if terms.stay == Stay::Forever { Stay::AsBefore } else { terms.stay };
-                (*expect, Some(extended(found, value)), stay)
+                (Some(extended(found, more)), stay)
             }
-            Operation::Delete { expect, .. } => (*expect, None, Stay::Forever),
-            _ => return Err(Setback::Final(Error::new(Code::BadRequest, "only writes rest on leases"))),
+            (Some(value), _) => (Some(value.clone()), terms.stay),
+            (None, _) => (None, Stay::Forever),
         };
         let current = found.map_or(Version(0), |found| found.version);
         if !meets(found, expect) {
             let why = format!("condition does not hold, the key is at version {current}");
-            return Err(Setback::Final(Error::new(Code::VersionMismatch { current }, why)));
+            return Err(Error::new(Code::VersionMismatch { current }, why).into());
         }
         if value.is_none() && found.is_none() {
-            return Err(Setback::Final(Error::new(Code::NotFound, "key does not exist")));
+            return Err(Error::new(Code::NotFound, "key does not exist").into());
         }
         let length = value.as_ref().map(Bytes::len);
         if let Some(length) = length.filter(|length| *length > self.shards.router.limits.value_bytes_max) {
             let why = format!("value would become {length} bytes long");
-            return Err(Setback::Final(Error::new(Code::ValueTooLarge, why)));
+            return Err(Error::new(Code::ValueTooLarge, why).into());
         }
         let shard = proto::shard_of(&place.key, self.shards.router.shards);
         let guard: (Key, Expect) = (place.clone(), as_seen(found));
         let changes = vec![(place, value, stay)];
-        self.has_room(&changes, &seen).await.map_err(Setback::Final)?;
+        self.has_room(&changes, &seen).await?;
         let leases = terms.demands.into_iter().collect();
         let plan = Plan { guards: vec![guard], changes, leases, ..Plan::default() };
         match self.commit(&plan, Some(shard)).await? {

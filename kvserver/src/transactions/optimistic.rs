@@ -1,7 +1,6 @@
 //! Commits a transaction that relies on scans and sequences. The client has done the reading, so the shards judge every condition: a
 //! range becomes a guard in each shard that may hold its keys, and a claim a tally in the shard of its prefix.
 
-use super::backoff::Backoff;
 use super::coordinator::{Committed, Coordinator, Rest, Run, Setback, SizeClass, check};
 use super::plan::{Key, Plan, changes};
 use crate::machine::KeyRange;
@@ -42,7 +41,7 @@ impl Coordinator {
             for sequence in &sequences {
                 positions.push(run.position(sequence).await?);
             }
-            let (held, rest) = run.commit_plan(&plan, &ranges).await?;
+            let (held, rest) = run.retry(|_| run.commit_plan(&plan, &ranges)).await?;
             Ok((ExtendedReply { held, positions }, rest))
         })
         .await
@@ -131,29 +130,28 @@ impl Run {
         Ok(plan)
     }
 
-    /// Whether the plan's conditions held, so that it took effect.
+    /// One attempt: whether the plan's conditions held, so that it took effect.
     async fn commit_plan(
         &self,
         plan: &Plan,
         ranges: &[ScannedRange<SpaceId>],
-    ) -> Result<(bool, Rest), Error> {
+    ) -> Result<(bool, Rest), Setback> {
         if plan.is_empty() {
             return Ok((true, None));
         }
-        let mut backoff = Backoff::until(self.transaction.deadline);
-        loop {
-            // Preparing every shard costs far more than a scan, and holds the gate.
-            for range in ranges.iter().filter(|_| plan.is_gated) {
-                if self.has_changed(range).await? {
-                    return Ok((false, None));
-                }
-            }
-            match self.commit_within_quota(plan).await {
-                Ok(Committed::Yes(_, rest)) => return Ok((true, rest)),
-                Ok(Committed::No | Committed::Overtaken(_)) => return Ok((false, None)),
-                Err(setback) => setback.wait_out(&mut backoff).await?,
+        // Preparing every shard costs far more than a scan, and holds the gate.
+        for range in ranges.iter().filter(|_| plan.is_gated) {
+            if self.has_changed(range).await? {
+                return Ok((false, None));
             }
         }
+        let places = plan.changes.iter().map(|(place, ..)| place);
+        let seen = self.read(&places.filter(|place| self.is_limited(place)).cloned().collect()).await?;
+        self.has_room(&plan.changes, &seen).await?;
+        Ok(match self.commit(plan, None).await? {
+            Committed::Yes(_, rest) => (true, rest),
+            Committed::No | Committed::Overtaken(_) => (false, None),
+        })
     }
 
     /// Whether a new scan of a range differs from the client's. Only the shards can say that it is unchanged at the commit.
@@ -174,13 +172,6 @@ impl Run {
             left = if after.is_some() { left.saturating_sub(records.len() as u64) } else { 0 };
         }
         Ok(found != expected)
-    }
-
-    async fn commit_within_quota(&self, plan: &Plan) -> Result<Committed, Setback> {
-        let places = plan.changes.iter().map(|(place, ..)| place);
-        let seen = self.read(&places.filter(|place| self.is_limited(place)).cloned().collect()).await?;
-        self.has_room(&plan.changes, &seen).await.map_err(Setback::Final)?;
-        self.commit(plan, None).await
     }
 }
 

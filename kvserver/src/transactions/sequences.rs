@@ -208,11 +208,11 @@ impl Run {
         // The first key has it, unless there are others than numbers.
         let (mut after, mut limit) = (None, 1);
         loop {
-            let (keys, more) = self.keys_from(sequence, (start.clone(), after), limit).await?;
-            if let Some(found) = keys.iter().find_map(|key| number_of(prefix, key)) {
+            let (records, more) = self.scan_page(sequence, (start.clone(), after), limit).await?;
+            if let Some(found) = records.iter().find_map(|record| number_of(prefix, &record.key)) {
                 return Ok(Some(found));
             }
-            after = keys.into_iter().next_back().filter(|last| more && *last <= end);
+            after = records.last().map(|last| last.key.clone()).filter(|last| more && *last <= end);
             if after.is_none() {
                 return Ok(None);
             }
@@ -225,8 +225,8 @@ impl Run {
         let prefix = &sequence.key;
         let (start, mut after) = (numbered(prefix, number), None);
         loop {
-            let (keys, more) = self.keys_from(sequence, (start.clone(), after), PAGE).await?;
-            for key in &keys {
+            let (records, more) = self.scan_page(sequence, (start.clone(), after), PAGE).await?;
+            for Record { key, .. } in &records {
                 let next = numbered(prefix, number);
                 if *key > next {
                     return Ok(number);
@@ -236,19 +236,8 @@ impl Run {
             if !more {
                 return Ok(number);
             }
-            after = keys.into_iter().next_back();
+            after = records.last().map(|last| last.key.clone());
         }
-    }
-
-    /// So many keys of a sequence, from one on or after another; whether there are more.
-    async fn keys_from(
-        &self,
-        sequence: &Key,
-        (start, after): (Bytes, Option<Bytes>),
-        limit: u32,
-    ) -> Result<(Vec<Bytes>, bool), Error> {
-        let (records, more) = self.scan_page(sequence, (start, after), limit).await?;
-        Ok((records.into_iter().map(|record| record.key).collect(), more))
     }
 
     /// One linearizable page of the keys under a prefix, from one key on or after another; whether there are more.
@@ -268,13 +257,7 @@ impl Run {
 
     /// Carries out a plan that others may hinder for a while.
     async fn commit_patiently(&self, plan: &Plan) -> Result<Committed, Error> {
-        let mut backoff = Backoff::until(self.transaction.deadline);
-        loop {
-            match self.commit(plan, None).await {
-                Ok(committed) => return Ok(committed),
-                Err(setback) => setback.wait_out(&mut backoff).await?,
-            }
-        }
+        self.retry(|_| self.commit(plan, None)).await
     }
 }
 

@@ -49,7 +49,7 @@ impl Run {
             match standing(self.shards.ask_one(prepare.clone(), deadline, request_id).await) {
                 Ok(_) => return Ok(()),
                 Err(error) if error.code == Code::Contended => {
-                    backoff.after(error).await.map_err(Setback::Final)?;
+                    backoff.after(error).await?;
                 }
                 Err(error) => return Err(Setback::Final(Error { outcome: Outcome::None, ..error })),
             }

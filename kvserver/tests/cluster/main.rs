@@ -8,6 +8,7 @@ mod answers;
 mod disks;
 mod door;
 mod fleet;
+mod in_process;
 mod joining;
 mod largest;
 mod leaders;

@@ -1,16 +1,14 @@
 //! Items on their way to the node that leads their group, and back.
 
-use super::authored::{self, AUTHORED_BATCH_SERVICE};
-use super::{BATCH_SERVICE, Router, SPACE_BATCH_SERVICE};
+use super::{Router, envelope};
 use crate::encoded::{self, Encoded};
 use crate::refusal::{lost, not_leader, unanswered};
 use crate::replica::Replica;
 use crate::request::{ITEMS_MAX, RequestOptions, Routed};
 use crate::routing::routes::Routes;
 use crate::stages::{self, Stage};
-use bytes::Bytes;
 use futures_util::future::join_all;
-use proto::{BatchRequest, ClusterMap, Code, Consistency, GroupId, Item, NodeId, Outcome, SpaceId};
+use proto::{BatchRequest, ClusterMap, Code, Consistency, GroupId, Item, NodeId, Outcome};
 use raftstore::{CallError, Refusal};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -119,12 +117,7 @@ impl Router {
             request_id: terms.request_id,
             items: items.iter().map(|&item| item.clone()).collect(),
         };
-        let body = for_group(group, &proto::encode(&request));
-        let (service, body) = match (terms.author, terms.space) {
-            (Some(author), space) => (AUTHORED_BATCH_SERVICE, authored::encode(author, space, &body)),
-            (None, SpaceId::DEFAULT) => (BATCH_SERVICE, body),
-            (None, space) => (SPACE_BATCH_SERVICE, for_space(space, &body)),
-        };
+        let (service, body) = envelope::encode(terms.author, terms.space, group, &proto::encode(&request));
         let (began, time) = (Instant::now(), left + HOP_GRACE);
         let call = async {
             match stages::ask_other_node(group, leader) {
@@ -244,43 +237,11 @@ fn messages<'i, 'a>(items: &'i [&'a Item<'a>], bytes_max: usize) -> Vec<&'i [&'a
     messages
 }
 
-/// `group u64 little-endian · batch`.
-fn for_group(group: GroupId, batch: &[u8]) -> Bytes {
-    let mut body = Vec::with_capacity(8 + batch.len());
-    body.extend_from_slice(&group.0.to_le_bytes());
-    body.extend_from_slice(batch);
-    Bytes::from(body)
-}
-
-pub(super) fn of_group(body: &[u8]) -> Option<(GroupId, &[u8])> {
-    let (group, batch) = body.split_first_chunk::<8>()?;
-    Some((GroupId(u64::from_le_bytes(*group)), batch))
-}
-
-/// `space u32 little-endian · batch for a group`.
-fn for_space(space: SpaceId, batch: &[u8]) -> Bytes {
-    Bytes::from([&space.0.to_le_bytes(), batch].concat())
-}
-
-pub(super) fn of_space(body: &[u8]) -> Option<(SpaceId, &[u8])> {
-    let (space, batch) = body.split_first_chunk::<4>()?;
-    Some((SpaceId(u32::from_le_bytes(*space)), batch))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::request::FRAME_ROOM;
-    use proto::{ClientId, Error, Expect, Operation, Reply, Sequence, Stamp, Version};
-
-    /// A batch names its group in front, and its space before that; anything shorter names none.
-    #[test]
-    fn group_in_front() {
-        assert_eq!(of_group(&for_group(GroupId(258), b"x")), Some((GroupId(258), &b"x"[..])));
-        assert_eq!(of_group(b"1234567"), None);
-        assert_eq!(of_space(&for_space(SpaceId(258), b"x")), Some((SpaceId(258), &b"x"[..])));
-        assert_eq!(of_space(b"123"), None);
-    }
+    use proto::{ClientId, Error, Expect, Operation, Reply, Sequence, SpaceId, Stamp, Version};
 
     fn put(value: &[u8]) -> Item<'_> {
         let most = u64::MAX;
@@ -317,7 +278,8 @@ mod tests {
             request_id: u128::MAX,
             items,
         };
-        assert!(for_group(GroupId(1), &proto::encode(&request)).len() + 64 <= FRAME_ROOM);
+        let (_, message) = envelope::encode(None, SpaceId::DEFAULT, GroupId(1), &proto::encode(&request));
+        assert!(message.len() + 64 <= FRAME_ROOM);
     }
 
     /// Only what a quorum has confirmed shows that a node leads; one that was silent is not remembered as a leader.

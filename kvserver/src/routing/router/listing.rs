@@ -100,7 +100,7 @@ async fn turn(bytes_left: usize, terms: RequestOptions<'_>) -> Result<(), Encode
 mod tests {
     use super::*;
     use futures_util::FutureExt;
-    use proto::{Consistency, Outcome, SpaceId};
+    use proto::{Outcome, SpaceId};
     use tokio::time::Instant;
 
     /// Between scans others have their turn; one that is out of time or room is refused by name and waits for
@@ -108,16 +108,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn scans_take_turns() {
         let deadline = Instant::now() + Duration::from_millis(10);
-        let (space, consistency) = (SpaceId::DEFAULT, Consistency::Linearizable);
-        let terms = RequestOptions {
-            deadline,
-            consistency,
-            request_id: 7,
-            space,
-            forward: true,
-            after: None,
-            author: None,
-        };
+        let terms = RequestOptions::new(SpaceId::DEFAULT, deadline, 7);
         let mut first = std::pin::pin!(turn(1, terms));
         assert!(futures_util::poll!(first.as_mut()).is_pending());
         assert_eq!(first.await, Ok(()));

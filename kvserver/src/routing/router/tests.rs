@@ -62,12 +62,10 @@ impl Services for Peer {
         let router = self.0.clone();
         Box::pin(async move {
             match service {
-                SPACE_BATCH_SERVICE => router.serve_in_space(body, deadline).await,
                 // Who traces nothing answers here as a build does that knows of no traces.
                 TRACED_SERVICE if !router.tracer.is_on() => Err(Refusal::Unsupported("unknown".into())),
-                TRACED_SERVICE => router.serve_traced(&body, deadline).await,
                 NARROW_WATCH_SERVICE => serve_narrow(&router, &body, deadline).await,
-                _ => router.serve(body, deadline).await,
+                _ => router.serve(service, &body, deadline).await,
             }
         })
     }
@@ -462,17 +460,17 @@ impl Services for Uneven {
     fn call(
         &self,
         _from: NodeId,
-        _service: u8,
+        service: u8,
         body: Bytes,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        let (_, batch) = forward::of_group(&body).expect("it names its group");
+        let Envelope { batch, .. } = Envelope::decode(service, &body).expect("it names its group");
         let is_single = proto::decode::<BatchRequest<'_>>(batch).expect("it is a batch").items.len() == 1;
         let (leader, answers_more) = (self.leader.clone(), self.answers_more);
         Box::pin(async move {
             match is_single {
                 true => Err(Refusal::Unavailable("it answers no single items".into())),
-                false if answers_more => leader.serve(body, deadline).await,
+                false if answers_more => leader.serve(service, &body, deadline).await,
                 false => std::future::pending().await,
             }
         })
@@ -602,7 +600,7 @@ async fn only_what_was_read_is_proposed() {
     let good = proto::encode(&request);
     let later = [&[2][..], &good[1..]].concat();
     for bad in [&b""[..], b"\x01", &good[..good.len() - 1], &later] {
-        let served = bench.router.serve(Bytes::from([&group, bad].concat()), PATIENCE).await;
+        let served = bench.router.serve(BATCH_SERVICE, &[&group, bad].concat(), PATIENCE).await;
         assert!(matches!(served, Err(Refusal::Unsupported(_))), "{served:?} to {bad:?}");
     }
     assert_eq!(bench.log_of(SOURCE), before);

@@ -1,0 +1,140 @@
+//! The envelope in which a node forwards a batch to the leader of its group. The number on the request lane says which fields
+//! precede the batch; numbers are little-endian.
+//!
+//! ```text
+//!   BATCH_SERVICE             group u64 · batch
+//!   SPACE_BATCH_SERVICE       space u32 · group u64 · batch
+//!   AUTHORED_BATCH_SERVICE    Author message · space u32 · group u64 · batch
+//!   TRACED_SERVICE            format u8 · service u8 · traceparent, 55 bytes · length u16 · tracestate · one of the above
+//! ```
+
+use crate::machine::Author;
+use bytes::Bytes;
+use proto::{GroupId, SpaceId, VERSION};
+use traces::Context;
+
+/// For batches in the space `default`.
+pub(crate) const BATCH_SERVICE: u8 = 16;
+
+/// For batches in another space.
+pub(crate) const SPACE_BATCH_SERVICE: u8 = 19;
+
+/// For batches that change an audited space.
+pub(crate) const AUTHORED_BATCH_SERVICE: u8 = 27;
+
+/// For any of these as a part of a trace.
+pub(crate) const TRACED_SERVICE: u8 = 24;
+
+/// The version of the layout with a trace.
+const TRACE_FORMAT: u8 = 1;
+
+/// The length of a `traceparent`.
+const TRACEPARENT_BYTES: usize = 55;
+
+/// A batch that another node has forwarded.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Envelope<'a> {
+    pub(super) trace: Option<Context>,
+    pub(super) author: Option<Author>,
+    pub(super) space: SpaceId,
+    pub(super) group: GroupId,
+    pub(super) batch: &'a [u8],
+}
+
+impl<'a> Envelope<'a> {
+    /// `None` if `body` is not a message of `service` in a format that this build reads.
+    pub(super) fn decode(mut service: u8, mut body: &'a [u8]) -> Option<Self> {
+        let (mut trace, mut author, mut space) = (None, None, SpaceId::DEFAULT);
+        if service == TRACED_SERVICE {
+            let [TRACE_FORMAT, inner] = take(&mut body)? else { return None };
+            let parent: Context = str::from_utf8(body.split_off(..TRACEPARENT_BYTES)?).ok()?.parse().ok()?;
+            let state_bytes = usize::from(u16::from_le_bytes(take(&mut body)?));
+            let state = str::from_utf8(body.split_off(..state_bytes)?).ok()?;
+            (trace, service) = (Some(parent.with_state(state)), inner);
+        }
+        if service == AUTHORED_BATCH_SERVICE {
+            let message = body.strip_prefix(&[VERSION])?;
+            let (decoded, used) = proto::decode_part(message).ok()?;
+            (author, body) = (Some(decoded), message.get(used..)?);
+        }
+        match service {
+            BATCH_SERVICE => {}
+            SPACE_BATCH_SERVICE | AUTHORED_BATCH_SERVICE => {
+                space = SpaceId(u32::from_le_bytes(take(&mut body)?))
+            }
+            _ => return None,
+        }
+        let group = GroupId(u64::from_le_bytes(take(&mut body)?));
+        Some(Self { trace, author, space, group, batch: body })
+    }
+}
+
+/// The service and the message for a batch, in the oldest layout that holds its fields.
+pub(super) fn encode(author: Option<&Author>, space: SpaceId, group: GroupId, batch: &[u8]) -> (u8, Bytes) {
+    let (space_bytes, group) = (&space.0.to_le_bytes()[..], &group.0.to_le_bytes()[..]);
+    let (service, message) = match (author, space) {
+        (Some(author), _) => {
+            (AUTHORED_BATCH_SERVICE, [&proto::encode(author), space_bytes, group, batch].concat())
+        }
+        (None, SpaceId::DEFAULT) => (BATCH_SERVICE, [group, batch].concat()),
+        (None, _) => (SPACE_BATCH_SERVICE, [space_bytes, group, batch].concat()),
+    };
+    (service, message.into())
+}
+
+/// A message of `service` as one of [`TRACED_SERVICE`].
+pub(super) fn with_trace(context: &Context, service: u8, message: &[u8]) -> Bytes {
+    let (parent, state) = (context.to_string(), context.state.as_str());
+    assert_eq!(parent.len(), TRACEPARENT_BYTES, "a context has one length");
+    let state_bytes = u16::try_from(state.len()).expect("a trace's state is bounded").to_le_bytes();
+    [&[TRACE_FORMAT, service][..], parent.as_bytes(), &state_bytes, state.as_bytes(), message].concat().into()
+}
+
+fn take<const N: usize>(body: &mut &[u8]) -> Option<[u8; N]> {
+    body.split_off(..N)?.try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GROUP: GroupId = GroupId(258);
+    const GROUP_AND_BATCH: &[u8] = b"\x02\x01\0\0\0\0\0\0x";
+
+    /// The four layouts do not drift, and a message that ends before its batch is refused.
+    #[test]
+    fn golden_envelopes() {
+        let author = Author { token: "t".into(), at_ms: 5, spaces: vec![SpaceId(2)] };
+        let parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+        let context = parent.parse::<Context>().unwrap().with_state("a=1");
+        for (author, space, service, head) in [
+            (None, SpaceId::DEFAULT, 16, &[][..]),
+            (None, SpaceId(258), 19, &[2, 1, 0, 0]),
+            (Some(author), SpaceId(2), 27, &[1, 1, b't', 5, 1, 2, 2, 0, 0, 0]),
+        ] {
+            let plain = [head, GROUP_AND_BATCH].concat();
+            assert_eq!(encode(author.as_ref(), space, GROUP, b"x"), (service, plain.clone().into()));
+            let traced = [&[1, service], parent.as_bytes(), b"\x03\x00a=1", &plain].concat();
+            assert_eq!(with_trace(&context, service, &plain), traced);
+            for (service, message, trace) in [(service, plain, None), (24, traced, Some(context.clone()))] {
+                let expected = Envelope { trace, author: author.clone(), space, group: GROUP, batch: b"x" };
+                assert_eq!(Envelope::decode(service, &message), Some(expected));
+                for length in 0..message.len() - 1 {
+                    assert_eq!(Envelope::decode(service, &message[..length]), None, "{service}: {length}");
+                }
+            }
+        }
+    }
+
+    /// A trace of another format, with a damaged context, or around another service is refused.
+    #[test]
+    fn unknown_traces_are_refused() {
+        let context = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".parse().unwrap();
+        let message = with_trace(&context, BATCH_SERVICE, GROUP_AND_BATCH);
+        for (at, byte) in [(0, 2), (1, TRACED_SERVICE), (1, 21), (5, b'x'), (6, b'A')] {
+            let mut damaged = message.to_vec();
+            damaged[at] = byte;
+            assert_eq!(Envelope::decode(TRACED_SERVICE, &damaged), None, "{at}");
+        }
+    }
+}
