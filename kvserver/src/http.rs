@@ -11,13 +11,14 @@
 //!     connection   one connection: who is slow and who is idle (activity), how to part from who still sends (socket)
 //!       exchange     a request, looked up in the one route table: the node's routes (route) and the services'
 //!         pipeline     what every request passes: id, trace (traced), origin, identity, permission, limit, audit, metrics
-//!           front        what all requests share; origin: whether a browser may have been misused to send it
+//!           front        what all requests share; guard, origin: whether a page of another site sent it
 //!           target · condition · body · json      how the node's handlers read requests
 //!           service_handler                       calls a service's axum handler
 //! ```
 
 mod activity;
-mod answer_body;
+pub(crate) mod answer_body;
+mod blocking;
 mod body;
 pub(crate) mod condition;
 pub(crate) mod config;

@@ -20,5 +20,5 @@ pub(super) fn routes() -> Vec<Route> {
 
 async fn cluster(asked: Asked<'_>) -> Result<Response, Problem> {
     asked.query()?;
-    Ok(json::answer(&asked.front.look(|node| node.cluster()).await))
+    Ok(json::answer(&asked.front.reader.read(|node| node.cluster()).await))
 }

@@ -30,7 +30,7 @@ async fn health(asked: Asked<'_>) -> Result<Response, Problem> {
 
 async fn ready(asked: Asked<'_>) -> Result<Response, Problem> {
     asked.query()?;
-    match asked.front.look(|node| node.readiness()).await {
+    match asked.front.reader.read(|node| node.readiness()).await {
         Ok(()) => Ok(front::body("text/plain", "ready\n")),
         Err(missing) => Err(Error::new(Code::Unavailable, missing).into()),
     }

@@ -35,7 +35,7 @@ async fn map(asked: Asked<'_>) -> Result<Response, Problem> {
     let deadline = front.deadline(&query)?;
     match query.number("epoch", 0, u64::MAX)? {
         None => {
-            let map = front.look(|node| node.cluster_map()).await?;
+            let map = front.reader.read(|node| node.cluster_map()).await?;
             let epoch = map.shard_map.epoch;
             let text = json::write(&MapJson::from(&map));
             Ok(tagged(front.counted_body(json::TYPE, text, Outcome::None)?, epoch))

@@ -35,7 +35,8 @@ async fn metrics(asked: Asked<'_>) -> Result<Response, Problem> {
     let (name, help) = ("flotilla_http_connections_max", "Connections that are served at once.");
     page.single(name, MetricKind::Gauge, help, front.config.connections_max);
     let page = front
-        .look(|node| {
+        .reader
+        .read(|node| {
             node.metrics(&mut page);
             page
         })

@@ -19,5 +19,5 @@ pub(super) fn routes() -> Vec<Route> {
 
 async fn status(asked: Asked<'_>) -> Result<Response, Problem> {
     asked.query()?;
-    Ok(json::answer(&asked.front.look(|node| node.status()).await))
+    Ok(json::answer(&asked.front.reader.read(|node| node.status()).await))
 }

@@ -255,7 +255,7 @@ fn check_name(name: &str) -> Result<(), Problem> {
 
 /// Refuses to take its token from a node of the cluster.
 async fn check_gone(asked: &Asked<'_>, node: &str) -> Result<(), Problem> {
-    let map = asked.front.look(|node| node.cluster_map()).await?;
+    let map = asked.front.reader.read(|node| node.cluster_map()).await?;
     match map.nodes.iter().any(|view| view.node.0.to_string() == node) {
         true => Err(Problem::bad_request(format!(
             "node {node} is in the cluster and needs its token, which ends when the node is removed"

@@ -2,7 +2,9 @@
 
 use crate::api::listing::text;
 use crate::api::refusals::OF_WORK;
-use crate::http::exchange::{Asked, Telling};
+use crate::http::answer_body::{EVENTS_TYPE, StreamingResponse};
+use crate::http::exchange::Asked;
+use crate::http::front::typed;
 use crate::http::json;
 use crate::http::keep_alive::{KeepAliveTimer, LongPoll};
 use crate::http::route::{GET, Route, unlimited};
@@ -136,18 +138,19 @@ impl<'a> Changed<'a> {
     }
 }
 
-async fn watch(asked: Asked<'_>) -> Result<Telling, Problem> {
+async fn watch(asked: Asked<'_>) -> Result<StreamingResponse, Problem> {
     let (front, query) = (asked.front, asked.query()?);
     let values = query.switch("values")?;
     let wait = query.number("wait", 0, WAIT_MS_MAX)?.map(Duration::from_millis);
     let tokens = [last_event(&asked.head.headers), query.bytes("from")];
     let token = tokens.into_iter().flatten().find(|token| !token.is_empty());
     let wanted = Wanted { watched: watched(&query)?, values, token };
-    let share = front.stream_share(&asked.caller, asked.source(), Outcome::None)?;
+    let share = asked.stream_permit(Outcome::None)?;
     let began = Instant::now();
     let watch: Box<dyn Watch> = asked.send(asked.request(began + WATCH_BEGIN_TIME, wanted.into())).await?;
     let Some(wait) = wait else {
-        return Ok(Telling::Events(front.while_known(&asked.caller, events(watch, values)), share));
+        let events = front.while_known(&asked.caller, events(watch, values));
+        return Ok(StreamingResponse::Stream(typed(EVENTS_TYPE, events), share));
     };
     let (mut timer, start) = (KeepAliveTimer::new(watch.freshness_check(), began), watch.token());
     let changes = first_changes(watch, began, wait, token.is_some());
@@ -163,7 +166,8 @@ async fn watch(asked: Asked<'_>) -> Result<Telling, Problem> {
         }
     };
     if let Some(answer) = front.as_long_as_known(&asked.caller, Outcome::None, early).await? {
-        return Ok(Telling::Whole(front.counted_body(json::TYPE, answer, Outcome::None)?));
+        let response = front.counted_body(json::TYPE, answer, Outcome::None)?;
+        return Ok(StreamingResponse::Sized(response.map(Body::new), None));
     }
     // The watch's own note of its wait comes only when the body ends.
     stages::note_idle(began.elapsed());
@@ -178,7 +182,7 @@ async fn watch(asked: Asked<'_>) -> Result<Telling, Problem> {
         memory.hold(answer.ok()?.into())
     });
     let empty_answer = json::write(&Changes { changes: Vec::new(), compacted: false, token: start }).into();
-    Ok(Telling::LongPoll(LongPoll { timer, answer, empty_answer }, share))
+    Ok(StreamingResponse::LongPoll(LongPoll { timer, answer, empty_answer }, share))
 }
 
 fn last_event(headers: &HeaderMap) -> Option<&[u8]> {

@@ -1,18 +1,24 @@
-//! An answer's body: whole in memory for the node's own paths, or as a service makes it.
+//! What handlers return, and the body that hyper sends.
 
 use crate::http::activity::Activity;
+use crate::http::front::{Response, typed};
+use crate::http::json;
+use crate::http::keep_alive::LongPoll;
 use crate::http::permit::Share;
-use access::StreamPermit;
+use access::{Caller, StreamPermit};
 use axum::body::Body;
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
-use hyper::header::HeaderValue;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-/// See the [module](self).
+/// The content type of server-sent events.
+pub(crate) const EVENTS_TYPE: &str = "text/event-stream";
+
+/// The body that hyper sends.
 pub(crate) enum AnswerBody {
     /// Bounded by what handlers ask the service for.
     Whole(Full<Bytes>),
@@ -22,27 +28,50 @@ pub(crate) enum AnswerBody {
     Stream(Streaming),
 }
 
-impl AnswerBody {
-    pub(crate) fn sized(body: Body, share: Option<Share>) -> Self {
-        Self::Sized { body, _share: share }
-    }
+/// What a handler returns.
+pub(crate) trait HandlerOutput: Send + 'static {
+    /// The response for hyper. Called once nothing can refuse the request any more.
+    fn into_response(self, connection: &Arc<Activity>) -> hyper::Response<AnswerBody>;
+}
 
-    /// One that is made as it goes, on a connection that has its `share` of the streams.
-    pub(crate) fn stream(
-        body: Body,
-        connection: &Arc<Activity>,
-        share: StreamPermit,
-        is_events: bool,
-    ) -> Self {
-        connection.stream(share);
-        Self::Stream(Streaming { body, activity: Arc::clone(connection), is_events })
+impl HandlerOutput for Response {
+    fn into_response(self, _: &Arc<Activity>) -> hyper::Response<AnswerBody> {
+        self.map(AnswerBody::Whole)
     }
 }
 
-/// Tells a reverse proxy to pass a stream on at once: by default nginx holds it back until a buffer is full.
-pub(crate) fn disable_proxy_buffering(response: &mut hyper::Response<AnswerBody>) {
-    if matches!(response.body(), AnswerBody::Stream(_)) {
+/// The response of a handler that may keep its connection, with the permit that it holds meanwhile.
+pub(crate) enum StreamingResponse {
+    /// The handler did not stream after all.
+    Sized(axum::response::Response, Option<Share>),
+    Stream(axum::response::Response, StreamPermit),
+    /// JSON behind keep-alives.
+    LongPoll(LongPoll, StreamPermit),
+    /// A switch to another protocol, which lasts while the caller's token is valid.
+    Upgrade(axum::response::Response, StreamPermit, Caller),
+}
+
+impl HandlerOutput for StreamingResponse {
+    fn into_response(self, connection: &Arc<Activity>) -> hyper::Response<AnswerBody> {
+        let (mut response, permit) = match self {
+            Self::Sized(response, _share) => return response.map(|body| AnswerBody::Sized { body, _share }),
+            Self::Upgrade(response, permit, caller) => {
+                connection.switch(permit, caller);
+                return response.map(|body| AnswerBody::Sized { body, _share: None });
+            }
+            Self::Stream(response, permit) => (response, permit),
+            Self::LongPoll(poll, permit) => {
+                (typed(json::TYPE, poll.into_body(Arc::clone(connection))), permit)
+            }
+        };
+        connection.stream(permit);
+        // By default nginx holds a response back until its buffer is full.
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+        let content_type = response.headers().get(CONTENT_TYPE);
+        let is_events =
+            content_type.is_some_and(|value| value.as_bytes().starts_with(EVENTS_TYPE.as_bytes()));
+        response
+            .map(|body| AnswerBody::Stream(Streaming { body, activity: Arc::clone(connection), is_events }))
     }
 }
 

@@ -13,6 +13,7 @@ use crate::http::front::{self, Front};
 use crate::http::pipeline::{self, Limit};
 use crate::http::problem::closing_response;
 use crate::http::socket::{PARTING_TIMEOUT, Socket, part};
+use crate::http::traffic::Event;
 use futures_util::future::BoxFuture;
 use http_routes::Problem;
 use hyper::body::Incoming;
@@ -75,7 +76,7 @@ pub(crate) async fn serve(stream: Box<dyn Stream>, state: ConnectionState, mut s
                 Ended::Suspended => return,
                 Ended::Overdue => break,
                 Ended::Dismissed => {
-                    front.traffic.connection_dismissed();
+                    front.traffic.count(Event::ConnectionDismissed, 1);
                     stopping = true;
                     Pin::new(&mut connection).graceful_shutdown();
                 }
@@ -89,9 +90,9 @@ pub(crate) async fn serve(stream: Box<dyn Stream>, state: ConnectionState, mut s
     }
     let Some(parts) = connection.into_parts() else { return };
     if activity.is_sending() {
-        front.traffic.answer_timed_out();
+        front.traffic.count(Event::AnswerTimedOut, 1);
     } else if activity.is_in_head() {
-        front.traffic.head_timed_out();
+        front.traffic.count(Event::HeadTimedOut, 1);
         let waited = front.config.header_read_timeout_ms;
         let problem = Problem::request_timeout(format!("head did not arrive within {waited} ms"));
         let stream = parts.io.into_inner().stream;
@@ -124,7 +125,7 @@ async fn accompany(
         }
     }
     if activity.is_sending() {
-        front.traffic.answer_timed_out();
+        front.traffic.count(Event::AnswerTimedOut, 1);
     }
     activity.cut_off();
     if timeout(PARTING_TIMEOUT, gone()).await.is_err() {

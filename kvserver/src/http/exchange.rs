@@ -3,24 +3,25 @@
 use crate::http::activity::Activity;
 use crate::http::answer_body::AnswerBody;
 use crate::http::body::RequestBody;
-use crate::http::front::{Front, RequestSource, Response};
-use crate::http::keep_alive::LongPoll;
+use crate::http::front::Front;
 use crate::http::request_id::RequestId;
 use crate::http::target::Query;
-use access::{Caller, StreamPermit, Witness};
-use axum::body::Body;
+use access::{Caller, StreamOwner, StreamPermit, Witness};
 use futures_util::future::BoxFuture;
 use http_routes::{Lookup, PathEntry, Problem, RouteDoc, RouteTable};
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Request, StatusCode};
-use proto::{Code, DEFAULT_SPACE, EMPTY_BODY_BYTES_MAX, is_empty_body};
+use proto::{Code, DEFAULT_SPACE, EMPTY_BODY_BYTES_MAX, Error, Outcome, PROGRAM_HEADER, is_empty_body};
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The prefix of the paths that name a space.
 const SPACES_PATH: &str = "/v1/spaces/";
+
+/// The value of [`PROGRAM_HEADER`] in the requests of a node's services.
+const NODE_PROGRAM: &str = "node";
 
 /// A response as hyper takes it.
 pub(crate) type Answered = Result<hyper::Response<AnswerBody>, Infallible>;
@@ -92,9 +93,15 @@ impl<'a> Asked<'a> {
         self.entry.is_some_and(|entry| entry.is_service)
     }
 
-    /// Where the request comes from.
-    pub(crate) fn source(&self) -> RequestSource {
-        RequestSource::new(self.connection.peer, self.head)
+    /// A permit for a stream, counted against the caller; callers without a token are told apart by address.
+    ///
+    /// # Errors
+    /// `overloaded` with `outcome`, if there are too many streams in all or of this caller.
+    pub(crate) fn stream_permit(&self, outcome: Outcome) -> Result<StreamPermit, Problem> {
+        let claims_to_be_node =
+            self.head.headers.get(PROGRAM_HEADER).is_some_and(|value| value == NODE_PROGRAM);
+        let owner = StreamOwner::new(&self.caller, self.connection.peer, claims_to_be_node);
+        Ok(self.front.streams.acquire(owner).map_err(|error| Error { outcome, ..error })?)
     }
 
     /// Says more of what an admin does, for the audit log: no secret.
@@ -134,13 +141,4 @@ impl<'a> Asked<'a> {
         let (method, path) = (&self.head.method, self.front.traffic.label(self.lookup.path));
         Err(Problem::bad_request(format!("{method} {path} takes no request body: {advice}")))
     }
-}
-
-/// An answer that is told whole or bit by bit.
-pub(crate) enum Telling {
-    Whole(Response),
-    /// Server-sent events, with their share of the streams.
-    Events(Body, StreamPermit),
-    /// JSON behind keep-alives, with its share of the streams.
-    LongPoll(LongPoll, StreamPermit),
 }

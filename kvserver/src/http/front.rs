@@ -1,8 +1,9 @@
 //! What all connections share: the node, the settings, what is held and counted, and how handlers ask the node.
 
+use crate::http::blocking::BlockingReader;
 use crate::http::body::BodyLimits;
 use crate::http::config::Config;
-use crate::http::origin::{Origins, Stranger};
+use crate::http::guard::Guard;
 use crate::http::permit::{Gate, Share};
 use crate::http::suspension::SuspensionDetector;
 use crate::http::target::Query;
@@ -11,7 +12,7 @@ use crate::permission::Permitted;
 use crate::service::Service;
 use crate::stages::SlowLog;
 use crate::tokens::{Leases, Store};
-use access::{Authenticator, Caller, StreamOwner, StreamPermit, StreamQuota};
+use access::{Authenticator, Caller, StreamQuota};
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -20,12 +21,10 @@ use http_routes::Problem;
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::http::request::Parts;
-use proto::{Code, Error, Limits, Outcome, PROGRAM_HEADER};
+use proto::{Code, Error, Limits, Outcome};
 use raftstore::Clock;
-use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 use traces::Tracer;
 
@@ -42,28 +41,8 @@ const ANSWER_BYTES_UNCOUNTED: usize = 64 << 10;
 /// The most bytes of larger answers that are held at once, until they are sent; what finds no room is answered 429.
 const ANSWER_BYTES_IN_FLIGHT_MAX: usize = 256 << 20;
 
-/// How many requests look at the node at once; further ones wait for their turn.
-const LOOKS_MAX: usize = 8;
-
 /// A caller may hold this many streams for each one that is free: two thirds of all streams, which is half of all connections.
 const STREAMS_PER_FREE_STREAM: usize = 2;
-
-/// The value of [`PROGRAM_HEADER`] in the requests of a node's services.
-const NODE_PROGRAM: &str = "node";
-
-/// Where a request comes from: it tells callers without a token apart.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RequestSource {
-    address: Option<IpAddr>,
-    claims_to_be_node: bool,
-}
-
-impl RequestSource {
-    pub(crate) fn new(address: Option<IpAddr>, head: &Parts) -> Self {
-        let claims_to_be_node = head.headers.get(PROGRAM_HEADER).is_some_and(|value| value == NODE_PROGRAM);
-        Self { address, claims_to_be_node }
-    }
-}
 
 /// What all connections share.
 pub(crate) struct Front {
@@ -78,7 +57,8 @@ pub(crate) struct Front {
     pub(crate) shards: u32,
     /// The cluster's name, to which cursors are tied.
     pub(crate) cluster: String,
-    pub(crate) origins: Origins,
+    pub(super) guard: Guard,
+    pub(crate) reader: BlockingReader,
     pub(crate) traffic: Traffic,
     /// `/openapi.json`, generated on the first request for it.
     pub(crate) openapi: OnceLock<Bytes>,
@@ -89,8 +69,6 @@ pub(crate) struct Front {
     pub(crate) service_requests: Gate,
     pub(crate) bodies: Gate,
     pub(crate) answers: Arc<Gate>,
-    /// Looking takes a thread from those that may block, which are for others, too.
-    pub(crate) looks: Arc<Semaphore>,
     /// Streams hold their connections for as long as they like, and must leave some to others.
     pub(crate) streams: Arc<StreamQuota>,
 }
@@ -102,14 +80,15 @@ impl Front {
         (authenticator, clock, tracer): (Arc<Authenticator>, Arc<dyn Clock>, Tracer),
         traffic: Traffic,
     ) -> Self {
-        let cluster = service.cluster();
+        let guard = Guard::new(&config, Arc::clone(&service));
         let streams_max = (config.connections_max * 3 / 4).max(1);
         Self {
             limits: service.limits(),
             leases: Leases::new(service.shards()),
             shards: service.shards(),
-            origins: Origins::new(config.allowed_hosts.clone(), &cluster),
-            cluster: cluster.cluster,
+            reader: guard.reader.clone(),
+            guard,
+            cluster: service.cluster().cluster,
             traffic,
             openapi: OnceLock::new(),
             suspension: SuspensionDetector::new(Arc::clone(&clock)),
@@ -119,22 +98,11 @@ impl Front {
             service_requests: Gate::new(config.requests_in_flight_max),
             bodies: Gate::new(config.body_bytes_in_flight_max),
             answers: Arc::new(Gate::new(ANSWER_BYTES_IN_FLIGHT_MAX)),
-            looks: Arc::new(Semaphore::new(LOOKS_MAX)),
             streams: StreamQuota::new(streams_max, STREAMS_PER_FREE_STREAM),
             config,
             service,
             authenticator,
             clock,
-        }
-    }
-
-    /// Refuses what a browser may have been misused to send.
-    pub(crate) async fn guard(&self, head: &Parts) -> Result<(), Problem> {
-        match self.origins.admit(head) {
-            Ok(()) => Ok(()),
-            // A node that joined since brought its name along: rarely asked, so no part of every request's future.
-            Err(Stranger::OtherHost(_)) => Box::pin(self.admit_again(head)).await,
-            Err(stranger) => Err(stranger.into()),
         }
     }
 
@@ -207,33 +175,6 @@ impl Front {
         Store { service, clock: self.clock.clone(), authenticator }
     }
 
-    async fn admit_again(&self, head: &Parts) -> Result<(), Problem> {
-        let cluster = self.look(|node| node.cluster()).await;
-        self.origins.learn(&cluster);
-        Ok(self.origins.admit(head)?)
-    }
-
-    /// What `at` sees of the node, on a thread that may block: the node's locks may be held for long and its disk be slow,
-    /// and no other request waits for that. The turn ends with the look, also where its caller is gone.
-    pub(crate) async fn look<T, F>(&self, at: F) -> T
-    where
-        T: Send + 'static,
-        F: FnOnce(&dyn Service) -> T + Send + 'static,
-    {
-        let turn = Arc::clone(&self.looks).acquire_owned().await.expect("turns to look are never closed");
-        let node = Arc::clone(&self.service);
-        let (tell, told) = oneshot::channel();
-        let looking = Arc::clone(&node).offload(Box::pin(async move {
-            let seen = at(&*node);
-            drop(turn);
-            if tell.send(seen).is_err() {
-                tracing::debug!("nobody waits for this look any more");
-            }
-        }));
-        looking.await;
-        told.await.expect("looking at the node does not panic")
-    }
-
     /// An answer with a body that may be large. Such a body holds its share of the memory for answers until its last
     /// byte is written or its connection is gone: hyper drops it no sooner.
     ///
@@ -264,20 +205,6 @@ impl Front {
         Ok(Some(self.answers.share(bytes).ok_or_else(|| answers_full(outcome))?))
     }
 
-    /// A stream's share of the connections, counted against `caller`.
-    ///
-    /// # Errors
-    /// `overloaded` where there are too many in all or of this caller, with `outcome`.
-    pub(crate) fn stream_share(
-        &self,
-        caller: &Caller,
-        source: RequestSource,
-        outcome: Outcome,
-    ) -> Result<StreamPermit, Problem> {
-        let owner = StreamOwner::new(caller, source.address, source.claims_to_be_node);
-        Ok(self.streams.acquire(owner).map_err(|error| Error { outcome, ..error })?)
-    }
-
     /// When the answer is due: `timeout` of the query from now on.
     pub(crate) fn deadline(&self, query: &Query<'_>) -> Result<Instant, Problem> {
         let given = query.number("timeout", 1, self.config.timeout_ms_max)?;
@@ -302,7 +229,12 @@ fn answers_full(outcome: Outcome) -> Error {
 
 /// An answer with a body of `content_type`.
 pub(crate) fn body(content_type: &'static str, bytes: impl Into<Bytes>) -> Response {
-    let mut response = Response::new(Full::new(bytes.into()));
+    typed(content_type, Full::new(bytes.into()))
+}
+
+/// The same with any kind of body.
+pub(crate) fn typed<B>(content_type: &'static str, body: B) -> hyper::Response<B> {
+    let mut response = hyper::Response::new(body);
     response.headers_mut().insert(hyper::header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }

@@ -1,5 +1,6 @@
-//! The check of host and origin for ports beside the node's own that speak HTTP.
+//! The check of host and origin, for the node's own port and for every other port that speaks HTTP.
 
+use crate::http::blocking::BlockingReader;
 use crate::http::config::Config;
 use crate::http::origin::{Origins, Stranger};
 use crate::service::Service;
@@ -7,19 +8,18 @@ use http_routes::Problem;
 use hyper::http::request::Parts;
 use std::fmt;
 use std::sync::Arc;
-use tokio::task::spawn_blocking;
 
-/// Refuses what a browser may have been misused to send, as the node's own port does.
+/// Rejects requests that a page of another site may have made a browser send.
 pub struct Guard {
-    origins: Arc<Origins>,
-    node: Arc<dyn Service>,
+    origins: Origins,
+    pub(super) reader: BlockingReader,
 }
 
 impl Guard {
-    /// By the hosts that `config` allows, and the cluster's as `node` knows it.
+    /// Accepts the hosts that `config` allows, and those of the cluster as `node` knows it.
     pub fn new(config: &Config, node: Arc<dyn Service>) -> Self {
-        let origins = Arc::new(Origins::new(config.allowed_hosts.clone(), &node.cluster()));
-        Self { origins, node }
+        let origins = Origins::new(config.allowed_hosts.clone(), &node.cluster());
+        Self { origins, reader: BlockingReader::new(node) }
     }
 
     /// Whether a request with this head may be answered.
@@ -27,19 +27,17 @@ impl Guard {
     /// # Errors
     /// Why not, for people.
     pub async fn admit(&self, head: &Parts) -> Result<(), String> {
-        let refused = match self.origins.admit(head) {
-            Ok(()) => return Ok(()),
-            Err(Stranger::OtherHost(_)) => {
-                // A node that joined since brought its name along. The node's locks may be held for long.
-                let (origins, node) = (self.origins.clone(), self.node.clone());
-                if spawn_blocking(move || origins.learn(&node.cluster())).await.is_err() {
-                    return Err("the node does not tell its cluster's hosts".to_owned());
-                }
-                self.origins.admit(head)
-            }
-            refused => refused,
-        };
-        refused.map_err(|stranger| Problem::from(stranger).detail)
+        self.check(head).await.map_err(|problem| problem.detail)
+    }
+
+    pub(super) async fn check(&self, head: &Parts) -> Result<(), Problem> {
+        match self.origins.admit(head) {
+            Err(Stranger::OtherHost(_)) => {}
+            result => return Ok(result?),
+        }
+        // The host may be that of a node that joined since. That is rare, so it stays out of every request's future.
+        self.origins.learn(&Box::pin(self.reader.read(|node| node.cluster())).await);
+        Ok(self.origins.admit(head)?)
     }
 }
 

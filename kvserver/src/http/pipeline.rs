@@ -8,20 +8,17 @@
 //! either drained or closes the connection.
 
 use crate::audit::Writer;
-use crate::http::activity::Activity;
-use crate::http::answer_body::{AnswerBody, disable_proxy_buffering};
+use crate::http::answer_body::{AnswerBody, HandlerOutput};
 use crate::http::body::RequestBody;
-use crate::http::exchange::{Answered, Asked, Exchange, Telling};
-use crate::http::front::Response;
+use crate::http::exchange::{Answered, Asked, Exchange};
 use crate::http::request_id::{REQUEST_ID, RequestId};
-use crate::http::{json, target, traced};
+use crate::http::{target, traced};
 use crate::stages::Stages;
 use access::{What, Witness, redact_secrets};
 use http_routes::{Permission, Problem, sign_in_redirect};
-use hyper::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
+use hyper::header::{CACHE_CONTROL, CONNECTION, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, StatusCode};
 use proto::{Code, DEFAULT_SPACE, Error, Outcome};
-use std::sync::Arc;
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -41,32 +38,6 @@ where
     Fut: Future<Output = Result<T, Problem>> + Send,
 {
     type Future = Fut;
-}
-
-/// What a handler returns.
-pub(crate) trait HandlerOutput: Send + 'static {
-    /// The response for hyper. Called once nothing can refuse the request any more.
-    fn into_response(self, connection: &Arc<Activity>) -> hyper::Response<AnswerBody>;
-}
-
-impl HandlerOutput for Response {
-    fn into_response(self, _: &Arc<Activity>) -> hyper::Response<AnswerBody> {
-        self.map(AnswerBody::Whole)
-    }
-}
-
-impl HandlerOutput for Telling {
-    fn into_response(self, connection: &Arc<Activity>) -> hyper::Response<AnswerBody> {
-        let (body, share, is_events) = match self {
-            Self::Whole(response) => return response.map(AnswerBody::Whole),
-            Self::Events(body, share) => (body, share, true),
-            Self::LongPoll(poll, share) => (poll.into_body(Arc::clone(connection)), share, false),
-        };
-        let mut response = hyper::Response::new(AnswerBody::stream(body, connection, share, is_events));
-        let content_type = if is_events { "text/event-stream" } else { json::TYPE };
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-        response
-    }
 }
 
 /// The limit on requests in flight that a request counts against.
@@ -130,7 +101,7 @@ where
     T: HandlerOutput,
 {
     let (front, head, connection) = (asked.front, asked.head, asked.connection);
-    front.guard(head).await?;
+    front.guard.check(head).await?;
     let permission = connection.routes.permission(asked.lookup);
     if permission != Permission::Public {
         asked.caller = front.identify(head)?;
@@ -191,7 +162,7 @@ fn deny(
     denial: Error,
 ) -> Result<hyper::Response<AnswerBody>, Problem> {
     if let Some(redirect) = sign_in_redirect(asked.head, &denial).filter(|_| asked.is_for_service()) {
-        return Ok(redirect.map(|body| AnswerBody::sized(body, None)));
+        return Ok(redirect.map(|body| AnswerBody::Sized { body, _share: None }));
     }
     Err(denial_for_key(asked, permission).unwrap_or(denial).into())
 }
@@ -238,7 +209,6 @@ fn add_common_headers(
     limit: Limit,
 ) {
     response.headers_mut().insert(REQUEST_ID, id.header());
-    disable_proxy_buffering(response);
     let (headers, is_read) = (response.headers_mut(), matches!(*method, Method::GET | Method::HEAD));
     if is_read {
         // A cache may keep the response, but must revalidate it.

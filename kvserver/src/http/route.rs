@@ -1,7 +1,8 @@
 //! What the files of `api` declare their routes with.
 
+use crate::http::answer_body::HandlerOutput;
 use crate::http::exchange::Handler;
-use crate::http::pipeline::{self, HandlerFn, HandlerOutput, Limit};
+use crate::http::pipeline::{self, HandlerFn, Limit};
 use hyper::Method;
 use std::sync::Arc;
 

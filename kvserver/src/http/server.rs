@@ -10,7 +10,7 @@ use crate::http::problem::closing_response;
 use crate::http::service_handler;
 use crate::http::socket::{PARTING_TIMEOUT, part};
 use crate::http::suspension;
-use crate::http::traffic::Traffic;
+use crate::http::traffic::{Event, Traffic};
 use crate::service::Service;
 use access::Authenticator;
 use axum::Router;
@@ -283,7 +283,7 @@ impl Visit {
     async fn receive(self, stream: Box<dyn Stream>, peer: Option<IpAddr>, room: OwnedSemaphorePermit) {
         let Self { places, front, routes, stop } = self;
         let Some(place) = places.take().await else {
-            front.traffic.connection_refused();
+            front.traffic.count(Event::ConnectionRefused, 1);
             return refuse(stream, front.config.connections_max).await;
         };
         drop(room);

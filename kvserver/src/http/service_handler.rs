@@ -2,21 +2,18 @@
 //! be whole, a stream, or a switch to another protocol.
 
 use crate::audit::Writer;
-use crate::http::activity::Activity;
-use crate::http::answer_body::AnswerBody;
+use crate::http::answer_body::StreamingResponse;
 use crate::http::exchange::{Asked, Handler};
-use crate::http::permit::Share;
-use crate::http::pipeline::{self, HandlerOutput, Limit};
+use crate::http::pipeline::{self, Limit};
 use crate::http::request_id::REQUEST_ID;
 use crate::stages::{self, Idle};
-use access::{Caller, StreamPermit};
 use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::extract::{DefaultBodyLimit, Request};
 use axum::response::Response;
 use futures_util::future::Either;
 use http_routes::Problem;
-use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use hyper::header::CONTENT_LENGTH;
 use hyper::{Method, StatusCode};
 use proto::{Code, Error, Outcome};
 use std::sync::Arc;
@@ -35,32 +32,7 @@ pub(crate) fn of(router: Router) -> Handler {
     })
 }
 
-/// A service's response, with what it holds while it is sent.
-enum ServiceResponse {
-    Sized(Response, Option<Share>),
-    Stream(Response, StreamPermit),
-    Upgrade(Response, StreamPermit, Caller),
-}
-
-impl HandlerOutput for ServiceResponse {
-    fn into_response(self, connection: &Arc<Activity>) -> hyper::Response<AnswerBody> {
-        match self {
-            Self::Sized(response, share) => response.map(|body| AnswerBody::sized(body, share)),
-            Self::Stream(response, permit) => {
-                let content_type = response.headers().get(CONTENT_TYPE);
-                let is_events =
-                    content_type.is_some_and(|value| value.as_bytes().starts_with(b"text/event-stream"));
-                response.map(|body| AnswerBody::stream(body, connection, permit, is_events))
-            }
-            Self::Upgrade(response, permit, caller) => {
-                connection.switch(permit, caller);
-                response.map(|body| AnswerBody::sized(body, None))
-            }
-        }
-    }
-}
-
-async fn call(mut asked: Asked<'_>) -> Result<ServiceResponse, Problem> {
+async fn call(mut asked: Asked<'_>) -> Result<StreamingResponse, Problem> {
     // A service may wait as long as it likes, as in a long poll: that is no slow request.
     let _idle = Idle::begin();
     let (front, caller) = (asked.front, asked.caller.clone());
@@ -74,12 +46,12 @@ async fn call(mut asked: Asked<'_>) -> Result<ServiceResponse, Problem> {
     }
     let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let Some(bytes) = response.body().size_hint().exact().filter(|_| !is_upgrade) {
-        return Ok(ServiceResponse::Sized(response, front.answer_share(buffered(bytes), outcome)?));
+        return Ok(StreamingResponse::Sized(response, front.answer_share(buffered(bytes), outcome)?));
     }
-    let permit = front.stream_share(&caller, asked.source(), outcome)?;
+    let permit = asked.stream_permit(outcome)?;
     Ok(match is_upgrade {
-        true => ServiceResponse::Upgrade(response, permit, caller),
-        false => ServiceResponse::Stream(response.map(|body| front.while_known(&caller, body)), permit),
+        true => StreamingResponse::Upgrade(response, permit, caller),
+        false => StreamingResponse::Stream(response.map(|body| front.while_known(&caller, body)), permit),
     })
 }
 

@@ -5,6 +5,7 @@
 
 use crate::http::activity::{Activity, OfSocket};
 use crate::http::front::Front;
+use crate::http::traffic::Event;
 use raftstore::Stream;
 use std::io;
 use std::pin::Pin;
@@ -42,7 +43,7 @@ impl Socket {
     }
 
     fn wrote(&self, written: usize, offered: usize) {
-        self.front.traffic.sent(written);
+        self.front.traffic.count(Event::ByteSent, written);
         self.activity.wrote(written, offered);
     }
 
@@ -118,7 +119,7 @@ impl AsyncRead for Socket {
             self.ahead.drain(..fits);
         }
         let read = into.filled().len() - before;
-        self.front.traffic.received(read);
+        self.front.traffic.count(Event::ByteReceived, read);
         if read > 0 {
             self.activity.read();
         }

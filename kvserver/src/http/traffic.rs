@@ -4,7 +4,7 @@
 use crate::service::{MetricKind, MetricsText};
 use http_routes::{PathEntry, RouteTable};
 use hyper::{Method, StatusCode};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// The methods that are told apart; all others count as `other`.
@@ -73,14 +73,37 @@ const UNKNOWN: &str = "unknown";
 pub(crate) struct Traffic {
     /// In the order of the route table; the last one is [`UNKNOWN`].
     paths: Vec<Counts>,
-    received_bytes: AtomicU64,
-    sent_bytes: AtomicU64,
-    connections: AtomicU64,
-    refused: AtomicU64,
-    dismissed: AtomicU64,
-    slow: AtomicU64,
-    untaken: AtomicU64,
+    /// In the order of [`EVENTS`].
+    events: [AtomicU64; EVENTS.len()],
+    connections: AtomicUsize,
 }
+
+/// What the front end counts apart from requests.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Event {
+    ConnectionRefused,
+    ConnectionDismissed,
+    HeadTimedOut,
+    AnswerTimedOut,
+    ByteReceived,
+    ByteSent,
+}
+
+/// The metric and its help for each [`Event`], in the same order.
+const EVENTS: [(&str, &str); 6] = [
+    ("flotilla_http_connections_refused_total", "Connections refused because too many were open."),
+    (
+        "flotilla_http_connections_dismissed_total",
+        "Idle connections closed because others needed their places.",
+    ),
+    (
+        "flotilla_http_heads_timed_out_total",
+        "Connections closed because a request's head did not arrive in time.",
+    ),
+    ("flotilla_http_answers_timed_out_total", "Connections closed because an answer was not taken in time."),
+    ("flotilla_http_received_bytes_total", "Bytes read from connections."),
+    ("flotilla_http_sent_bytes_total", "Bytes written to connections."),
+];
 
 /// What is held now, as the gates count it.
 #[derive(Clone, Copy, Debug)]
@@ -122,32 +145,8 @@ impl Traffic {
         }
     }
 
-    pub(crate) fn received(&self, bytes: usize) {
-        self.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
-
-    pub(crate) fn sent(&self, bytes: usize) {
-        self.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
-
-    /// Counts a connection that is refused because too many are open.
-    pub(crate) fn connection_refused(&self) {
-        self.refused.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Counts a connection that is closed because another needs its place.
-    pub(crate) fn connection_dismissed(&self) {
-        self.dismissed.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Counts a connection that is closed because a request's head did not arrive in time.
-    pub(crate) fn head_timed_out(&self) {
-        self.slow.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Counts a connection that is closed because an answer was not taken in time.
-    pub(crate) fn answer_timed_out(&self) {
-        self.untaken.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn count(&self, event: Event, times: usize) {
+        self.events[event as usize].fetch_add(times as u64, Ordering::Relaxed);
     }
 
     /// Counts a connection as open for as long as the guard lives.
@@ -158,70 +157,18 @@ impl Traffic {
 
     /// Writes all metrics of the front end.
     pub(crate) fn write(&self, into: &mut MetricsText, held: InFlight) {
-        use MetricKind::{Counter, Gauge};
-        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         self.write_requests(into);
         self.write_latencies(into);
-        let singles = [
-            ("flotilla_http_requests_in_flight", Gauge, "Requests worked on now.", held.requests as u64),
-            (
-                "flotilla_http_body_bytes_in_flight",
-                Gauge,
-                "Bytes of bodies held now.",
-                held.body_bytes as u64,
-            ),
-            (
-                "flotilla_http_answer_bytes_in_flight",
-                Gauge,
-                "Bytes of large answers held until they are sent.",
-                held.answer_bytes as u64,
-            ),
-            ("flotilla_http_connections", Gauge, "Connections open now.", read(&self.connections)),
-            (
-                "flotilla_http_streams",
-                Gauge,
-                "Connections that carry a stream now: events, or another protocol.",
-                held.streams as u64,
-            ),
-            (
-                "flotilla_http_connections_refused_total",
-                Counter,
-                "Connections refused because too many were open.",
-                read(&self.refused),
-            ),
-            (
-                "flotilla_http_connections_dismissed_total",
-                Counter,
-                "Idle connections closed because others needed their places.",
-                read(&self.dismissed),
-            ),
-            (
-                "flotilla_http_heads_timed_out_total",
-                Counter,
-                "Connections closed because a request's head did not arrive in time.",
-                read(&self.slow),
-            ),
-            (
-                "flotilla_http_answers_timed_out_total",
-                Counter,
-                "Connections closed because an answer was not taken in time.",
-                read(&self.untaken),
-            ),
-            (
-                "flotilla_http_received_bytes_total",
-                Counter,
-                "Bytes read from connections.",
-                read(&self.received_bytes),
-            ),
-            (
-                "flotilla_http_sent_bytes_total",
-                Counter,
-                "Bytes written to connections.",
-                read(&self.sent_bytes),
-            ),
-        ];
-        for (name, kind, help, value) in singles {
-            into.single(name, kind, help, value);
+        let mut gauge = |name, help, value: usize| into.single(name, MetricKind::Gauge, help, value);
+        gauge("flotilla_http_requests_in_flight", "Requests worked on now.", held.requests);
+        gauge("flotilla_http_body_bytes_in_flight", "Bytes of bodies held now.", held.body_bytes);
+        let help = "Bytes of large answers held until they are sent.";
+        gauge("flotilla_http_answer_bytes_in_flight", help, held.answer_bytes);
+        gauge("flotilla_http_connections", "Connections open now.", self.connections.load(Ordering::Relaxed));
+        let help = "Connections that carry a stream now: events, or another protocol.";
+        gauge("flotilla_http_streams", help, held.streams);
+        for ((name, help), count) in EVENTS.iter().zip(&self.events) {
+            into.single(name, MetricKind::Counter, help, count.load(Ordering::Relaxed));
         }
     }
 
