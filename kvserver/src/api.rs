@@ -1,8 +1,8 @@
 //! The HTTP API: one file a resource, each with its routes, its types and its handlers.
 //!
-//! A handler takes an [`Asked`](crate::http::exchange::Asked) and gives back an answer or a problem. What is no resource's
-//! own is in `http`: connections, limits, who may ask, how bodies and conditions are read. A new route stands in its
-//! resource's file alone; a new resource is a file, and a line in each of the two lists here.
+//! A handler takes a [`RequestContext`](crate::http::context::RequestContext) and returns a response or a problem. What all
+//! resources share is in `http`: connections, limits, permissions, bodies and conditions. A new route is one entry in its resource's
+//! `routes()`; a new resource is a file, and a line in each of the two lists here.
 //!
 //! What stands in a key's place is taken from the request's target as it came, because keys are any bytes and must not
 //! be decoded or normalised on the way.

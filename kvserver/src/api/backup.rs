@@ -2,9 +2,9 @@
 
 use crate::api::batch::{BINARY_TYPE, is_binary};
 use crate::api::refusals::{MAP_CONFLICT, OF_WORK};
-use crate::http::exchange::Asked;
-use crate::http::front::Response;
+use crate::http::context::RequestContext;
 use crate::http::problem;
+use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited};
 use crate::service::Service;
 use bytes::Bytes;
@@ -52,17 +52,18 @@ fn admit(service: &dyn Service) -> Result<(), Problem> {
     }
 }
 
-async fn back_up(asked: Asked<'_>) -> Result<Response, Problem> {
-    asked.caller.may_back_up()?;
-    asked.query()?;
-    admit(&*asked.front.service)?;
-    let content_type = match asked.head.headers.get(CONTENT_TYPE) {
+async fn back_up(context: RequestContext<'_>) -> Result<Response, Problem> {
+    context.caller.may_back_up()?;
+    context.query()?;
+    admit(&*context.server.service)?;
+    let content_type = match context.head.headers.get(CONTENT_TYPE) {
         Some(given) if given == Content::BYTES.media_type() => Content::BYTES.media_type(),
-        _ if is_binary(&asked.head.headers)? => BINARY_TYPE,
+        _ if is_binary(&context.head.headers)? => BINARY_TYPE,
         _ => return Err(Problem::unsupported_media_type(format!("content-type must be {BINARY_TYPE}"))),
     };
-    let limits = asked.front.body_limits(QUESTION_BYTES_MAX, Code::BatchTooLarge);
-    let (question, _held) = asked.body.read(limits).await?;
-    let answer: Bytes = asked.send(asked.request(Instant::now() + TIME, Operation::Backup(question))).await?;
-    asked.front.counted_body(content_type, answer, Outcome::None)
+    let limits = context.server.body_limits(QUESTION_BYTES_MAX, Code::BatchTooLarge);
+    let (question, _held) = context.body.read(limits).await?;
+    let answer: Bytes =
+        context.send(context.request(Instant::now() + TIME, Operation::Backup(question))).await?;
+    context.server.counted_body(content_type, answer, Outcome::None)
 }

@@ -9,10 +9,11 @@ use crate::api::keys::{check_key, check_new_key, written_status};
 use crate::api::refusals::OF_WORK;
 use crate::api::sending::items_outcome;
 use crate::http::config::{Config, binary_bytes_max, json_bytes_max};
-use crate::http::exchange::Asked;
-use crate::http::front::{Front, GRACE, Response};
+use crate::http::context::RequestContext;
 use crate::http::json::{self, Object};
+use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited};
+use crate::http::state::{GRACE, ServerState};
 use crate::http::target::Query;
 use crate::service::{Answer, BatchAnswer, Operation, Reply};
 use crate::whole::whole_or_null;
@@ -63,9 +64,9 @@ const EPOCH: HeaderName = HeaderName::from_static("flotilla-epoch");
 /// How many operations on single keys the answering node sent on to others.
 const FORWARDED: HeaderName = HeaderName::from_static("flotilla-forwarded");
 
-async fn batch(asked: Asked<'_>) -> Result<Response, Problem> {
-    calls::refuse_unheeded(&asked.head.headers, &[calls::IF_LEASE_HEADER])?;
-    if is_binary(&asked.head.headers)? { binary(asked).await } else { from_json(asked).await }
+async fn batch(context: RequestContext<'_>) -> Result<Response, Problem> {
+    calls::refuse_unheeded(&context.head.headers, &[calls::IF_LEASE_HEADER])?;
+    if is_binary(&context.head.headers)? { binary(context).await } else { from_json(context).await }
 }
 
 /// Whether a body is one of our messages, or JSON, by its content type; the parameters of that, such as a charset, are passed
@@ -87,16 +88,17 @@ pub(super) fn is_binary(headers: &HeaderMap) -> Result<bool, Problem> {
 }
 
 /// The request carries its own deadline; here it is only held to the longest that there is.
-async fn binary(asked: Asked<'_>) -> Result<Response, Problem> {
-    let query = Query::parse(asked.head.uri.query(), std::iter::once("token"))?;
-    let front = asked.front;
-    let limits = front.body_limits(binary_bytes_max(&front.limits), Code::BatchTooLarge);
-    let (message, _held) = asked.body.read(limits).await?;
-    let batch = request::Operation::Batch { message, after: calls::read_after(&asked.head.headers, &query)? };
-    let deadline = Instant::now() + Duration::from_millis(front.config.timeout_ms_max).saturating_sub(GRACE);
-    let BatchAnswer { reply, epoch, forwarded } = asked.send(asked.request(deadline, batch)).await?;
+async fn binary(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let query = Query::parse(context.head.uri.query(), std::iter::once("token"))?;
+    let server = context.server;
+    let limits = server.body_limits(binary_bytes_max(&server.limits), Code::BatchTooLarge);
+    let (message, _held) = context.body.read(limits).await?;
+    let batch =
+        request::Operation::Batch { message, after: calls::read_after(&context.head.headers, &query)? };
+    let deadline = Instant::now() + Duration::from_millis(server.config.timeout_ms_max).saturating_sub(GRACE);
+    let BatchAnswer { reply, epoch, forwarded } = context.send(context.request(deadline, batch)).await?;
     // The batch is not decoded here: it may have written.
-    let mut response = front.counted_body(BINARY_TYPE, reply, Outcome::Unknown)?;
+    let mut response = server.counted_body(BINARY_TYPE, reply, Outcome::Unknown)?;
     if let Some(epoch) = epoch {
         response.headers_mut().insert(EPOCH, HeaderValue::from(epoch.0));
     }
@@ -154,34 +156,36 @@ impl Kind {
     }
 }
 
-async fn from_json(asked: Asked<'_>) -> Result<Response, Problem> {
-    let (front, query) = (asked.front, asked.query()?);
+async fn from_json(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (server, query) = (context.server, context.query()?);
     let consistency = calls::consistency(&query)?;
-    front.deadline(&query)?;
-    let idempotency_key = calls::idempotency_key(&asked.head.headers)?;
-    let limits = front.body_limits(json_bytes_max(&front.limits), Code::BatchTooLarge);
-    let (text, _held) = asked.body.read(limits).await?;
-    let operations = operations(front, &json::parse("batch", &text)?)?;
+    server.deadline(&query)?;
+    let idempotency_key = calls::idempotency_key(&context.head.headers)?;
+    let limits = server.body_limits(json_bytes_max(&server.limits), Code::BatchTooLarge);
+    let (text, _held) = context.body.read(limits).await?;
+    let operations = operations(server, &json::parse("batch", &text)?)?;
     if operations.is_empty() {
         return Ok(json::answer(&Answered { answers: Vec::new() }));
     }
-    let (deadline, after) = (front.deadline(&query)?, calls::read_after(&asked.head.headers, &query)?);
-    let answer_bytes_max = front.config.answer_bytes_max;
+    let (deadline, after) = (server.deadline(&query)?, calls::read_after(&context.head.headers, &query)?);
+    let answer_bytes_max = server.config.answer_bytes_max;
     let items =
         Items { operations: operations.clone(), consistency, after, idempotency_key, answer_bytes_max };
     let (answers, consistency) = match items.after.is_empty() {
-        true => (asked.execute(deadline, items).await?, consistency),
-        false => asked.execute_after(deadline, Items { consistency: calls::stale(&query)?, ..items }).await?,
+        true => (context.execute(deadline, items).await?, consistency),
+        false => {
+            context.execute_after(deadline, Items { consistency: calls::stale(&query)?, ..items }).await?
+        }
     };
     let items = operations.iter().zip(&answers.answers).map(|(operation, answer)| item(operation, answer));
     let text = json::write(&Answered { answers: items.collect() });
-    let mut response = front.counted_body(json::TYPE, text, items_outcome(&operations))?;
+    let mut response = server.counted_body(json::TYPE, text, items_outcome(&operations))?;
     calls::tell_lag(&mut response, consistency, &answers);
     Ok(response)
 }
 
-fn operations(front: &Front, batch: &Batch<'_>) -> Result<Vec<Operation>, Problem> {
-    let (count, count_max) = (batch.operations.len(), front.config.batch_operations_max);
+fn operations(server: &ServerState, batch: &Batch<'_>) -> Result<Vec<Operation>, Problem> {
+    let (count, count_max) = (batch.operations.len(), server.config.batch_operations_max);
     if count > count_max {
         let message = format!("batch of {count} operations exceeds the limit of {count_max}");
         return Err(Error::new(Code::BatchTooLarge, message).into());
@@ -189,14 +193,14 @@ fn operations(front: &Front, batch: &Batch<'_>) -> Result<Vec<Operation>, Proble
     let mut bytes = 0;
     let mut operations = Vec::with_capacity(count);
     for (place, Object(item)) in batch.operations.iter().enumerate() {
-        let operation = operation(front, item).map_err(|mut problem| {
+        let operation = operation(server, item).map_err(|mut problem| {
             problem.detail = format!("operation {place}: {}", problem.detail);
             problem
         })?;
         bytes += operation.wire().payload_bytes();
         operations.push(operation);
     }
-    let bytes_max = front.limits.batch_bytes_max;
+    let bytes_max = server.limits.batch_bytes_max;
     if bytes > bytes_max {
         let message = format!("batch of {bytes} bytes exceeds the limit of {bytes_max}");
         return Err(Error::new(Code::BatchTooLarge, message).into());
@@ -204,14 +208,14 @@ fn operations(front: &Front, batch: &Batch<'_>) -> Result<Vec<Operation>, Proble
     Ok(operations)
 }
 
-fn operation(front: &Front, item: &Item<'_>) -> Result<Operation, Problem> {
+fn operation(server: &ServerState, item: &Item<'_>) -> Result<Operation, Problem> {
     let key = json::key("key", &item.key, item.b64)?;
     match item.op.adds() {
-        true => check_new_key(front, &key)?,
+        true => check_new_key(server, &key)?,
         false => check_key(&key)?,
     }
     let value = item.value.as_deref().map(|text| json::member("value", text, item.b64)).transpose()?;
-    let bytes_max = front.limits.value_bytes_max;
+    let bytes_max = server.limits.value_bytes_max;
     if let Some(length) = value.as_ref().map(Bytes::len).filter(|length| *length > bytes_max) {
         let message = format!("value of {length} bytes exceeds the limit of {bytes_max}");
         return Err(Error::new(Code::ValueTooLarge, message).into());

@@ -2,8 +2,8 @@
 //! and under which name.
 
 use crate::http::config::Config;
-use crate::http::front::Response;
 use crate::http::json;
+use crate::http::response::Response;
 use crate::http::target::Query;
 use crate::service::{Answers, IdempotencyKey, LeaseTerms};
 use bytes::Bytes;

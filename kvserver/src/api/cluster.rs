@@ -1,8 +1,8 @@
 //! `/v1/cluster`: nodes, groups and shards, as far as this node knows.
 
-use crate::http::exchange::Asked;
-use crate::http::front::Response;
+use crate::http::context::RequestContext;
 use crate::http::json;
+use crate::http::response::Response;
 use crate::http::route::{GET_AND_HEAD, Route, unlimited};
 use crate::service::ClusterView;
 use http_routes::Permission::Anything;
@@ -18,7 +18,7 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn cluster(asked: Asked<'_>) -> Result<Response, Problem> {
-    asked.query()?;
-    Ok(json::answer(&asked.front.reader.read(|node| node.cluster()).await))
+async fn cluster(context: RequestContext<'_>) -> Result<Response, Problem> {
+    context.query()?;
+    Ok(json::answer(&context.server.reader.read(|node| node.cluster()).await))
 }

@@ -8,10 +8,11 @@ use crate::api::calls::TIMEOUT;
 use crate::api::headers;
 use crate::api::refusals::{MAP_CONFLICT, OF_MAP};
 use crate::http::condition;
-use crate::http::exchange::Asked;
-use crate::http::front::{Front, GRACE, Response};
+use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::problem;
+use crate::http::response::Response;
+use crate::http::state::{GRACE, ServerState};
 use crate::http::target::Query;
 use crate::service::{ChangedJson, PlanJson, PlannedMoveJson};
 use http_routes::{Parameter, Problem, ResponseDoc, RouteDoc, etag};
@@ -59,17 +60,17 @@ pub(super) const fn shard(name: &'static str) -> Parameter {
 
 /// How a change is asked for, beside the change itself.
 pub(super) struct Changing<'a> {
-    front: &'a Front,
+    server: &'a ServerState,
     query: Query<'a>,
     /// The epoch that the map must be at.
     expect: Option<Epoch>,
 }
 
 impl<'a> Changing<'a> {
-    pub(super) fn of(asked: &Asked<'a>) -> Result<Self, Problem> {
-        let query = asked.query()?;
-        asked.front.deadline(&query)?;
-        Ok(Self { front: asked.front, query, expect: condition::of_change(&asked.head.headers)? })
+    pub(super) fn of(context: &RequestContext<'a>) -> Result<Self, Problem> {
+        let query = context.query()?;
+        context.server.deadline(&query)?;
+        Ok(Self { server: context.server, query, expect: condition::of_change(&context.head.headers)? })
     }
 
     /// The space of that name, which must be one that can be changed.
@@ -78,14 +79,14 @@ impl<'a> Changing<'a> {
         if [DEFAULT_SPACE, access::SPACE].contains(&name) {
             return Err(Problem::bad_request(format!("the space {name} stays as it is")));
         }
-        let deadline = self.front.deadline(&self.query)?;
-        Ok(self.front.service.call(Request::new(name, deadline, 0, Operation::ResolveSpace)).await?)
+        let deadline = self.server.deadline(&self.query)?;
+        Ok(self.server.service.call(Request::new(name, deadline, 0, Operation::ResolveSpace)).await?)
     }
 
     /// Has the controller carry the change out.
     pub(super) async fn carry_out(self, change: ControllerChange) -> Result<Response, Problem> {
-        let deadline = self.front.deadline(&self.query)?;
-        let asking = self.front.service.change(self.expect, change, deadline);
+        let deadline = self.server.deadline(&self.query)?;
+        let asking = self.server.service.change(self.expect, change, deadline);
         let reply = in_time(deadline, asking, Outcome::Unknown).await?;
         let epoch = reply.epoch();
         let groups = match reply {
@@ -99,8 +100,8 @@ impl<'a> Changing<'a> {
 
     /// Has the controller say what the change would bring about.
     pub(super) async fn plan(self, change: ControllerChange) -> Result<Response, Problem> {
-        let deadline = self.front.deadline(&self.query)?;
-        let asking = self.front.service.plan(self.expect, change, deadline);
+        let deadline = self.server.deadline(&self.query)?;
+        let asking = self.server.service.plan(self.expect, change, deadline);
         let plan = in_time(deadline, asking, Outcome::None).await?;
         let moves = plan.moves.iter().map(PlannedMoveJson::from).collect();
         Ok(at_epoch(plan.epoch, &PlanJson { epoch: plan.epoch.0, moves }))
@@ -108,15 +109,15 @@ impl<'a> Changing<'a> {
 }
 
 /// The body; none at all is an object without members.
-pub(super) async fn body<T: DeserializeOwned>(asked: &mut Asked<'_>) -> Result<T, Problem> {
-    let limits = asked.front.body_limits(BODY_BYTES_MAX, Code::BatchTooLarge);
-    let (text, _held) = asked.body.read(limits).await?;
+pub(super) async fn body<T: DeserializeOwned>(context: &mut RequestContext<'_>) -> Result<T, Problem> {
+    let limits = context.server.body_limits(BODY_BYTES_MAX, Code::BatchTooLarge);
+    let (text, _held) = context.body.read(limits).await?;
     Ok(json::parse("body", if text.is_empty() { b"{}" } else { &text })?)
 }
 
 /// The id that stands in the path under `name`.
-pub(super) fn id<T: FromStr>(asked: &Asked<'_>, name: &str) -> Result<T, Problem> {
-    number(asked.part(name))
+pub(super) fn id<T: FromStr>(context: &RequestContext<'_>, name: &str) -> Result<T, Problem> {
+    number(context.path_parameter(name))
 }
 
 fn number<T: FromStr>(given: &str) -> Result<T, Problem> {

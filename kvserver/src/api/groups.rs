@@ -1,8 +1,8 @@
 //! `/v1/cluster/groups`: groups of data added, weighed and removed.
 
 use crate::api::controller::{self, Changing, ID, change_doc};
-use crate::http::exchange::Asked;
-use crate::http::front::Response;
+use crate::http::context::RequestContext;
+use crate::http::response::Response;
 use crate::http::route::{DELETE, POST, PUT, Route, limited};
 use crate::whole::{Whole, whole, whole_or_null};
 use http_routes::Permission::Cluster;
@@ -61,9 +61,9 @@ fn one() -> u32 {
     1
 }
 
-async fn add(mut asked: Asked<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&asked)?;
-    let Added { count, ids, weight } = controller::body(&mut asked).await?;
+async fn add(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = Changing::of(&context)?;
+    let Added { count, ids, weight } = controller::body(&mut context).await?;
     let groups = match (count, ids) {
         (Some(_), Some(_)) => return Err(Problem::bad_request("body must hold either count or ids")),
         (None, Some(ids)) => NewGroups::Ids(ids.into_iter().map(|Whole(id)| GroupId(id)).collect()),
@@ -72,15 +72,15 @@ async fn add(mut asked: Asked<'_>) -> Result<Response, Problem> {
     changing.carry_out(ControllerChange::GroupAdd { groups, weight }).await
 }
 
-async fn weigh(mut asked: Asked<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&asked)?;
-    let group = GroupId(controller::id(&asked, "id")?);
-    let Weighed { weight } = controller::body(&mut asked).await?;
+async fn weigh(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = Changing::of(&context)?;
+    let group = GroupId(controller::id(&context, "id")?);
+    let Weighed { weight } = controller::body(&mut context).await?;
     changing.carry_out(ControllerChange::GroupWeight { group, weight }).await
 }
 
-async fn remove(asked: Asked<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&asked)?;
-    let group = GroupId(controller::id(&asked, "id")?);
+async fn remove(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = Changing::of(&context)?;
+    let group = GroupId(controller::id(&context, "id")?);
     changing.carry_out(ControllerChange::GroupRemove { group }).await
 }

@@ -3,8 +3,8 @@
 //! `/healthz` looks at nothing, and answers while everything else is stuck.
 
 use crate::api::refusals::UNAVAILABLE;
-use crate::http::exchange::Asked;
-use crate::http::front::{self, Response};
+use crate::http::context::RequestContext;
+use crate::http::response::{self, Response};
 use crate::http::route::{GET_AND_HEAD, Route, unlimited};
 use http_routes::Permission::Public;
 use http_routes::{Content, Problem, ResponseDoc, RouteDoc};
@@ -23,15 +23,15 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn health(asked: Asked<'_>) -> Result<Response, Problem> {
-    asked.query()?;
-    Ok(front::body("text/plain", "ok\n"))
+async fn health(context: RequestContext<'_>) -> Result<Response, Problem> {
+    context.query()?;
+    Ok(response::body("text/plain", "ok\n"))
 }
 
-async fn ready(asked: Asked<'_>) -> Result<Response, Problem> {
-    asked.query()?;
-    match asked.front.reader.read(|node| node.readiness()).await {
-        Ok(()) => Ok(front::body("text/plain", "ready\n")),
+async fn ready(context: RequestContext<'_>) -> Result<Response, Problem> {
+    context.query()?;
+    match context.server.reader.read(|node| node.readiness()).await {
+        Ok(()) => Ok(response::body("text/plain", "ready\n")),
         Err(missing) => Err(Error::new(Code::Unavailable, missing).into()),
     }
 }

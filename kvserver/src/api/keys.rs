@@ -10,9 +10,10 @@ use crate::api::calls::{
 use crate::api::headers;
 use crate::api::refusals::{INSUFFICIENT_STORAGE, KEY_REUSED, NOT_FOUND, OF_WORK, PRECONDITION_FAILED};
 use crate::http::condition::{Condition, Evaluation, State, refuse_parts};
-use crate::http::exchange::Asked;
-use crate::http::front::{self, Front, Response};
+use crate::http::context::RequestContext;
+use crate::http::response::{self, Response};
 use crate::http::route::{DELETE, GET, HEAD, POST, PUT, Route, limited};
+use crate::http::state::ServerState;
 use crate::http::target::{Plus, decode};
 use crate::machine::bounds::KEY_BYTES_MAX;
 use crate::refusal::check_key_length;
@@ -104,15 +105,15 @@ const SHARD: HeaderName = HeaderName::from_static("flotilla-shard");
 const LENGTH: HeaderName = HeaderName::from_static("flotilla-length");
 
 /// `GET` and `HEAD`; hyper leaves the body of the latter out.
-async fn read(asked: Asked<'_>) -> Result<Response, Problem> {
-    let (front, key) = (asked.front, key(&asked)?);
-    let query = asked.query()?;
-    let deadline = front.deadline(&query)?;
-    let after = calls::read_after(&asked.head.headers, &query)?;
-    let condition = Condition::of(&asked.head.headers)?;
+async fn read(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (server, key) = (context.server, key(&context)?);
+    let query = context.query()?;
+    let deadline = server.deadline(&query)?;
+    let after = calls::read_after(&context.head.headers, &query)?;
+    let condition = Condition::of(&context.head.headers)?;
     let has_token = !after.is_empty();
     let consistency = if has_token { calls::stale(&query)? } else { calls::consistency(&query)? };
-    let idempotency_key = calls::idempotency_key(&asked.head.headers)?;
+    let idempotency_key = calls::idempotency_key(&context.head.headers)?;
     // No limit on the answer: the value may be older than today's limit, or have grown by appends.
     let items = Items {
         consistency,
@@ -121,13 +122,13 @@ async fn read(asked: Asked<'_>) -> Result<Response, Problem> {
         ..Items::new(vec![Operation::Get { key: key.clone() }])
     };
     let (mut answers, consistency) = match has_token {
-        false => (asked.execute(deadline, items).await?, consistency),
+        false => (context.execute(deadline, items).await?, consistency),
         // Rare, and so no part of every read's future.
-        true => Box::pin(asked.execute_after(deadline, items)).await?,
+        true => Box::pin(context.execute_after(deadline, items)).await?,
     };
-    let mut response = match value(front, &key, &condition, &mut answers) {
+    let mut response = match value(server, &key, &condition, &mut answers) {
         Ok(response) => response,
-        Err(problem) => problem.response(asked.id),
+        Err(problem) => problem.response(context.id),
     };
     if has_token {
         calls::tell_served(&mut response, consistency, &answers);
@@ -138,7 +139,7 @@ async fn read(asked: Asked<'_>) -> Result<Response, Problem> {
 }
 
 fn value(
-    front: &Front,
+    server: &ServerState,
     key: &[u8],
     condition: &Condition<'_>,
     answers: &mut Answers,
@@ -156,23 +157,23 @@ fn value(
     };
     let mut response = match condition.evaluate(State { version, revision }) {
         Evaluation::Failed => return Err(Problem::version_mismatch(version)),
-        Evaluation::Matched => front::empty(StatusCode::NOT_MODIFIED),
-        Evaluation::Serve => front.counted_body("application/octet-stream", value, Outcome::None)?,
+        Evaluation::Matched => response::empty(StatusCode::NOT_MODIFIED),
+        Evaluation::Serve => server.counted_body("application/octet-stream", value, Outcome::None)?,
     };
-    identify(front, &mut response, version, revision);
-    response.headers_mut().insert(SHARD, HeaderValue::from(shard_of(key, front.shards).0));
+    identify(server, &mut response, version, revision);
+    response.headers_mut().insert(SHARD, HeaderValue::from(shard_of(key, server.shards).0));
     Ok(response)
 }
 
 /// `PUT`, `POST` and `DELETE`.
-async fn write(asked: Asked<'_>) -> Result<Response, Problem> {
-    let (front, key) = (asked.front, key(&asked)?);
-    let query = asked.query()?;
-    front.deadline(&query)?;
-    refuse_parts(&asked.head.headers)?;
-    let condition = Condition::of(&asked.head.headers)?;
-    let name = calls::idempotency_key(&asked.head.headers)?;
-    let terms = calls::lease_terms(&asked.head.headers, &query)?;
+async fn write(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (server, key) = (context.server, key(&context)?);
+    let query = context.query()?;
+    server.deadline(&query)?;
+    refuse_parts(&context.head.headers)?;
+    let condition = Condition::of(&context.head.headers)?;
+    let name = calls::idempotency_key(&context.head.headers)?;
+    let terms = calls::lease_terms(&context.head.headers, &query)?;
     if terms.is_some() && name.is_some() {
         let detail = "a write with if-lease, lease or ttl takes no idempotency-key";
         return Err(Problem::with_code(
@@ -181,23 +182,23 @@ async fn write(asked: Asked<'_>) -> Result<Response, Problem> {
             detail,
         ));
     }
-    let is_delete = asked.head.method == Method::DELETE;
+    let is_delete = context.head.method == Method::DELETE;
     let (value, _held) = if is_delete {
         (Bytes::new(), None)
     } else {
-        let limits = front.body_limits(front.limits.value_bytes_max, Code::ValueTooLarge);
-        let (value, held) = asked.body.read(limits).await?;
+        let limits = server.body_limits(server.limits.value_bytes_max, Code::ValueTooLarge);
+        let (value, held) = context.body.read(limits).await?;
         (value, Some(held))
     };
     let operation = |value, expect| {
         let key = key.clone();
-        match asked.head.method {
+        match context.head.method {
             Method::DELETE => Operation::Delete { key, expect },
             Method::POST => Operation::Append { key, value, expect },
             _ => Operation::Put { key, value, expect },
         }
     };
-    let writer = KeyWriter { asked: &asked, deadline: front.deadline(&query)?, name, terms };
+    let writer = KeyWriter { context: &context, deadline: server.deadline(&query)?, name, terms };
     let answer = match condition.expect() {
         Some(expect) => writer.execute(operation(value, expect)).await?,
         // Few say such a condition: it is to be no part of every write's future.
@@ -206,12 +207,12 @@ async fn write(asked: Asked<'_>) -> Result<Response, Problem> {
             Box::pin(writer.write_as_seen(&key, &condition, &operation)).await?
         }
     };
-    written(front, &key, is_delete, answer)
+    written(server, &key, is_delete, answer)
 }
 
 /// Sends a write, and the reads that its condition needs.
 struct KeyWriter<'a> {
-    asked: &'a Asked<'a>,
+    context: &'a RequestContext<'a>,
     deadline: Instant,
     name: Option<IdempotencyKey>,
     terms: Option<LeaseTerms>,
@@ -236,7 +237,7 @@ impl KeyWriter<'_> {
             if condition.evaluate(state) != Evaluation::Serve {
                 return Err(Problem::version_mismatch(state.version));
             }
-            match self.execute(operation(state.expect(self.asked.front.service.level()))).await? {
+            match self.execute(operation(state.expect(self.context.server.service.level()))).await? {
                 Err(error) if matches!(error.code, Code::VersionMismatch { .. }) && self.name.is_none() => {}
                 answer => return Ok(answer),
             }
@@ -244,28 +245,28 @@ impl KeyWriter<'_> {
     }
 
     async fn execute(&self, operation: Operation) -> Result<Answer, Problem> {
-        let Self { asked, deadline, .. } = *self;
+        let Self { context, deadline, .. } = *self;
         if let Some(terms) = self.terms.filter(|_| !operation.is_read()) {
             let write = request::Operation::LeasedWrite { write: operation, terms };
-            return Ok(asked.send(asked.request(deadline, write)).await);
+            return Ok(context.send(context.request(deadline, write)).await);
         }
         let items = Items { idempotency_key: self.name.clone(), ..Items::new(vec![operation]) };
-        Ok(asked.execute(deadline, items).await?.answers.swap_remove(0))
+        Ok(context.execute(deadline, items).await?.answers.swap_remove(0))
     }
 }
 
-fn written(front: &Front, key: &[u8], is_delete: bool, answer: Answer) -> Result<Response, Problem> {
-    let shard = shard_of(key, front.shards);
+fn written(server: &ServerState, key: &[u8], is_delete: bool, answer: Answer) -> Result<Response, Problem> {
+    let shard = shard_of(key, server.shards);
     let mut response = match answer {
         Ok(Reply::Written { version, revision, length }) if !is_delete => {
-            let mut response = front::empty(written_status(version));
-            identify(front, &mut response, version, revision);
+            let mut response = response::empty(written_status(version));
+            identify(server, &mut response, version, revision);
             response.headers_mut().insert(LENGTH, HeaderValue::from(length));
             response.headers_mut().insert(calls::TOKEN_HEADER, calls::token(shard, revision));
             response
         }
         Ok(Reply::Deleted { revision }) if is_delete => {
-            let mut response = front::empty(StatusCode::NO_CONTENT);
+            let mut response = response::empty(StatusCode::NO_CONTENT);
             response.headers_mut().insert(REVISION, HeaderValue::from(revision.0));
             response.headers_mut().insert(calls::TOKEN_HEADER, calls::token(shard, revision));
             response
@@ -283,9 +284,9 @@ pub(crate) fn written_status(version: Version) -> StatusCode {
 }
 
 /// Tells which value this is: its tag, and the version and the revision that the tag is made of, in the tag's memory.
-fn identify(front: &Front, response: &mut Response, version: Version, revision: Revision) {
+fn identify(server: &ServerState, response: &mut Response, version: Version, revision: Revision) {
     // A node of the first release may be asked with it.
-    let short = (front.service.level() < Level::SPACES).then(|| etag(version));
+    let short = (server.service.level() < Level::SPACES).then(|| etag(version));
     let tag = Bytes::from(format!("\"{version}-{revision}\""));
     let dash = tag.iter().position(|byte| *byte == b'-').expect("it was written just now");
     let (version, revision) = (tag.slice(1..dash), tag.slice(dash + 1..tag.len() - 1));
@@ -300,22 +301,22 @@ fn identify(front: &Front, response: &mut Response, version: Version, revision: 
 }
 
 /// The key in the path, decoded and nothing else done to it.
-pub(super) fn key(asked: &Asked<'_>) -> Result<Bytes, Problem> {
-    let key = decode(asked.part("key"), Plus::Literal)
+pub(super) fn key(context: &RequestContext<'_>) -> Result<Bytes, Problem> {
+    let key = decode(context.path_parameter("key"), Plus::Literal)
         .map_err(|at| Problem::bad_request(format!("key has a malformed percent-encoding at byte {at}")))?;
     if key.is_empty() {
         return Err(Problem::bad_request("key is empty"));
     }
-    match asked.head.method {
-        Method::PUT | Method::POST => check_new_key(asked.front, &key)?,
+    match context.head.method {
+        Method::PUT | Method::POST => check_new_key(context.server, &key)?,
         _ => check_key(&key)?,
     }
     Ok(Bytes::copy_from_slice(&key))
 }
 
 /// Refuses a key beyond the limit, which binds what adds.
-pub(crate) fn check_new_key(front: &Front, key: &[u8]) -> Result<(), Error> {
-    check_key_length(key, front.limits.key_bytes_max)
+pub(crate) fn check_new_key(server: &ServerState, key: &[u8]) -> Result<(), Error> {
+    check_key_length(key, server.limits.key_bytes_max)
 }
 
 /// Refuses a key, or a part of one, that is longer than any can be: the limit may have been higher when it was written.

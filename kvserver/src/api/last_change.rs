@@ -3,9 +3,9 @@
 use crate::api::calls::TIMEOUT;
 use crate::api::keys::{self, KEY};
 use crate::api::refusals::{NO_LAST_CHANGE, OF_WORK};
-use crate::http::exchange::Asked;
-use crate::http::front::Response;
+use crate::http::context::RequestContext;
 use crate::http::json;
+use crate::http::response::Response;
 use crate::http::route::{GET, Route, limited};
 use crate::service::LastChangeJson;
 use http_routes::Permission::Keys;
@@ -26,8 +26,8 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn last_change(asked: Asked<'_>) -> Result<Response, Problem> {
-    let key = keys::key(&asked)?;
-    let request = asked.request(asked.deadline()?, Operation::LastChange { key });
-    Ok(json::answer(&LastChangeJson::from(asked.send::<LastChange>(request).await?)))
+async fn last_change(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let key = keys::key(&context)?;
+    let request = context.request(context.deadline()?, Operation::LastChange { key });
+    Ok(json::answer(&LastChangeJson::from(context.send::<LastChange>(request).await?)))
 }

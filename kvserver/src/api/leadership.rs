@@ -3,9 +3,10 @@
 use crate::api::controller::{self, change_doc};
 use crate::api::refusals::TRANSFER_REFUSED;
 use crate::http::condition;
-use crate::http::exchange::Asked;
-use crate::http::front::{GRACE, Response};
+use crate::http::context::RequestContext;
+use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited};
+use crate::http::state::GRACE;
 use crate::http::{json, problem};
 use crate::service::{LeaderJson, TransferError};
 use crate::whole::whole;
@@ -46,13 +47,13 @@ struct NewLeader {
     node: u64,
 }
 
-async fn lead(mut asked: Asked<'_>) -> Result<Response, Problem> {
-    let query = asked.query()?;
-    let expect = condition::of_change(&asked.head.headers)?;
-    let group = controller::id(&asked, "id")?;
-    let NewLeader { node } = controller::body(&mut asked).await?;
-    let deadline = asked.front.deadline(&query)?;
-    let transfer = asked.front.service.transfer_leadership(expect, GroupId(group), NodeId(node), deadline);
+async fn lead(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let query = context.query()?;
+    let expect = condition::of_change(&context.head.headers)?;
+    let group = controller::id(&context, "id")?;
+    let NewLeader { node } = controller::body(&mut context).await?;
+    let deadline = context.server.deadline(&query)?;
+    let transfer = context.server.service.transfer_leadership(expect, GroupId(group), NodeId(node), deadline);
     let late = |_| Err(TransferError::Unknown("the transfer did not end within the deadline".into()));
     match timeout_at(deadline + GRACE, transfer).await.unwrap_or_else(late) {
         Ok(term) => Ok(json::answer(&LeaderJson { group, leader: node, term })),

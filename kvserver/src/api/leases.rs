@@ -2,9 +2,9 @@
 
 use crate::api::calls::{LEASE_MAX, TIMEOUT, lease_in};
 use crate::api::refusals::{INSUFFICIENT_STORAGE, OF_WORK, UNKNOWN_LEASE};
-use crate::http::exchange::Asked;
-use crate::http::front::Response;
+use crate::http::context::RequestContext;
 use crate::http::json;
+use crate::http::response::Response;
 use crate::http::route::{DELETE, GET, POST, Route, limited};
 use crate::service::{LeaseAsk, LeaseView};
 use bytes::Bytes;
@@ -76,31 +76,31 @@ struct LeaseJson {
     left_ms: u64,
 }
 
-async fn grant(asked: Asked<'_>) -> Result<Response, Problem> {
-    let query = asked.query()?;
+async fn grant(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let query = context.query()?;
     let ttl_ms = query.number("ttl", 1, LEASE_TTL_MS_MAX)?.unwrap_or(TTL_MS_DEFAULT);
     let near = query.bytes("near").map(Bytes::copy_from_slice);
-    answer(&asked, LeaseAsk::Grant { ttl_ms, near }).await
+    answer(&context, LeaseAsk::Grant { ttl_ms, near }).await
 }
 
-async fn look(asked: Asked<'_>) -> Result<Response, Problem> {
-    answer(&asked, LeaseAsk::Look(lease(&asked)?)).await
+async fn look(context: RequestContext<'_>) -> Result<Response, Problem> {
+    answer(&context, LeaseAsk::Look(lease(&context)?)).await
 }
 
-async fn keep_alive(asked: Asked<'_>) -> Result<Response, Problem> {
-    answer(&asked, LeaseAsk::KeepAlive(lease(&asked)?)).await
+async fn keep_alive(context: RequestContext<'_>) -> Result<Response, Problem> {
+    answer(&context, LeaseAsk::KeepAlive(lease(&context)?)).await
 }
 
-async fn revoke(asked: Asked<'_>) -> Result<Response, Problem> {
-    answer(&asked, LeaseAsk::Revoke(lease(&asked)?)).await
+async fn revoke(context: RequestContext<'_>) -> Result<Response, Problem> {
+    answer(&context, LeaseAsk::Revoke(lease(&context)?)).await
 }
 
-fn lease(asked: &Asked<'_>) -> Result<LeaseId, Problem> {
-    lease_in(asked.part("lease")).ok_or_else(|| Problem::bad_request("a lease is a number"))
+fn lease(context: &RequestContext<'_>) -> Result<LeaseId, Problem> {
+    lease_in(context.path_parameter("lease")).ok_or_else(|| Problem::bad_request("a lease is a number"))
 }
 
-async fn answer(asked: &Asked<'_>, ask: LeaseAsk) -> Result<Response, Problem> {
-    let request = asked.request(asked.deadline()?, Operation::Lease(ask));
-    let LeaseView { lease, ttl_ms, left_ms } = asked.send(request).await?;
+async fn answer(context: &RequestContext<'_>, ask: LeaseAsk) -> Result<Response, Problem> {
+    let request = context.request(context.deadline()?, Operation::Lease(ask));
+    let LeaseView { lease, ttl_ms, left_ms } = context.send(request).await?;
     Ok(json::answer(&LeaseJson { lease: lease.0, ttl_ms, left_ms }))
 }

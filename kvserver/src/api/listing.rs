@@ -5,9 +5,9 @@ use crate::api::cursor::Listing;
 use crate::api::headers;
 use crate::api::keys::check_key;
 use crate::api::refusals::OF_WORK;
-use crate::http::exchange::Asked;
-use crate::http::front::Response;
+use crate::http::context::RequestContext;
 use crate::http::json;
+use crate::http::response::Response;
 use crate::http::route::{GET_AND_HEAD, Route, limited};
 use crate::service::{Operation, Record, Reply};
 use bytes::Bytes;
@@ -97,15 +97,15 @@ impl<'a> Listed<'a> {
 }
 
 /// Answers one page.
-async fn list(asked: Asked<'_>) -> Result<Response, Problem> {
-    let (front, query) = (asked.front, asked.query()?);
+async fn list(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (server, query) = (context.server, context.query()?);
     let consistency = calls::consistency(&query)?;
     let keys_only = query.switch("keys-only")?;
     let limit = query.number("limit", 1, LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT);
     let [prefix, start] = ["prefix", "start"].map(|name| query.bytes(name).unwrap_or_default());
     check_key(prefix)?;
     check_key(start)?;
-    let listing = Listing { cluster: &front.cluster, space: asked.space(), prefix, start };
+    let listing = Listing { cluster: &server.cluster, space: context.space(), prefix, start };
     let after = query.bytes("cursor").map(|cursor| listing.last(cursor)).transpose();
     let bad_cursor = |detail| Problem::with_code(StatusCode::BAD_REQUEST, "bad_cursor", detail);
     let scan = Operation::Scan {
@@ -113,16 +113,17 @@ async fn list(asked: Asked<'_>) -> Result<Response, Problem> {
         after: after.map_err(bad_cursor)?.map(Bytes::from),
         start: Bytes::copy_from_slice(start),
         limit: u32::try_from(limit).expect("the limit is at most LIMIT_MAX"),
-        bytes_max: front.config.page_bytes_max,
+        bytes_max: server.config.page_bytes_max,
     };
-    let (deadline, idempotency_key) = (front.deadline(&query)?, calls::idempotency_key(&asked.head.headers)?);
+    let (deadline, idempotency_key) =
+        (server.deadline(&query)?, calls::idempotency_key(&context.head.headers)?);
     let items = Items {
         consistency,
         idempotency_key,
-        answer_bytes_max: front.config.answer_bytes_max,
+        answer_bytes_max: server.config.answer_bytes_max,
         ..Items::new(vec![scan])
     };
-    let mut answers = asked.execute(deadline, items).await?;
+    let mut answers = context.execute(deadline, items).await?;
     let (records, more) = match answers.answers.pop() {
         Some(Ok(Reply::Page { records, more })) => (records, more),
         Some(Err(error)) => return Err(error.into()),
@@ -131,7 +132,7 @@ async fn list(asked: Asked<'_>) -> Result<Response, Problem> {
     let cursor = records.last().filter(|_| more).map(|last| listing.cursor(&last.key));
     let keys = records.iter().map(|record| Listed::of(record, keys_only)).collect();
     let text = json::write(&Page { keys, cursor });
-    let mut response = front.counted_body(json::TYPE, text, Outcome::None)?;
+    let mut response = server.counted_body(json::TYPE, text, Outcome::None)?;
     calls::tell_lag(&mut response, consistency, &answers);
     Ok(response)
 }

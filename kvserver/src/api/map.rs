@@ -4,9 +4,9 @@ use crate::api::calls::TIMEOUT;
 use crate::api::controller::{at_epoch, in_time, tagged};
 use crate::api::headers;
 use crate::api::refusals::OF_MAP;
-use crate::http::exchange::Asked;
-use crate::http::front::Response;
+use crate::http::context::RequestContext;
 use crate::http::json;
+use crate::http::response::Response;
 use crate::http::route::{GET_AND_HEAD, Route, limited};
 use crate::service::{MapJson, ShardMapJson};
 use http_routes::Permission::Cluster;
@@ -30,18 +30,18 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// The map that this node knows, or the shard map of an epoch.
-async fn map(asked: Asked<'_>) -> Result<Response, Problem> {
-    let (front, query) = (asked.front, asked.query()?);
-    let deadline = front.deadline(&query)?;
+async fn map(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (server, query) = (context.server, context.query()?);
+    let deadline = server.deadline(&query)?;
     match query.number("epoch", 0, u64::MAX)? {
         None => {
-            let map = front.reader.read(|node| node.cluster_map()).await?;
+            let map = server.reader.read(|node| node.cluster_map()).await?;
             let epoch = map.shard_map.epoch;
             let text = json::write(&MapJson::from(&map));
-            Ok(tagged(front.counted_body(json::TYPE, text, Outcome::None)?, epoch))
+            Ok(tagged(server.counted_body(json::TYPE, text, Outcome::None)?, epoch))
         }
         Some(epoch) => {
-            let asking = front.service.shard_map(Epoch(epoch), deadline);
+            let asking = server.service.shard_map(Epoch(epoch), deadline);
             let map = in_time(deadline, asking, Outcome::None).await?;
             Ok(at_epoch(map.epoch, &ShardMapJson::from(&map)))
         }

@@ -1,7 +1,7 @@
 //! `/metrics`: what the front end and the node count.
 
-use crate::http::exchange::Asked;
-use crate::http::front::{self, Response};
+use crate::http::context::RequestContext;
+use crate::http::response::{self, Response};
 use crate::http::route::{GET_AND_HEAD, Route, unlimited};
 use crate::http::traffic::InFlight;
 use crate::service::{MetricKind, MetricsText};
@@ -21,25 +21,25 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn metrics(asked: Asked<'_>) -> Result<Response, Problem> {
-    asked.query()?;
-    let front = asked.front;
+async fn metrics(context: RequestContext<'_>) -> Result<Response, Problem> {
+    context.query()?;
+    let server = context.server;
     let mut page = MetricsText::default();
     let held = InFlight {
-        requests: front.requests.held(),
-        body_bytes: front.bodies.held(),
-        answer_bytes: front.answers.held(),
-        streams: front.streams.held(),
+        requests: server.requests.held(),
+        body_bytes: server.bodies.held(),
+        answer_bytes: server.answers.held(),
+        streams: server.streams.held(),
     };
-    front.traffic.write(&mut page, held);
+    server.traffic.write(&mut page, held);
     let (name, help) = ("flotilla_http_connections_max", "Connections that are served at once.");
-    page.single(name, MetricKind::Gauge, help, front.config.connections_max);
-    let page = front
+    page.single(name, MetricKind::Gauge, help, server.config.connections_max);
+    let page = server
         .reader
         .read(|node| {
             node.metrics(&mut page);
             page
         })
         .await;
-    Ok(front::body(MetricsText::CONTENT_TYPE, page.into_string()))
+    Ok(response::body(MetricsText::CONTENT_TYPE, page.into_string()))
 }

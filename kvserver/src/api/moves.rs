@@ -1,8 +1,8 @@
 //! `/v1/cluster/moves`: how shards move, and that one stays.
 
 use crate::api::controller::{self, Changing, change_doc};
-use crate::http::exchange::Asked;
-use crate::http::front::Response;
+use crate::http::context::RequestContext;
+use crate::http::response::Response;
 use crate::http::route::{DELETE, PUT, Route, limited};
 use crate::whole::{whole_or_null, whole_or_told_null};
 use http_routes::Permission::Cluster;
@@ -42,9 +42,9 @@ struct Pace {
     moves_max: Option<u32>,
 }
 
-async fn set(mut asked: Asked<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&asked)?;
-    let pace: Pace = controller::body(&mut asked).await?;
+async fn set(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = Changing::of(&context)?;
+    let pace: Pace = controller::body(&mut context).await?;
     let change = match (pace.paused, pace.copy_bytes_per_second, pace.moves_max) {
         (Some(true), None, None) => ControllerChange::MovesPause,
         (Some(false), None, None) => ControllerChange::MovesResume,
@@ -60,8 +60,8 @@ async fn set(mut asked: Asked<'_>) -> Result<Response, Problem> {
     changing.carry_out(change).await
 }
 
-async fn cancel(asked: Asked<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&asked)?;
-    let shard = ShardId(controller::id(&asked, "shard")?);
+async fn cancel(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = Changing::of(&context)?;
+    let shard = ShardId(controller::id(&context, "shard")?);
     changing.carry_out(ControllerChange::MoveCancel { shard }).await
 }

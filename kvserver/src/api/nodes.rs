@@ -2,8 +2,8 @@
 
 use crate::api::controller::{self, Changing, ID, change_doc};
 use crate::api::tokens::forget_node;
-use crate::http::exchange::Asked;
-use crate::http::front::Response;
+use crate::http::context::RequestContext;
+use crate::http::response::Response;
 use crate::http::route::{DELETE, POST, PUT, Route, limited};
 use crate::whole::whole;
 use http_routes::Permission::Cluster;
@@ -39,30 +39,30 @@ struct Judgement {
     dead_after_ms: u64,
 }
 
-async fn set(mut asked: Asked<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&asked)?;
-    let Judgement { dead_after_ms } = controller::body(&mut asked).await?;
+async fn set(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = Changing::of(&context)?;
+    let Judgement { dead_after_ms } = controller::body(&mut context).await?;
     changing.carry_out(ControllerChange::DeadAfter { ms: dead_after_ms }).await
 }
 
-async fn remove(asked: Asked<'_>) -> Result<Response, Problem> {
-    let (changing, node) = named(&asked)?;
+async fn remove(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (changing, node) = named(&context)?;
     let removed = changing.carry_out(ControllerChange::NodeRemove { node }).await?;
-    forget_node(asked.front, node).await;
+    forget_node(context.server, node).await;
     Ok(removed)
 }
 
-async fn drain(asked: Asked<'_>) -> Result<Response, Problem> {
-    let (changing, node) = named(&asked)?;
+async fn drain(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (changing, node) = named(&context)?;
     changing.carry_out(ControllerChange::NodeDrain { node }).await
 }
 
-async fn undrain(asked: Asked<'_>) -> Result<Response, Problem> {
-    let (changing, node) = named(&asked)?;
+async fn undrain(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (changing, node) = named(&context)?;
     changing.carry_out(ControllerChange::NodeUndrain { node }).await
 }
 
 /// The node in the path, of which a change is asked.
-fn named<'a>(asked: &Asked<'a>) -> Result<(Changing<'a>, NodeId), Problem> {
-    Ok((Changing::of(asked)?, NodeId(controller::id(asked, "id")?)))
+fn named<'a>(context: &RequestContext<'a>) -> Result<(Changing<'a>, NodeId), Problem> {
+    Ok((Changing::of(context)?, NodeId(controller::id(context, "id")?)))
 }

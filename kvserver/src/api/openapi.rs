@@ -1,8 +1,8 @@
 //! `/openapi.json`: the description of every route of the node and of its enabled services.
 
-use crate::http::exchange::Asked;
-use crate::http::front::{self, Response};
+use crate::http::context::RequestContext;
 use crate::http::json;
+use crate::http::response::{self, Response};
 use crate::http::route::{GET_AND_HEAD, Route, unlimited};
 use http_routes::Permission::Anything;
 use http_routes::{Content, Problem, ResponseDoc, RouteDoc};
@@ -17,10 +17,10 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn openapi(asked: Asked<'_>) -> Result<Response, Problem> {
-    asked.query()?;
-    let generate = || json::write(&http_routes::openapi(&asked.connection.routes)).into();
-    Ok(front::body(json::TYPE, asked.front.openapi.get_or_init(generate).clone()))
+async fn openapi(context: RequestContext<'_>) -> Result<Response, Problem> {
+    context.query()?;
+    let generate = || json::write(&http_routes::openapi(&context.connection.routes)).into();
+    Ok(response::body(json::TYPE, context.server.openapi.get_or_init(generate).clone()))
 }
 
 #[cfg(test)]

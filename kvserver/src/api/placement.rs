@@ -2,8 +2,8 @@
 
 use crate::api::controller::{self, Changing, change_doc};
 use crate::api::headers;
-use crate::http::exchange::Asked;
-use crate::http::front::Response;
+use crate::http::context::RequestContext;
+use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited};
 use crate::service::PlanJson;
 use crate::whole::whole_or_null;
@@ -42,13 +42,13 @@ struct Planned {
     remove_group: Option<u64>,
 }
 
-async fn rebalance(asked: Asked<'_>) -> Result<Response, Problem> {
-    Changing::of(&asked)?.carry_out(ControllerChange::ShardRebalance).await
+async fn rebalance(context: RequestContext<'_>) -> Result<Response, Problem> {
+    Changing::of(&context)?.carry_out(ControllerChange::ShardRebalance).await
 }
 
-async fn plan(mut asked: Asked<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&asked)?;
-    let Planned { add_groups, remove_group } = controller::body(&mut asked).await?;
+async fn plan(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = Changing::of(&context)?;
+    let Planned { add_groups, remove_group } = controller::body(&mut context).await?;
     let change = match (add_groups, remove_group) {
         (Some(count), None) => ControllerChange::GroupAdd { groups: NewGroups::Count(count), weight: 1 },
         (None, Some(group)) => ControllerChange::GroupRemove { group: GroupId(group) },

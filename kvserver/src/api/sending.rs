@@ -1,17 +1,17 @@
 //! How a handler sends its operation to the node: in the space of its path, under its request id, with its caller's permissions.
 
-use crate::http::exchange::Asked;
-use crate::http::front::GRACE;
+use crate::http::context::RequestContext;
+use crate::http::state::GRACE;
 use crate::refusal::check_bounds;
 use http_routes::Problem;
 use proto::request::{Answers, Items, Operation, Reply, Request, item};
 use proto::{Code, Consistency, DEFAULT_SPACE, Error, Outcome};
 use tokio::time::{Instant, timeout_at};
 
-impl<'a> Asked<'a> {
+impl<'a> RequestContext<'a> {
     /// When the answer is due: `timeout` of the query from now on.
     pub(super) fn deadline(&self) -> Result<Instant, Problem> {
-        self.front.deadline(&self.query()?)
+        self.server.deadline(&self.query()?)
     }
 
     pub(super) fn request(&self, deadline: Instant, operation: Operation) -> Request<'a> {
@@ -27,7 +27,7 @@ impl<'a> Asked<'a> {
             (Instant::from(request.deadline) + GRACE, outcome_unanswered(&request.operation));
         // Outside the future, which would hold a copy of the request.
         let sent =
-            check_bounds(&request.operation).and_then(|()| self.front.keys(&self.caller).send(request));
+            check_bounds(&request.operation).and_then(|()| self.server.keys(&self.caller).send(request));
         async move {
             let message = "the service did not answer within the deadline";
             let late = |_| Error { code: Code::Timeout, outcome, message: message.into() };

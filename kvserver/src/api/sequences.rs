@@ -4,9 +4,9 @@ use crate::api::calls::{self, ATTACH_LEASE, IF_LEASE, KEY_TTL, TIMEOUT};
 use crate::api::keys::{KEY, check_new_key, key};
 use crate::api::refusals::{INSUFFICIENT_STORAGE, LEASE_ENDED, OF_WORK};
 use crate::http::condition::refuse_parts;
-use crate::http::exchange::Asked;
-use crate::http::front::{self, Response};
+use crate::http::context::RequestContext;
 use crate::http::json;
+use crate::http::response::{self, Response};
 use crate::http::route::{DELETE, POST, Route, limited};
 use crate::whole::whole;
 use http_routes::Permission::{Anything, Keys};
@@ -109,34 +109,34 @@ struct Numbered<'a> {
     length: u64,
 }
 
-async fn push(asked: Asked<'_>) -> Result<Response, Problem> {
-    let (front, prefix) = (asked.front, key(&asked)?);
-    let query = asked.query()?;
-    front.deadline(&query)?;
-    refuse_parts(&asked.head.headers)?;
-    calls::refuse_unheeded(&asked.head.headers, &[calls::IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH])?;
-    let terms = calls::lease_terms(&asked.head.headers, &query)?.unwrap_or_default();
-    let limits = front.body_limits(front.limits.value_bytes_max, Code::ValueTooLarge);
-    let (value, _held) = asked.body.read(limits).await?;
-    let request = asked.request(front.deadline(&query)?, Operation::PutNext { prefix, value, terms });
-    let KeyNumbered { key, number, revision, length } = asked.send(request).await?;
+async fn push(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (server, prefix) = (context.server, key(&context)?);
+    let query = context.query()?;
+    server.deadline(&query)?;
+    refuse_parts(&context.head.headers)?;
+    calls::refuse_unheeded(&context.head.headers, &[calls::IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH])?;
+    let terms = calls::lease_terms(&context.head.headers, &query)?.unwrap_or_default();
+    let limits = server.body_limits(server.limits.value_bytes_max, Code::ValueTooLarge);
+    let (value, _held) = context.body.read(limits).await?;
+    let request = context.request(server.deadline(&query)?, Operation::PutNext { prefix, value, terms });
+    let KeyNumbered { key, number, revision, length } = context.send(request).await?;
     let b64 = json::needs_base64(&[&key]);
     Ok(json::answer(&Numbered { key: json::text(&key, b64), b64, number, revision: revision.0, length }))
 }
 
-async fn forget(asked: Asked<'_>) -> Result<Response, Problem> {
-    let forget = Operation::ForgetSequence { prefix: key(&asked)? };
-    asked.send::<()>(asked.request(asked.deadline()?, forget)).await?;
-    Ok(front::empty(StatusCode::NO_CONTENT))
+async fn forget(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let forget = Operation::ForgetSequence { prefix: key(&context)? };
+    context.send::<()>(context.request(context.deadline()?, forget)).await?;
+    Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
-async fn raise(asked: Asked<'_>) -> Result<Response, Problem> {
-    asked.deadline()?;
+async fn raise(context: RequestContext<'_>) -> Result<Response, Problem> {
+    context.deadline()?;
     let (text, _held) =
-        asked.body.read(asked.front.body_limits(RAISE_BYTES_MAX, Code::BatchTooLarge)).await?;
+        context.body.read(context.server.body_limits(RAISE_BYTES_MAX, Code::BatchTooLarge)).await?;
     let Raising { prefix, b64, last } = json::parse("body", &text)?;
     let prefix = json::key("prefix", &prefix, b64)?;
-    check_new_key(asked.front, &prefix)?;
-    let request = asked.request(asked.deadline()?, Operation::RaiseSequence { prefix, last });
-    Ok(json::answer(&Raised { last: asked.send(request).await? }))
+    check_new_key(context.server, &prefix)?;
+    let request = context.request(context.deadline()?, Operation::RaiseSequence { prefix, last });
+    Ok(json::answer(&Raised { last: context.send(request).await? }))
 }

@@ -1,8 +1,8 @@
 //! `/v1/cluster/shards`: shards sent to other groups.
 
 use crate::api::controller::{self, Changing, change_doc};
-use crate::http::exchange::Asked;
-use crate::http::front::Response;
+use crate::http::context::RequestContext;
+use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited};
 use crate::whole::whole;
 use http_routes::Permission::Cluster;
@@ -31,9 +31,9 @@ struct Destination {
     to: u64,
 }
 
-async fn send(mut asked: Asked<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&asked)?;
-    let shard = ShardId(controller::id(&asked, "id")?);
-    let Destination { to } = controller::body(&mut asked).await?;
+async fn send(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = Changing::of(&context)?;
+    let shard = ShardId(controller::id(&context, "id")?);
+    let Destination { to } = controller::body(&mut context).await?;
     changing.carry_out(ControllerChange::ShardMove { shard, to: GroupId(to) }).await
 }

@@ -4,8 +4,8 @@ use crate::api::calls::TIMEOUT;
 use crate::api::controller::{self, Changing, at_epoch, change_doc};
 use crate::api::headers;
 use crate::api::refusals::{NOT_FOUND, NOTHING_THERE, TOO_MANY_REQUESTS, UNAVAILABLE, UNKNOWN_SPACE};
-use crate::http::exchange::Asked;
-use crate::http::front::Response;
+use crate::http::context::RequestContext;
+use crate::http::response::Response;
 use crate::http::route::{DELETE, GET_AND_HEAD, POST, PUT, Route, limited};
 use crate::service::{NewSpaceJson, SpaceChangeJson, SpacesJson};
 use http_routes::Permission::Cluster;
@@ -61,28 +61,28 @@ pub(super) fn in_every_space(mut routes: Vec<Route>) -> Vec<Route> {
     routes
 }
 
-async fn list(asked: Asked<'_>) -> Result<Response, Problem> {
-    let query = asked.query()?;
-    asked.front.deadline(&query)?;
-    let spaces = asked.front.service.spaces().await?;
+async fn list(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let query = context.query()?;
+    context.server.deadline(&query)?;
+    let spaces = context.server.service.spaces().await?;
     Ok(at_epoch(Epoch(spaces.epoch), &spaces))
 }
 
-async fn add(mut asked: Asked<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&asked)?;
-    let new: NewSpaceJson = controller::body(&mut asked).await?;
+async fn add(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = Changing::of(&context)?;
+    let new: NewSpaceJson = controller::body(&mut context).await?;
     changing.carry_out(ControllerChange::SpaceAdd(new.into())).await
 }
 
-async fn set(mut asked: Asked<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&asked)?;
-    let change: SpaceChangeJson = controller::body(&mut asked).await?;
-    let space = changing.space(asked.part("space")).await?;
+async fn set(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = Changing::of(&context)?;
+    let change: SpaceChangeJson = controller::body(&mut context).await?;
+    let space = changing.space(context.path_parameter("space")).await?;
     changing.carry_out(ControllerChange::SpaceSet { space, change: change.into() }).await
 }
 
-async fn remove(asked: Asked<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&asked)?;
-    let space = changing.space(asked.part("space")).await?;
+async fn remove(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = Changing::of(&context)?;
+    let space = changing.space(context.path_parameter("space")).await?;
     changing.carry_out(ControllerChange::SpaceDrop { space }).await
 }

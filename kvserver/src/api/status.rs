@@ -1,8 +1,8 @@
 //! `/v1/status`: this node and its replicas.
 
-use crate::http::exchange::Asked;
-use crate::http::front::Response;
+use crate::http::context::RequestContext;
 use crate::http::json;
+use crate::http::response::Response;
 use crate::http::route::{GET_AND_HEAD, Route, unlimited};
 use crate::service::NodeStatus;
 use http_routes::Permission::Cluster;
@@ -17,7 +17,7 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn status(asked: Asked<'_>) -> Result<Response, Problem> {
-    asked.query()?;
-    Ok(json::answer(&asked.front.reader.read(|node| node.status()).await))
+async fn status(context: RequestContext<'_>) -> Result<Response, Problem> {
+    context.query()?;
+    Ok(json::answer(&context.server.reader.read(|node| node.status()).await))
 }

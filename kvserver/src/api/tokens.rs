@@ -3,10 +3,11 @@
 use crate::api::calls::TIMEOUT;
 use crate::api::controller;
 use crate::api::refusals::{NO_TOKEN, OF_WORK, TOKEN_NAME_USED};
-use crate::http::exchange::Asked;
-use crate::http::front::{self, Front, Response};
+use crate::http::context::RequestContext;
 use crate::http::json;
+use crate::http::response::{self, Response};
 use crate::http::route::{DELETE, GET, POST, Route, limited};
+use crate::http::state::ServerState;
 use crate::service::{AuditJson, DeedJson, MadeTokenJson, NewTokenJson, TokenJson, TokensJson};
 use crate::tokens::{Made, NAME_USED, NOBODY, Noted, Store};
 use crate::whole::whole_or_null;
@@ -132,8 +133,8 @@ fn about(name: &str, record: &Record) -> TokenJson {
     }
 }
 
-async fn list(asked: Asked<'_>) -> Result<Response, Problem> {
-    let (store, deadline) = store(&asked)?;
+async fn list(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (store, deadline) = store(&context)?;
     let records = match store.list(deadline).await {
         // None was ever made.
         Err(error) if error.code == Code::UnknownSpace => Vec::new(),
@@ -143,9 +144,9 @@ async fn list(asked: Asked<'_>) -> Result<Response, Problem> {
     Ok(json::answer(&TokensJson { tokens }))
 }
 
-async fn create(mut asked: Asked<'_>) -> Result<Response, Problem> {
-    let (store, deadline) = changing(&asked)?;
-    let TokenRequest { name, role, keys, services, lasts_ms } = controller::body(&mut asked).await?;
+async fn create(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (store, deadline) = changing(&context)?;
+    let TokenRequest { name, role, keys, services, lasts_ms } = controller::body(&mut context).await?;
     check_name(&name)?;
     if [Caller::Anybody.name(), Caller::Nobody.name()].contains(&name.as_str()) {
         return Err(Problem::bad_request(format!(
@@ -155,47 +156,47 @@ async fn create(mut asked: Asked<'_>) -> Result<Response, Problem> {
     let keys: Result<_, String> = keys.iter().map(|keys| keys.parse()).collect();
     let grant = keys.and_then(|keys| Grant::new(role, keys, services)).map_err(Problem::bad_request)?;
     if role != TokenRole::Backup {
-        asked.front.authenticator.check_services(&grant).map_err(Problem::bad_request)?;
+        context.server.authenticator.check_services(&grant).map_err(Problem::bad_request)?;
     }
     let lasts = lasts_ms.map(Duration::from_millis);
-    asked.note(&said(&name, &grant, lasts));
+    context.note(&said(&name, &grant, lasts));
     let made = store.create(&name, grant, lasts, deadline).await;
     let made = made.map_err(|error| match error.code {
         Code::VersionMismatch { .. } => Error { message: NAME_USED.to_owned(), ..error },
         _ => error,
     })?;
-    Ok(told(&asked, made).await)
+    Ok(told(&context, made).await)
 }
 
-async fn rotate(asked: Asked<'_>) -> Result<Response, Problem> {
-    let (store, deadline) = changing(&asked)?;
-    let (name, query) = (asked.part("name"), asked.query()?);
+async fn rotate(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (store, deadline) = changing(&context)?;
+    let (name, query) = (context.path_parameter("name"), context.query()?);
     check_name(name)?;
     let time = |name| Ok::<_, Problem>(query.number(name, 0, u64::MAX)?.map(Duration::from_millis));
     let (keeps, lasts) = (time("keep")?.unwrap_or_default(), time("lasts")?);
-    asked.note(&said_to_last(lasts));
+    context.note(&said_to_last(lasts));
     let made = store.rotate(name, keeps, lasts, deadline).await.map_err(unknown)?;
-    Ok(told(&asked, made).await)
+    Ok(told(&context, made).await)
 }
 
-async fn revoke(asked: Asked<'_>) -> Result<Response, Problem> {
-    let (store, deadline) = changing(&asked)?;
-    let name = asked.part("name");
+async fn revoke(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (store, deadline) = changing(&context)?;
+    let name = context.path_parameter("name");
     match name.strip_prefix(NODE_PREFIX).filter(|_| is_token_name(name)) {
-        Some(node) => check_gone(&asked, node).await?,
+        Some(node) => check_gone(&context, node).await?,
         None => check_name(name)?,
     }
-    if !asked.query()?.switch("last-admin")? {
+    if !context.query()?.switch("last-admin")? {
         store.check_not_last(name, deadline).await.map_err(unknown)?;
     }
     store.revoke(name, deadline).await.map_err(unknown)?;
-    here(&asked, |authenticator| !authenticator.knows(name)).await;
-    Ok(front::empty(StatusCode::NO_CONTENT))
+    here(&context, |authenticator| !authenticator.knows(name)).await;
+    Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
-async fn audit(asked: Asked<'_>) -> Result<Response, Problem> {
-    let (store, deadline) = store(&asked)?;
-    let count = asked.query()?.number("limit", 1, DEEDS_MAX)?.unwrap_or(DEEDS_DEFAULT);
+async fn audit(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (store, deadline) = store(&context)?;
+    let count = context.query()?.number("limit", 1, DEEDS_MAX)?.unwrap_or(DEEDS_DEFAULT);
     let deeds = match store.deeds(count as usize, deadline).await {
         Err(error) if error.code == Code::UnknownSpace => Vec::new(),
         deeds => deeds?,
@@ -203,24 +204,24 @@ async fn audit(asked: Asked<'_>) -> Result<Response, Problem> {
     Ok(json::answer(&AuditJson { deeds: deeds.into_iter().map(told_deed).collect() }))
 }
 
-fn store(asked: &Asked<'_>) -> Result<(Store, Instant), Problem> {
-    let front = asked.front;
-    Ok((front.tokens(), front.deadline(&asked.query()?)?))
+fn store(context: &RequestContext<'_>) -> Result<(Store, Instant), Problem> {
+    let server = context.server;
+    Ok((server.tokens(), server.deadline(&context.query()?)?))
 }
 
 /// The same for who wants to change who has which token.
-fn changing(asked: &Asked<'_>) -> Result<(Store, Instant), Problem> {
-    asked.front.authenticator.check_maker(&asked.caller)?;
-    store(asked)
+fn changing(context: &RequestContext<'_>) -> Result<(Store, Instant), Problem> {
+    context.server.authenticator.check_maker(&context.caller)?;
+    store(context)
 }
 
 /// Has the token of a node that was removed end with it, where nodes have any.
-pub(super) async fn forget_node(front: &Front, node: NodeId) {
-    if front.authenticator.mode() == Mode::Off {
+pub(super) async fn forget_node(server: &ServerState, node: NodeId) {
+    if server.authenticator.mode() == Mode::Off {
         return;
     }
     let name = format!("{NODE_PREFIX}{}", node.0);
-    match front.tokens().revoke(&name, Instant::now() + FORGETTING_TIME_MAX).await {
+    match server.tokens().revoke(&name, Instant::now() + FORGETTING_TIME_MAX).await {
         Err(error) if !matches!(error.code, Code::NotFound | Code::UnknownSpace) => {
             tracing::warn!(%error, "the token of a node that was removed is still known: revoke {name}");
         }
@@ -254,8 +255,8 @@ fn check_name(name: &str) -> Result<(), Problem> {
 }
 
 /// Refuses to take its token from a node of the cluster.
-async fn check_gone(asked: &Asked<'_>, node: &str) -> Result<(), Problem> {
-    let map = asked.front.reader.read(|node| node.cluster_map()).await?;
+async fn check_gone(context: &RequestContext<'_>, node: &str) -> Result<(), Problem> {
+    let map = context.server.reader.read(|node| node.cluster_map()).await?;
     match map.nodes.iter().any(|view| view.node.0.to_string() == node) {
         true => Err(Problem::bad_request(format!(
             "node {node} is in the cluster and needs its token, which ends when the node is removed"
@@ -277,15 +278,15 @@ fn told_deed(Noted { at_ms, who, what, status }: Noted) -> DeedJson {
 }
 
 /// Tells of a new secret, once this node knows it.
-async fn told(asked: &Asked<'_>, Made { token, record }: Made) -> Response {
+async fn told(context: &RequestContext<'_>, Made { token, record }: Made) -> Response {
     let text = token.reveal();
-    here(asked, |authenticator| authenticator.identify(Some(&text)).is_ok()).await;
+    here(context, |authenticator| authenticator.identify(Some(&text)).is_ok()).await;
     json::answer(&MadeTokenJson { token: text, about: about(token.name(), &record) })
 }
 
 /// Waits for this node to hear of a change, so that who asked for it finds it so here; it holds in any case.
-async fn here(asked: &Asked<'_>, holds: impl Fn(&Authenticator) -> bool) {
-    if timeout(LEARN_TIME_MAX, asked.front.authenticator.until(holds)).await.is_err() {
+async fn here(context: &RequestContext<'_>, holds: impl Fn(&Authenticator) -> bool) {
+    if timeout(LEARN_TIME_MAX, context.server.authenticator.until(holds)).await.is_err() {
         tracing::warn!("a token was changed, and this node has not heard of it yet");
     }
 }

@@ -5,9 +5,9 @@ use crate::api::batch::{BINARY_TYPE, is_binary};
 use crate::api::calls::{self, IF_LEASE, TIMEOUT};
 use crate::api::refusals::{INSUFFICIENT_STORAGE, LEASE_ENDED, OF_WORK, UNKNOWN_SPACE};
 use crate::http::config::{binary_bytes_max, json_bytes_max};
-use crate::http::exchange::Asked;
-use crate::http::front::Response;
+use crate::http::context::RequestContext;
 use crate::http::json::{self, Object};
+use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited};
 use crate::http::target::Query;
 use crate::service::TRANSACTION_ACTIONS_MAX;
@@ -122,32 +122,32 @@ struct FoundJson<'a> {
     revision: u64,
 }
 
-async fn transact(asked: Asked<'_>) -> Result<Response, Problem> {
-    calls::refuse_unheeded(&asked.head.headers, &[calls::IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH])?;
-    if is_binary(&asked.head.headers)? { binary(asked).await } else { from_json(asked).await }
+async fn transact(context: RequestContext<'_>) -> Result<Response, Problem> {
+    calls::refuse_unheeded(&context.head.headers, &[calls::IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH])?;
+    if is_binary(&context.head.headers)? { binary(context).await } else { from_json(context).await }
 }
 
-async fn binary(asked: Asked<'_>) -> Result<Response, Problem> {
-    Query::parse(asked.head.uri.query(), std::iter::empty())?;
-    let front = asked.front;
-    let limits = front.body_limits(binary_bytes_max(&front.limits), Code::BatchTooLarge);
-    let (message, _held) = asked.body.read(limits).await?;
+async fn binary(context: RequestContext<'_>) -> Result<Response, Problem> {
+    Query::parse(context.head.uri.query(), std::iter::empty())?;
+    let server = context.server;
+    let limits = server.body_limits(binary_bytes_max(&server.limits), Code::BatchTooLarge);
+    let (message, _held) = context.body.read(limits).await?;
     let (transaction, time_ms, request_id) = Transaction::decode(&message)?;
-    let deadline = Instant::now() + Duration::from_millis(front.config.timeout_ms_max.min(time_ms.into()));
+    let deadline = Instant::now() + Duration::from_millis(server.config.timeout_ms_max.min(time_ms.into()));
     let is_extended = transaction.reliance.is_some();
-    let request = Request { request_id, ..asked.request(deadline, operation(&asked, transaction)?) };
+    let request = Request { request_id, ..context.request(deadline, operation(&context, transaction)?) };
     let reply = match is_extended {
-        true => proto::encode(&asked.send::<ExtendedReply>(request).await?),
-        false => asked.send::<Transacted>(request).await?.message(),
+        true => proto::encode(&context.send::<ExtendedReply>(request).await?),
+        false => context.send::<Transacted>(request).await?.message(),
     };
-    front.counted_body(BINARY_TYPE, reply, Outcome::Unknown)
+    server.counted_body(BINARY_TYPE, reply, Outcome::Unknown)
 }
 
-async fn from_json(asked: Asked<'_>) -> Result<Response, Problem> {
-    let (front, query) = (asked.front, asked.query()?);
-    front.deadline(&query)?;
-    let limits = front.body_limits(json_bytes_max(&front.limits), Code::BatchTooLarge);
-    let (text, _held) = asked.body.read(limits).await?;
+async fn from_json(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (server, query) = (context.server, context.query()?);
+    server.deadline(&query)?;
+    let limits = server.body_limits(json_bytes_max(&server.limits), Code::BatchTooLarge);
+    let (text, _held) = context.body.read(limits).await?;
     let asking: Asking<'_> = json::parse("transaction", &text)?;
     let conditions = asking.conditions.iter().enumerate();
     let conditions =
@@ -163,10 +163,10 @@ async fn from_json(asked: Asked<'_>) -> Result<Response, Problem> {
         otherwise: actions("else", &asking.otherwise)?,
         ..Transaction::default()
     };
-    let request = asked.request(front.deadline(&query)?, operation(&asked, transaction)?);
-    let Transacted { held, results } = asked.send(request).await?;
+    let request = context.request(server.deadline(&query)?, operation(&context, transaction)?);
+    let Transacted { held, results } = context.send(request).await?;
     let results = results.iter().map(|found| found.as_ref().map(shown)).collect();
-    front.counted_body(json::TYPE, json::write(&Told { held, results }), Outcome::Unknown)
+    server.counted_body(json::TYPE, json::write(&Told { held, results }), Outcome::Unknown)
 }
 
 fn shown(found: &KeyFound) -> FoundJson<'_> {
@@ -182,8 +182,8 @@ fn placed(list: &str, at: usize, mut problem: Problem) -> Problem {
 }
 
 /// The transaction, with the lease that the header `If-Lease` demands.
-fn operation(asked: &Asked<'_>, mut transaction: Transaction) -> Result<Operation, Problem> {
-    transaction.leases.extend(calls::demanded_lease(&asked.head.headers)?);
+fn operation(context: &RequestContext<'_>, mut transaction: Transaction) -> Result<Operation, Problem> {
+    transaction.leases.extend(calls::demanded_lease(&context.head.headers)?);
     Ok(Operation::Transaction(transaction))
 }
 

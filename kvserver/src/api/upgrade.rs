@@ -3,9 +3,9 @@
 use crate::api::calls::TIMEOUT;
 use crate::api::controller::{Changing, change_doc};
 use crate::api::refusals::{TOO_MANY_REQUESTS, UNAVAILABLE};
-use crate::http::exchange::Asked;
-use crate::http::front::Response;
+use crate::http::context::RequestContext;
 use crate::http::json;
+use crate::http::response::Response;
 use crate::http::route::{GET_AND_HEAD, POST, Route, limited};
 use crate::service::UpgradeJson;
 use http_routes::Permission::Cluster;
@@ -29,11 +29,11 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn look(asked: Asked<'_>) -> Result<Response, Problem> {
-    let deadline = asked.front.deadline(&asked.query()?)?;
-    Ok(json::answer(&asked.front.service.upgrade(deadline).await?))
+async fn look(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let deadline = context.server.deadline(&context.query()?)?;
+    Ok(json::answer(&context.server.service.upgrade(deadline).await?))
 }
 
-async fn finish(asked: Asked<'_>) -> Result<Response, Problem> {
-    Changing::of(&asked)?.carry_out(ControllerChange::Raise { level: Level::LATEST }).await
+async fn finish(context: RequestContext<'_>) -> Result<Response, Problem> {
+    Changing::of(&context)?.carry_out(ControllerChange::Raise { level: Level::LATEST }).await
 }

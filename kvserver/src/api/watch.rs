@@ -2,11 +2,11 @@
 
 use crate::api::listing::text;
 use crate::api::refusals::OF_WORK;
-use crate::http::answer_body::{EVENTS_TYPE, StreamingResponse};
-use crate::http::exchange::Asked;
-use crate::http::front::typed;
+use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::keep_alive::{KeepAliveTimer, LongPoll};
+use crate::http::response::typed;
+use crate::http::response_body::{EVENTS_TYPE, StreamingResponse};
 use crate::http::route::{GET, Route, unlimited};
 use crate::http::target::Query;
 use crate::service::{KeyChange, Told, WATCH_BEGIN_TIME, Wanted, Watch, Watched, first_changes};
@@ -138,18 +138,19 @@ impl<'a> Changed<'a> {
     }
 }
 
-async fn watch(asked: Asked<'_>) -> Result<StreamingResponse, Problem> {
-    let (front, query) = (asked.front, asked.query()?);
+async fn watch(context: RequestContext<'_>) -> Result<StreamingResponse, Problem> {
+    let (server, query) = (context.server, context.query()?);
     let values = query.switch("values")?;
     let wait = query.number("wait", 0, WAIT_MS_MAX)?.map(Duration::from_millis);
-    let tokens = [last_event(&asked.head.headers), query.bytes("from")];
+    let tokens = [last_event(&context.head.headers), query.bytes("from")];
     let token = tokens.into_iter().flatten().find(|token| !token.is_empty());
     let wanted = Wanted { watched: watched(&query)?, values, token };
-    let share = asked.stream_permit(Outcome::None)?;
+    let share = context.stream_permit(Outcome::None)?;
     let began = Instant::now();
-    let watch: Box<dyn Watch> = asked.send(asked.request(began + WATCH_BEGIN_TIME, wanted.into())).await?;
+    let watch: Box<dyn Watch> =
+        context.send(context.request(began + WATCH_BEGIN_TIME, wanted.into())).await?;
     let Some(wait) = wait else {
-        let events = front.while_known(&asked.caller, events(watch, values));
+        let events = server.until_revoked(&context.caller, events(watch, values));
         return Ok(StreamingResponse::Stream(typed(EVENTS_TYPE, events), share));
     };
     let (mut timer, start) = (KeepAliveTimer::new(watch.freshness_check(), began), watch.token());
@@ -165,13 +166,13 @@ async fn watch(asked: Asked<'_>) -> Result<StreamingResponse, Problem> {
             () = timer.tick() => Ok(None),
         }
     };
-    if let Some(answer) = front.as_long_as_known(&asked.caller, Outcome::None, early).await? {
-        let response = front.counted_body(json::TYPE, answer, Outcome::None)?;
+    if let Some(answer) = server.unless_revoked(&context.caller, Outcome::None, early).await? {
+        let response = server.counted_body(json::TYPE, answer, Outcome::None)?;
         return Ok(StreamingResponse::Sized(response.map(Body::new), None));
     }
     // The watch's own note of its wait comes only when the body ends.
     stages::note_idle(began.elapsed());
-    let (revoked, memory) = (front.authenticator.revoked(asked.caller.clone()), front.answers.clone());
+    let (revoked, memory) = (server.authenticator.revoked(context.caller.clone()), server.answers.clone());
     let answer = Box::pin(async move {
         let answer = tokio::select! {
             biased;

@@ -7,12 +7,13 @@
 //! place here, and is watched until the handler lets go of it.
 
 use crate::http::activity::Activity;
-use crate::http::answer_body::AnswerBody;
-use crate::http::exchange::{Answered, Asked, ConnectionState, Exchange};
-use crate::http::front::{self, Front};
+use crate::http::context::{ConnectionState, HyperResult, RequestContext, RoutedRequest};
 use crate::http::pipeline::{self, Limit};
 use crate::http::problem::closing_response;
+use crate::http::response;
+use crate::http::response_body::ResponseBody;
 use crate::http::socket::{PARTING_TIMEOUT, Socket, part};
+use crate::http::state::ServerState;
 use crate::http::traffic::Event;
 use futures_util::future::BoxFuture;
 use http_routes::Problem;
@@ -34,16 +35,16 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 /// request in flight is finished and no other taken. Where the process was suspended meanwhile, it ends at
 /// once, unless it is a stream.
 pub(crate) async fn serve(stream: Box<dyn Stream>, state: ConnectionState, mut stop: watch::Receiver<bool>) {
-    let (front, activity) = (Arc::clone(&state.front), Arc::clone(&state.activity));
-    let _open = front.traffic.connection();
-    let socket = Socket::new(stream, Arc::clone(&front), Arc::clone(&activity));
+    let (server, activity) = (Arc::clone(&state.server), Arc::clone(&state.activity));
+    let _open = server.traffic.connection();
+    let socket = Socket::new(stream, Arc::clone(&server), Arc::clone(&activity));
     let mut connection = http1::Builder::new()
         .half_close(true)
         .header_read_timeout(None)
-        .max_header_size(front.config.header_bytes_max)
+        .max_header_size(server.config.header_bytes_max)
         .serve_connection(TokioIo::new(socket), Dispatcher(Arc::new(state)))
         .with_upgrades();
-    let mut timer = std::pin::pin!(sleep(front.config.idle_timeout()));
+    let mut timer = std::pin::pin!(sleep(server.config.idle_timeout()));
     let mut stopping = false;
     // One task polls all of this: it is known once and for all whom to wake.
     poll_fn(|cx| {
@@ -53,7 +54,7 @@ pub(crate) async fn serve(stream: Box<dyn Stream>, state: ConnectionState, mut s
     .await;
     loop {
         let ended = poll_fn(|cx| {
-            if !activity.is_stream() && front.suspension.was_suspended_since(activity.opened()) {
+            if !activity.is_stream() && server.suspension.was_suspended_since(activity.opened()) {
                 return Poll::Ready(Ended::Suspended);
             }
             if let Poll::Ready(result) = Pin::new(&mut connection).poll(cx) {
@@ -62,21 +63,21 @@ pub(crate) async fn serve(stream: Box<dyn Stream>, state: ConnectionState, mut s
             if !stopping && activity.is_dismissed() {
                 return Poll::Ready(Ended::Dismissed);
             }
-            poll_overdue(cx, timer.as_mut(), &activity, &front).map(|()| Ended::Overdue)
+            poll_overdue(cx, timer.as_mut(), &activity, &server).map(|()| Ended::Overdue)
         });
         tokio::select! {
             biased;
             ended = ended => match ended {
                 Ended::Closed(Ok(())) if activity.is_switched() => {
                     drop(connection);
-                    return accompany(&activity, &front, timer, stop).await;
+                    return accompany(&activity, &server, timer, stop).await;
                 }
                 Ended::Closed(Ok(())) => return,
                 Ended::Closed(Err(error)) => return tracing::debug!("connection ended: {error}"),
                 Ended::Suspended => return,
                 Ended::Overdue => break,
                 Ended::Dismissed => {
-                    front.traffic.count(Event::ConnectionDismissed, 1);
+                    server.traffic.count(Event::ConnectionDismissed, 1);
                     stopping = true;
                     Pin::new(&mut connection).graceful_shutdown();
                 }
@@ -90,10 +91,10 @@ pub(crate) async fn serve(stream: Box<dyn Stream>, state: ConnectionState, mut s
     }
     let Some(parts) = connection.into_parts() else { return };
     if activity.is_sending() {
-        front.traffic.count(Event::AnswerTimedOut, 1);
+        server.traffic.count(Event::AnswerTimedOut, 1);
     } else if activity.is_in_head() {
-        front.traffic.count(Event::HeadTimedOut, 1);
-        let waited = front.config.header_read_timeout_ms;
+        server.traffic.count(Event::HeadTimedOut, 1);
+        let waited = server.config.header_read_timeout_ms;
         let problem = Problem::request_timeout(format!("head did not arrive within {waited} ms"));
         let stream = parts.io.into_inner().stream;
         part(stream, &closing_response(&problem)).await;
@@ -104,7 +105,7 @@ pub(crate) async fn serve(stream: Box<dyn Stream>, state: ConnectionState, mut s
 /// read, or that has not ended soon after the server stopped, finds the connection closed.
 async fn accompany(
     activity: &Activity,
-    front: &Front,
+    server: &ServerState,
     mut timer: Pin<&mut Sleep>,
     mut stop: watch::Receiver<bool>,
 ) {
@@ -114,18 +115,18 @@ async fn accompany(
             if activity.is_gone() { Poll::Ready(()) } else { Poll::Pending }
         })
     };
-    let mut revoked = std::pin::pin!(front.authenticator.revoked(activity.owner()));
+    let mut revoked = std::pin::pin!(server.authenticator.revoked(activity.owner()));
     loop {
         tokio::select! {
             biased;
             () = gone() => return,
             () = &mut revoked => break,
-            () = poll_fn(|cx| poll_overdue(cx, timer.as_mut(), activity, front)) => break,
+            () = poll_fn(|cx| poll_overdue(cx, timer.as_mut(), activity, server)) => break,
             () = stopped(&mut stop), if !activity.is_stopping() => activity.stop(),
         }
     }
     if activity.is_sending() {
-        front.traffic.count(Event::AnswerTimedOut, 1);
+        server.traffic.count(Event::AnswerTimedOut, 1);
     }
     activity.cut_off();
     if timeout(PARTING_TIMEOUT, gone()).await.is_err() {
@@ -155,16 +156,16 @@ fn poll_overdue(
     cx: &mut Context<'_>,
     mut timer: Pin<&mut Sleep>,
     activity: &Activity,
-    front: &Front,
+    server: &ServerState,
 ) -> Poll<()> {
     let now = Instant::now();
-    match activity.deadline(&front.config) {
+    match activity.deadline(&server.config) {
         Some(deadline) if deadline <= now => return Poll::Ready(()),
         Some(deadline) if deadline < timer.deadline() => timer.as_mut().reset(deadline),
         _ => {}
     }
     while timer.as_mut().poll(cx).is_ready() {
-        let next = activity.deadline(&front.config).unwrap_or(now + front.config.idle_timeout());
+        let next = activity.deadline(&server.config).unwrap_or(now + server.config.idle_timeout());
         if next <= now {
             return Poll::Ready(());
         }
@@ -177,22 +178,22 @@ fn poll_overdue(
 struct Dispatcher(Arc<ConnectionState>);
 
 impl HyperService<Request<Incoming>> for Dispatcher {
-    type Response = Response<AnswerBody>;
+    type Response = Response<ResponseBody>;
     type Error = Infallible;
-    type Future = BoxFuture<'static, Answered>;
+    type Future = BoxFuture<'static, HyperResult>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         self.0.activity.work();
         let lookup = self.0.routes.find(request.method(), request.uri().path());
-        let exchange = Exchange { connection: Arc::clone(&self.0), request, lookup };
+        let routed = RoutedRequest { connection: Arc::clone(&self.0), request, lookup };
         match self.0.routes.route(lookup) {
-            Some(route) => (route.handler)(exchange),
-            None => Box::pin(pipeline::run(exchange, Limit::None, no_route)),
+            Some(route) => (route.handler)(routed),
+            None => Box::pin(pipeline::run(routed, Limit::None, no_route)),
         }
     }
 }
 
 /// The 404 or 405.
-async fn no_route(asked: Asked<'_>) -> Result<front::Response, Problem> {
-    Err(asked.connection.routes.miss(asked.lookup))
+async fn no_route(context: RequestContext<'_>) -> Result<response::Response, Problem> {
+    Err(context.connection.routes.miss(context.lookup))
 }

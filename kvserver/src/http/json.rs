@@ -1,7 +1,7 @@
 //! What stands in JSON. Bytes: text where they are UTF-8, base64 (standard alphabet, padded) beside `"b64":
 //! true` otherwise. Objects: by the names of their members, never by their places.
 
-use crate::http::front::{self, Response};
+use crate::http::response::{self, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -20,7 +20,7 @@ pub(crate) const TYPE: &str = "application/json";
 
 /// An answer of JSON.
 pub(crate) fn answer(value: &impl Serialize) -> Response {
-    front::body(TYPE, write(value))
+    response::body(TYPE, write(value))
 }
 
 /// The JSON of an answer.

@@ -8,10 +8,10 @@
 //! either drained or closes the connection.
 
 use crate::audit::Writer;
-use crate::http::answer_body::{AnswerBody, HandlerOutput};
 use crate::http::body::RequestBody;
-use crate::http::exchange::{Answered, Asked, Exchange};
+use crate::http::context::{HyperResult, RequestContext, RoutedRequest};
 use crate::http::request_id::{REQUEST_ID, RequestId};
+use crate::http::response_body::{HandlerOutput, ResponseBody};
 use crate::http::{target, traced};
 use crate::stages::Stages;
 use access::{What, Witness, redact_secrets};
@@ -25,16 +25,16 @@ use tracing::Instrument;
 /// The most bytes of a path that the log shows.
 const LOGGED_PATH_BYTES_MAX: usize = 200;
 
-/// An `async fn(Asked<'_>) -> Result<T, Problem>`. `AsyncFn` cannot demand that the future is `Send`.
+/// An `async fn(RequestContext<'_>) -> Result<T, Problem>`. `AsyncFn` cannot demand that the future is `Send`.
 pub(crate) trait HandlerFn<'a, T>:
-    Fn(Asked<'a>) -> Self::Future + Copy + Send + Sync + 'static
+    Fn(RequestContext<'a>) -> Self::Future + Copy + Send + Sync + 'static
 {
     type Future: Future<Output = Result<T, Problem>> + Send;
 }
 
 impl<'a, T, F, Fut> HandlerFn<'a, T> for F
 where
-    F: Fn(Asked<'a>) -> Fut + Copy + Send + Sync + 'static,
+    F: Fn(RequestContext<'a>) -> Fut + Copy + Send + Sync + 'static,
     Fut: Future<Output = Result<T, Problem>> + Send,
 {
     type Future = Fut;
@@ -50,26 +50,26 @@ pub(crate) enum Limit {
 }
 
 /// Takes a request through all steps. It is generic so that the handler's future needs no box of its own.
-pub(crate) async fn run<F, T>(exchange: Exchange, limit: Limit, handler: F) -> Answered
+pub(crate) async fn run<F, T>(routed: RoutedRequest, limit: Limit, handler: F) -> HyperResult
 where
     F: for<'a> HandlerFn<'a, T>,
     T: HandlerOutput,
 {
-    let Exchange { connection, request, lookup } = exchange;
-    let (front, activity, began) = (&*connection.front, &connection.activity, Instant::now());
+    let RoutedRequest { connection, request, lookup } = routed;
+    let (server, activity, began) = (&*connection.server, &connection.activity, Instant::now());
     let (head, incoming) = request.into_parts();
     let mut body = RequestBody::new(incoming, &head.headers);
-    let (id, route) = (RequestId::of(&head.headers), front.traffic.label(lookup.path));
+    let (id, route) = (RequestId::of(&head.headers), server.traffic.label(lookup.path));
     let span = tracing::debug_span!("request", %id, method = %head.method, route);
     let responding = async {
-        let asked = Asked::new(&connection, lookup, &head, id, &mut body);
-        log_response(admit_and_handle(asked, limit, handler).await, id)
+        let context = RequestContext::new(&connection, lookup, &head, id, &mut body);
+        log_response(admit_and_handle(context, limit, handler).await, id)
     };
-    let traced = traced::begin(&front.tracer, &head, id, began);
+    let traced = traced::begin(&server.tracer, &head, id, began);
     let (mut response, mut stages) = Stages::of(traced, responding.instrument(span)).await;
     let took = began.elapsed();
-    front.traffic.answered(lookup.path, &head.method, response.status(), took);
-    if let Some(unsaid) = front.slow_log.names(stages.work_in(took)) {
+    server.traffic.answered(lookup.path, &head.method, response.status(), took);
+    if let Some(unsaid) = server.slow_log.names(stages.work_in(took)) {
         let (status, took_ms) = (response.status().as_u16(), took.as_millis());
         // Before the cut, which could leave too little of a secret to recognise.
         let target = redact_secrets(head.uri.path());
@@ -92,57 +92,60 @@ where
 }
 
 async fn admit_and_handle<F, T>(
-    mut asked: Asked<'_>,
+    mut context: RequestContext<'_>,
     limit: Limit,
     handler: F,
-) -> Result<hyper::Response<AnswerBody>, Problem>
+) -> Result<hyper::Response<ResponseBody>, Problem>
 where
     F: for<'a> HandlerFn<'a, T>,
     T: HandlerOutput,
 {
-    let (front, head, connection) = (asked.front, asked.head, asked.connection);
-    front.guard.check(head).await?;
-    let permission = connection.routes.permission(asked.lookup);
+    let (server, head, connection) = (context.server, context.head, context.connection);
+    server.guard.check(head).await?;
+    let permission = connection.routes.permission(context.lookup);
     if permission != Permission::Public {
-        asked.caller = front.identify(head)?;
+        context.caller = server.identify(head)?;
     }
-    if let Err(denial) = permission.check(&asked.caller, || asked.space().unwrap_or(DEFAULT_SPACE)) {
-        return deny(&asked, permission, denial);
+    if let Err(denial) = permission.check(&context.caller, || context.space().unwrap_or(DEFAULT_SPACE)) {
+        return deny(&context, permission, denial);
     }
-    asked.body.require_valid_token(&front.authenticator, &asked.caller);
+    context.body.require_valid_token(&server.authenticator, &context.caller);
     let full = || Error::new(Code::Overloaded, "requests in flight have reached their limit");
     let _permit = match limit {
         Limit::None => None,
-        Limit::Node => Some(front.requests.enter(1).ok_or_else(full)?),
-        Limit::Services => Some(front.service_requests.enter(1).ok_or_else(full)?),
+        Limit::Node => Some(server.requests.enter(1).ok_or_else(full)?),
+        Limit::Services => Some(server.service_requests.enter(1).ok_or_else(full)?),
     };
     if permission.is_audited(&head.method) {
         // Rare, so it stays out of every request's future.
-        return Box::pin(handle_audited(asked, handler)).await;
+        return Box::pin(handle_audited(context, handler)).await;
     }
-    if asked.has_unread_body() {
-        Box::pin(asked.check_unread_body()).await?;
+    if context.has_unread_body() {
+        Box::pin(context.check_unread_body()).await?;
     }
-    let reader = head.method.is_safe().then(|| asked.caller.clone());
-    let output = Writer::scope(Some(Writer::Caller(asked.caller.clone())), handler(asked)).await?;
-    reader.map_or(Ok(()), |reader| front.check_still_known(&reader))?;
+    let reader = head.method.is_safe().then(|| context.caller.clone());
+    let output = Writer::scope(Some(Writer::Caller(context.caller.clone())), handler(context)).await?;
+    reader.map_or(Ok(()), |reader| server.check_not_revoked(&reader))?;
     Ok(output.into_response(&connection.activity))
 }
 
 /// Runs the handler and writes an entry in the audit log, even if this future is dropped.
-async fn handle_audited<F, T>(asked: Asked<'_>, handler: F) -> Result<hyper::Response<AnswerBody>, Problem>
+async fn handle_audited<F, T>(
+    context: RequestContext<'_>,
+    handler: F,
+) -> Result<hyper::Response<ResponseBody>, Problem>
 where
     F: for<'a> HandlerFn<'a, T>,
     T: HandlerOutput,
 {
-    let what = format!("{} {}", asked.head.method, asked.head.uri.path());
-    let witness = Witness::new(&asked.front.authenticator, &asked.caller, what);
-    let (activity, is_service) = (&asked.connection.activity, asked.is_for_service());
-    let mut asked: Asked<'_> = asked;
-    asked.witness = Some(&witness);
-    let checked = if asked.has_unread_body() { asked.check_unread_body().await } else { Ok(()) };
+    let what = format!("{} {}", context.head.method, context.head.uri.path());
+    let witness = Witness::new(&context.server.authenticator, &context.caller, what);
+    let (activity, is_service) = (&context.connection.activity, context.is_for_service());
+    let mut context: RequestContext<'_> = context;
+    context.witness = Some(&witness);
+    let checked = if context.has_unread_body() { context.check_unread_body().await } else { Ok(()) };
     let output = match checked {
-        Ok(()) => Writer::scope(Some(Writer::Caller(asked.caller.clone())), handler(asked)).await,
+        Ok(()) => Writer::scope(Some(Writer::Caller(context.caller.clone())), handler(context)).await,
         Err(problem) => Err(problem),
     };
     let response = output.map(|output| output.into_response(activity));
@@ -157,34 +160,34 @@ where
 
 /// The response to a caller who lacks `permission`.
 fn deny(
-    asked: &Asked<'_>,
+    context: &RequestContext<'_>,
     permission: Permission,
     denial: Error,
-) -> Result<hyper::Response<AnswerBody>, Problem> {
-    if let Some(redirect) = sign_in_redirect(asked.head, &denial).filter(|_| asked.is_for_service()) {
-        return Ok(redirect.map(|body| AnswerBody::Sized { body, _share: None }));
+) -> Result<hyper::Response<ResponseBody>, Problem> {
+    if let Some(redirect) = sign_in_redirect(context.head, &denial).filter(|_| context.is_for_service()) {
+        return Ok(redirect.map(|body| ResponseBody::Sized { body, _share: None }));
     }
-    Err(denial_for_key(asked, permission).unwrap_or(denial).into())
+    Err(denial_for_key(context, permission).unwrap_or(denial).into())
 }
 
 /// A denial that names the key in the request's path or query; `None` if there is no such key.
-fn denial_for_key(asked: &Asked<'_>, permission: Permission) -> Option<Error> {
+fn denial_for_key(context: &RequestContext<'_>, permission: Permission) -> Option<Error> {
     let (Permission::Anything(right) | Permission::Keys(right)) = permission else { return None };
-    let (space, query) = (asked.space().unwrap_or(DEFAULT_SPACE), asked.query().ok()?);
-    let in_path = target::decode(asked.part("key"), target::Plus::Literal).ok()?;
+    let (space, query) = (context.space().unwrap_or(DEFAULT_SPACE), context.query().ok()?);
+    let in_path = target::decode(context.path_parameter("key"), target::Plus::Literal).ok()?;
     let key = Some(&*in_path).filter(|key| !key.is_empty()).or_else(|| query.bytes("key"));
     let what = key
         .map(|key| What::Key(space, key))
         .or_else(|| query.bytes("prefix").map(|prefix| What::Keys(space, prefix)))
         .or_else(|| query.bytes("near").map(What::KeyAnywhere));
-    asked.caller.may(right, what?).err()
+    context.caller.may(right, what?).err()
 }
 
 /// Logs the result, and turns a problem into its response.
 fn log_response(
-    result: Result<hyper::Response<AnswerBody>, Problem>,
+    result: Result<hyper::Response<ResponseBody>, Problem>,
     id: RequestId,
-) -> hyper::Response<AnswerBody> {
+) -> hyper::Response<ResponseBody> {
     match result {
         Ok(response) => {
             tracing::debug!(status = response.status().as_u16(), "answered");
@@ -197,13 +200,13 @@ fn log_response(
             } else {
                 tracing::debug!(status, code, outcome, "refused: {}", problem.detail);
             }
-            problem.response(id).map(AnswerBody::Whole)
+            problem.response(id).map(ResponseBody::Whole)
         }
     }
 }
 
 fn add_common_headers(
-    response: &mut hyper::Response<AnswerBody>,
+    response: &mut hyper::Response<ResponseBody>,
     method: &Method,
     id: RequestId,
     limit: Limit,

@@ -3,12 +3,12 @@
 use crate::api;
 use crate::http::config::{Config, ConfigError};
 use crate::http::connection::{self, stopped};
-use crate::http::exchange::{ConnectionState, Handler};
-use crate::http::front::Front;
-use crate::http::places::Places;
+use crate::http::context::{ConnectionState, Handler};
 use crate::http::problem::closing_response;
 use crate::http::service_handler;
+use crate::http::slots::ConnectionSlots;
 use crate::http::socket::{PARTING_TIMEOUT, part};
+use crate::http::state::ServerState;
 use crate::http::suspension;
 use crate::http::traffic::{Event, Traffic};
 use crate::service::Service;
@@ -175,9 +175,13 @@ impl Server {
         routes.extend(mounted.iter().flat_map(http_routes::from_router));
         let routes = routes.into_iter().map(|route| route.map_handler(service_handler::of));
         let routes = Arc::new(RouteTable::new(api::routes(), routes.collect()));
-        let front =
-            Arc::new(Front::new(config, service, (authenticator, clock, tracer), Traffic::new(&routes)));
-        let accepting = tokio::spawn(accept(listener, front, routes, stopped));
+        let server = Arc::new(ServerState::new(
+            config,
+            service,
+            (authenticator, clock, tracer),
+            Traffic::new(&routes),
+        ));
+        let accepting = tokio::spawn(accept(listener, server, routes, stopped));
         tracing::info!("http listens on {local}");
         Ok(Self { address: local, stop, accepting })
     }
@@ -216,13 +220,17 @@ impl Drop for Server {
 /// Accepts until told to stop; hands back the connections that are still open.
 async fn accept(
     mut listener: Box<dyn Listener>,
-    front: Arc<Front>,
+    server: Arc<ServerState>,
     routes: Arc<RouteTable<Handler>>,
     mut stop: watch::Receiver<bool>,
 ) -> JoinSet<()> {
-    let visit =
-        Visit { places: Places::new(front.config.connections_max), front, routes, stop: stop.clone() };
-    let rooms = Arc::new(Semaphore::new(WAITING_MAX.min(visit.front.config.connections_max)));
+    let visit = Visit {
+        places: ConnectionSlots::new(server.config.connections_max),
+        server,
+        routes,
+        stop: stop.clone(),
+    };
+    let rooms = Arc::new(Semaphore::new(WAITING_MAX.min(visit.server.config.connections_max)));
     let mut connections = JoinSet::new();
     let (mut refused, mut pace) = (false, interval(suspension::PACE));
     loop {
@@ -233,11 +241,11 @@ async fn accept(
         let (accepted, room) = tokio::select! {
             biased;
             () = stopped(&mut stop) => {
-                visit.front.suspension.end();
+                visit.server.suspension.end();
                 return connections;
             }
             _ = pace.tick() => {
-                if visit.front.suspension.note() {
+                if visit.server.suspension.note() {
                     tracing::warn!("the process did not run for a while: connections from before are closed");
                     visit.places.dismiss_all();
                 }
@@ -272,8 +280,8 @@ async fn accept(
 /// What each connection gets to see of the server.
 #[derive(Clone)]
 struct Visit {
-    places: Arc<Places>,
-    front: Arc<Front>,
+    places: Arc<ConnectionSlots>,
+    server: Arc<ServerState>,
     routes: Arc<RouteTable<Handler>>,
     stop: watch::Receiver<bool>,
 }
@@ -281,14 +289,14 @@ struct Visit {
 impl Visit {
     /// Serves a connection once it has a place, or says that there is none.
     async fn receive(self, stream: Box<dyn Stream>, peer: Option<IpAddr>, room: OwnedSemaphorePermit) {
-        let Self { places, front, routes, stop } = self;
+        let Self { places, server, routes, stop } = self;
         let Some(place) = places.take().await else {
-            front.traffic.count(Event::ConnectionRefused, 1);
-            return refuse(stream, front.config.connections_max).await;
+            server.traffic.count(Event::ConnectionRefused, 1);
+            return refuse(stream, server.config.connections_max).await;
         };
         drop(room);
         let activity = Arc::clone(&place.activity);
-        connection::serve(stream, ConnectionState { front, routes, activity, peer }, stop).await;
+        connection::serve(stream, ConnectionState { server, routes, activity, peer }, stop).await;
     }
 }
 

@@ -2,10 +2,10 @@
 //! be whole, a stream, or a switch to another protocol.
 
 use crate::audit::Writer;
-use crate::http::answer_body::StreamingResponse;
-use crate::http::exchange::{Asked, Handler};
+use crate::http::context::{Handler, RequestContext};
 use crate::http::pipeline::{self, Limit};
 use crate::http::request_id::REQUEST_ID;
+use crate::http::response_body::StreamingResponse;
 use crate::stages::{self, Idle};
 use axum::Router;
 use axum::body::{Body, HttpBody};
@@ -26,45 +26,45 @@ const BODY_BYTES_MAX: usize = 2 << 20;
 
 /// The table's handler for a service's route.
 pub(crate) fn of(router: Router) -> Handler {
-    Arc::new(move |mut exchange| {
-        exchange.request.extensions_mut().insert(router.clone());
-        Box::pin(pipeline::run(exchange, Limit::Services, call))
+    Arc::new(move |mut routed| {
+        routed.request.extensions_mut().insert(router.clone());
+        Box::pin(pipeline::run(routed, Limit::Services, call))
     })
 }
 
-async fn call(mut asked: Asked<'_>) -> Result<StreamingResponse, Problem> {
+async fn call(mut context: RequestContext<'_>) -> Result<StreamingResponse, Problem> {
     // A service may wait as long as it likes, as in a long poll: that is no slow request.
     let _idle = Idle::begin();
-    let (front, caller) = (asked.front, asked.caller.clone());
-    let outcome = if asked.head.method.is_safe() { Outcome::None } else { Outcome::Unknown };
-    let mut response = front.as_long_as_known(&caller, outcome, call_router(&mut asked, outcome)).await?;
+    let (server, caller) = (context.server, context.caller.clone());
+    let outcome = if context.head.method.is_safe() { Outcome::None } else { Outcome::Unknown };
+    let mut response = server.unless_revoked(&caller, outcome, call_router(&mut context, outcome)).await?;
     if let Some(problem) = response.extensions_mut().remove::<Problem>()
-        && asked.head.method != Method::HEAD
+        && context.head.method != Method::HEAD
     {
         response.headers_mut().remove(CONTENT_LENGTH);
-        *response.body_mut() = problem.document(asked.id).into();
+        *response.body_mut() = problem.document(context.id).into();
     }
     let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let Some(bytes) = response.body().size_hint().exact().filter(|_| !is_upgrade) {
-        return Ok(StreamingResponse::Sized(response, front.answer_share(buffered(bytes), outcome)?));
+        return Ok(StreamingResponse::Sized(response, server.answer_share(buffered(bytes), outcome)?));
     }
-    let permit = asked.stream_permit(outcome)?;
+    let permit = context.stream_permit(outcome)?;
     Ok(match is_upgrade {
         true => StreamingResponse::Upgrade(response, permit, caller),
-        false => StreamingResponse::Stream(response.map(|body| front.while_known(&caller, body)), permit),
+        false => StreamingResponse::Stream(response.map(|body| server.until_revoked(&caller, body)), permit),
     })
 }
 
 /// `outcome` is that of a request whose response does not begin in time.
-async fn call_router(asked: &mut Asked<'_>, outcome: Outcome) -> Result<Response, Problem> {
-    let (front, mut head) = (asked.front, asked.head.clone());
+async fn call_router(context: &mut RequestContext<'_>, outcome: Outcome) -> Result<Response, Problem> {
+    let (server, mut head) = (context.server, context.head.clone());
     let mut router: Router = head.extensions.remove().expect("the route's handler added its router");
-    let body = asked.body.stream(front.config.body_read_timeout());
+    let body = context.body.stream(server.config.body_read_timeout());
     let full = || Error::new(Code::Overloaded, "bytes of bodies in flight have reached their limit");
     let _memory =
-        front.bodies.enter(buffered(body.size_hint().exact().unwrap_or(u64::MAX))).ok_or_else(full)?;
-    head.headers.insert(REQUEST_ID, asked.id.header());
-    head.extensions.insert(asked.caller.clone());
+        server.bodies.enter(buffered(body.size_hint().exact().unwrap_or(u64::MAX))).ok_or_else(full)?;
+    head.headers.insert(REQUEST_ID, context.id.header());
+    head.extensions.insert(context.caller.clone());
     let mut request = Request::from_parts(head, Body::new(body));
     DefaultBodyLimit::max(BODY_BYTES_MAX).apply(&mut request);
     // The service records its own writer, and its requests to the cluster join this request's trace.
@@ -73,7 +73,7 @@ async fn call_router(asked: &mut Asked<'_>, outcome: Outcome) -> Result<Response
         Some(context) => Either::Left(traces::within(context, responding)),
         None => Either::Right(responding),
     };
-    let Ok(Ok(response)) = timeout(Duration::from_millis(front.config.timeout_ms_max), responding).await
+    let Ok(Ok(response)) = timeout(Duration::from_millis(server.config.timeout_ms_max), responding).await
     else {
         let message = "the service did not begin to answer in time".into();
         return Err(Error { code: Code::Timeout, outcome, message }.into());

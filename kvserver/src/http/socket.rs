@@ -4,7 +4,7 @@
 //! this side first reads what comes, for a bounded time.
 
 use crate::http::activity::{Activity, OfSocket};
-use crate::http::front::Front;
+use crate::http::state::ServerState;
 use crate::http::traffic::Event;
 use raftstore::Stream;
 use std::io;
@@ -24,7 +24,7 @@ const PARTING_BYTES_MAX: usize = 16 << 20;
 /// See the [module](self).
 pub(crate) struct Socket {
     pub(crate) stream: Box<dyn Stream>,
-    front: Arc<Front>,
+    server: Arc<ServerState>,
     activity: OfSocket,
     /// What the client of a stream sent meanwhile: the beginning of its next request.
     ahead: Vec<u8>,
@@ -38,12 +38,12 @@ struct Closing {
 }
 
 impl Socket {
-    pub(crate) fn new(stream: Box<dyn Stream>, front: Arc<Front>, activity: Arc<Activity>) -> Self {
-        Self { stream, front, activity: OfSocket(activity), ahead: Vec::new(), closing: None }
+    pub(crate) fn new(stream: Box<dyn Stream>, server: Arc<ServerState>, activity: Arc<Activity>) -> Self {
+        Self { stream, server, activity: OfSocket(activity), ahead: Vec::new(), closing: None }
     }
 
     fn wrote(&self, written: usize, offered: usize) {
-        self.front.traffic.count(Event::ByteSent, written);
+        self.server.traffic.count(Event::ByteSent, written);
         self.activity.wrote(written, offered);
     }
 
@@ -119,7 +119,7 @@ impl AsyncRead for Socket {
             self.ahead.drain(..fits);
         }
         let read = into.filled().len() - before;
-        self.front.traffic.count(Event::ByteReceived, read);
+        self.server.traffic.count(Event::ByteReceived, read);
         if read > 0 {
             self.activity.read();
         }

@@ -1,10 +1,10 @@
 //! A request on its way from the route table to a handler.
 
 use crate::http::activity::Activity;
-use crate::http::answer_body::AnswerBody;
 use crate::http::body::RequestBody;
-use crate::http::front::Front;
 use crate::http::request_id::RequestId;
+use crate::http::response_body::ResponseBody;
+use crate::http::state::ServerState;
 use crate::http::target::Query;
 use access::{Caller, StreamOwner, StreamPermit, Witness};
 use futures_util::future::BoxFuture;
@@ -24,14 +24,14 @@ const SPACES_PATH: &str = "/v1/spaces/";
 const NODE_PROGRAM: &str = "node";
 
 /// A response as hyper takes it.
-pub(crate) type Answered = Result<hyper::Response<AnswerBody>, Infallible>;
+pub(crate) type HyperResult = Result<hyper::Response<ResponseBody>, Infallible>;
 
 /// A route's handler inside the pipeline. Its future is the one box that a request takes.
-pub(crate) type Handler = Arc<dyn Fn(Exchange) -> BoxFuture<'static, Answered> + Send + Sync>;
+pub(crate) type Handler = Arc<dyn Fn(RoutedRequest) -> BoxFuture<'static, HyperResult> + Send + Sync>;
 
 /// What the requests of one connection share.
 pub(crate) struct ConnectionState {
-    pub(crate) front: Arc<Front>,
+    pub(crate) server: Arc<ServerState>,
     pub(crate) routes: Arc<RouteTable<Handler>>,
     pub(crate) activity: Arc<Activity>,
     /// The client's address.
@@ -39,15 +39,15 @@ pub(crate) struct ConnectionState {
 }
 
 /// A request that has been looked up in the route table.
-pub(crate) struct Exchange {
+pub(crate) struct RoutedRequest {
     pub(crate) connection: Arc<ConnectionState>,
     pub(crate) request: Request<Incoming>,
     pub(crate) lookup: Lookup,
 }
 
 /// One request, as a handler sees it.
-pub(crate) struct Asked<'a> {
-    pub(crate) front: &'a Front,
+pub(crate) struct RequestContext<'a> {
+    pub(crate) server: &'a ServerState,
     pub(crate) head: &'a Parts,
     pub(crate) id: RequestId,
     pub(crate) body: &'a mut RequestBody,
@@ -63,7 +63,7 @@ pub(crate) struct Asked<'a> {
     doc: Option<&'a RouteDoc>,
 }
 
-impl<'a> Asked<'a> {
+impl<'a> RequestContext<'a> {
     /// The request of a caller who is not identified yet.
     pub(super) fn new(
         connection: &'a ConnectionState,
@@ -72,21 +72,21 @@ impl<'a> Asked<'a> {
         id: RequestId,
         body: &'a mut RequestBody,
     ) -> Self {
-        let (front, caller, entry) = (&*connection.front, Caller::Nobody, connection.routes.entry(lookup));
+        let (server, caller, entry) = (&*connection.server, Caller::Nobody, connection.routes.entry(lookup));
         let is_own = entry.is_some_and(|entry| !entry.is_service);
         let doc = connection.routes.route(lookup).filter(|_| is_own).and_then(|route| route.doc.as_ref());
-        Self { front, head, id, body, caller, connection, lookup, witness: None, entry, doc }
+        Self { server, head, id, body, caller, connection, lookup, witness: None, entry, doc }
     }
 
     /// The text of the path at the route's placeholder `name`, not decoded.
-    pub(crate) fn part(&self, name: &str) -> &'a str {
+    pub(crate) fn path_parameter(&self, name: &str) -> &'a str {
         self.entry.map_or("", |entry| entry.capture(self.head.uri.path(), name))
     }
 
     /// The space that the path names; none for `default`.
     pub(crate) fn space(&self) -> Option<&'a str> {
         self.entry.filter(|entry| entry.label.starts_with(SPACES_PATH))?;
-        Some(self.part("space")).filter(|name| *name != DEFAULT_SPACE)
+        Some(self.path_parameter("space")).filter(|name| *name != DEFAULT_SPACE)
     }
 
     pub(super) fn is_for_service(&self) -> bool {
@@ -101,7 +101,7 @@ impl<'a> Asked<'a> {
         let claims_to_be_node =
             self.head.headers.get(PROGRAM_HEADER).is_some_and(|value| value == NODE_PROGRAM);
         let owner = StreamOwner::new(&self.caller, self.connection.peer, claims_to_be_node);
-        Ok(self.front.streams.acquire(owner).map_err(|error| Error { outcome, ..error })?)
+        Ok(self.server.streams.acquire(owner).map_err(|error| Error { outcome, ..error })?)
     }
 
     /// Says more of what an admin does, for the audit log: no secret.
@@ -127,7 +127,7 @@ impl<'a> Asked<'a> {
 
     /// Reads such a body, and rejects it unless it says nothing.
     pub(super) async fn check_unread_body(&mut self) -> Result<(), Problem> {
-        match self.body.read(self.front.body_limits(EMPTY_BODY_BYTES_MAX, Code::BatchTooLarge)).await {
+        match self.body.read(self.server.body_limits(EMPTY_BODY_BYTES_MAX, Code::BatchTooLarge)).await {
             Ok((body, _)) if is_empty_body(&body) => return Ok(()),
             Err(problem) if problem.status == StatusCode::UNAUTHORIZED || problem.asks_to_wait() => {
                 return Err(problem);
@@ -138,7 +138,7 @@ impl<'a> Asked<'a> {
             names if names.is_empty() => "send the request without one".to_owned(),
             names => format!("send its options in the query string, which takes {names}"),
         };
-        let (method, path) = (&self.head.method, self.front.traffic.label(self.lookup.path));
+        let (method, path) = (&self.head.method, self.server.traffic.label(self.lookup.path));
         Err(Problem::bad_request(format!("{method} {path} takes no request body: {advice}")))
     }
 }

@@ -1,10 +1,11 @@
-//! What all connections share: the node, the settings, what is held and counted, and how handlers ask the node.
+//! What all connections share: the node, the settings, the limits and the counters.
 
 use crate::http::blocking::BlockingReader;
 use crate::http::body::BodyLimits;
 use crate::http::config::Config;
 use crate::http::guard::Guard;
 use crate::http::permit::{Gate, Share};
+use crate::http::response::{Response, body};
 use crate::http::suspension::SuspensionDetector;
 use crate::http::target::Query;
 use crate::http::traffic::Traffic;
@@ -16,10 +17,8 @@ use access::{Authenticator, Caller, StreamQuota};
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::StreamExt;
-use http_body_util::Full;
 use http_routes::Problem;
-use hyper::StatusCode;
-use hyper::header::{AUTHORIZATION, HeaderValue};
+use hyper::header::AUTHORIZATION;
 use hyper::http::request::Parts;
 use proto::{Code, Error, Limits, Outcome};
 use raftstore::Clock;
@@ -27,9 +26,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 use traces::Tracer;
-
-/// An answer: its body is always whole in memory, and bounded by what handlers ask the service for.
-pub(crate) type Response = hyper::Response<Full<Bytes>>;
 
 /// How much longer than the deadline the service is waited for, so that its own answer, which knows the outcome,
 /// comes first.
@@ -45,7 +41,7 @@ const ANSWER_BYTES_IN_FLIGHT_MAX: usize = 256 << 20;
 const STREAMS_PER_FREE_STREAM: usize = 2;
 
 /// What all connections share.
-pub(crate) struct Front {
+pub(crate) struct ServerState {
     /// The node. Of keys and leases it is asked through [`keys`](Self::keys), which looks at who asks.
     pub(crate) service: Arc<dyn Service>,
     pub(crate) authenticator: Arc<Authenticator>,
@@ -73,7 +69,7 @@ pub(crate) struct Front {
     pub(crate) streams: Arc<StreamQuota>,
 }
 
-impl Front {
+impl ServerState {
     pub(crate) fn new(
         config: Config,
         service: Arc<dyn Service>,
@@ -106,17 +102,17 @@ impl Front {
         }
     }
 
-    /// Who asks, as the head says.
+    /// The caller, by the token in `head`.
     ///
     /// # Errors
-    /// 401 where that is nobody any more.
+    /// 401 if the token is not valid.
     pub(crate) fn identify(&self, head: &Parts) -> Result<Caller, Problem> {
         let token = match self.authenticator.mode() {
             access::Mode::Off => None,
             _ => access::token_in(|name| head.headers.get(name).map(|value| value.as_bytes())),
         };
         match self.authenticator.identify(token) {
-            // A browser keeps a cookie for longer than it is good, and is to be let in to where a new one is had.
+            // A browser may still send an expired cookie, and must reach the sign-in page.
             Err(error) if error.code == Code::Unauthorized && !head.headers.contains_key(AUTHORIZATION) => {
                 Ok(self.authenticator.identify(None)?)
             }
@@ -124,8 +120,8 @@ impl Front {
         }
     }
 
-    /// `body`, which is made as it goes and ends once its caller's token is good no more.
-    pub(crate) fn while_known(&self, caller: &Caller, body: Body) -> Body {
+    /// The stream `body`, ended when the caller's token is revoked or expires.
+    pub(crate) fn until_revoked(&self, caller: &Caller, body: Body) -> Body {
         match caller {
             Caller::Holder(_) => {
                 let revoked = self.authenticator.revoked(caller.clone());
@@ -135,9 +131,8 @@ impl Front {
         }
     }
 
-    /// What comes of `answering`, which may take long, unless its caller's token is good no more before that; `outcome` is what
-    /// becomes of it then.
-    pub(crate) async fn as_long_as_known<T>(
+    /// Awaits `answering`, or fails with `outcome` if the caller's token is revoked or expires first.
+    pub(crate) async fn unless_revoked<T>(
         &self,
         caller: &Caller,
         outcome: Outcome,
@@ -146,16 +141,16 @@ impl Front {
         let Caller::Holder(_) = caller else { return answering.await };
         tokio::select! {
             biased;
-            () = self.authenticator.revoked(caller.clone()) => Err(known_no_more(caller, outcome)),
+            () = self.authenticator.revoked(caller.clone()) => Err(token_ended(caller, outcome)),
             answer = answering => answer,
         }
     }
 
-    /// Refuses what was read for a caller whose token is good no more: it may have taken long.
-    pub(crate) fn check_still_known(&self, caller: &Caller) -> Result<(), Problem> {
+    /// Fails if the caller's token was revoked or expired while its read was in progress.
+    pub(crate) fn check_not_revoked(&self, caller: &Caller) -> Result<(), Problem> {
         match self.authenticator.still_knows(caller) {
             true => Ok(()),
-            false => Err(known_no_more(caller, Outcome::None)),
+            false => Err(token_ended(caller, Outcome::None)),
         }
     }
 
@@ -217,7 +212,7 @@ impl Front {
     }
 }
 
-fn known_no_more(caller: &Caller, outcome: Outcome) -> Problem {
+fn token_ended(caller: &Caller, outcome: Outcome) -> Problem {
     let message = format!("the token {} was good no more before the answer was there", caller.name());
     Error { code: Code::Unauthorized, outcome, message }.into()
 }
@@ -225,23 +220,4 @@ fn known_no_more(caller: &Caller, outcome: Outcome) -> Problem {
 fn answers_full(outcome: Outcome) -> Error {
     let message = "answers that are not sent yet take up all memory set aside for them";
     Error { code: Code::Overloaded, outcome, message: message.into() }
-}
-
-/// An answer with a body of `content_type`.
-pub(crate) fn body(content_type: &'static str, bytes: impl Into<Bytes>) -> Response {
-    typed(content_type, Full::new(bytes.into()))
-}
-
-/// The same with any kind of body.
-pub(crate) fn typed<B>(content_type: &'static str, body: B) -> hyper::Response<B> {
-    let mut response = hyper::Response::new(body);
-    response.headers_mut().insert(hyper::header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    response
-}
-
-/// An answer without a body.
-pub(crate) fn empty(status: StatusCode) -> Response {
-    let mut response = Response::new(Full::default());
-    *response.status_mut() = status;
-    response
 }

@@ -1,10 +1,10 @@
 //! What handlers return, and the body that hyper sends.
 
 use crate::http::activity::Activity;
-use crate::http::front::{Response, typed};
 use crate::http::json;
 use crate::http::keep_alive::LongPoll;
 use crate::http::permit::Share;
+use crate::http::response::{Response, typed};
 use access::{Caller, StreamPermit};
 use axum::body::Body;
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use std::task::{Context, Poll};
 pub(crate) const EVENTS_TYPE: &str = "text/event-stream";
 
 /// The body that hyper sends.
-pub(crate) enum AnswerBody {
+pub(crate) enum ResponseBody {
     /// Bounded by what handlers ask the service for.
     Whole(Full<Bytes>),
     /// Of a known length, with its share of the memory for answers.
@@ -31,12 +31,12 @@ pub(crate) enum AnswerBody {
 /// What a handler returns.
 pub(crate) trait HandlerOutput: Send + 'static {
     /// The response for hyper. Called once nothing can refuse the request any more.
-    fn into_response(self, connection: &Arc<Activity>) -> hyper::Response<AnswerBody>;
+    fn into_response(self, connection: &Arc<Activity>) -> hyper::Response<ResponseBody>;
 }
 
 impl HandlerOutput for Response {
-    fn into_response(self, _: &Arc<Activity>) -> hyper::Response<AnswerBody> {
-        self.map(AnswerBody::Whole)
+    fn into_response(self, _: &Arc<Activity>) -> hyper::Response<ResponseBody> {
+        self.map(ResponseBody::Whole)
     }
 }
 
@@ -52,12 +52,14 @@ pub(crate) enum StreamingResponse {
 }
 
 impl HandlerOutput for StreamingResponse {
-    fn into_response(self, connection: &Arc<Activity>) -> hyper::Response<AnswerBody> {
+    fn into_response(self, connection: &Arc<Activity>) -> hyper::Response<ResponseBody> {
         let (mut response, permit) = match self {
-            Self::Sized(response, _share) => return response.map(|body| AnswerBody::Sized { body, _share }),
+            Self::Sized(response, _share) => {
+                return response.map(|body| ResponseBody::Sized { body, _share });
+            }
             Self::Upgrade(response, permit, caller) => {
                 connection.switch(permit, caller);
-                return response.map(|body| AnswerBody::Sized { body, _share: None });
+                return response.map(|body| ResponseBody::Sized { body, _share: None });
             }
             Self::Stream(response, permit) => (response, permit),
             Self::LongPoll(poll, permit) => {
@@ -71,7 +73,7 @@ impl HandlerOutput for StreamingResponse {
         let is_events =
             content_type.is_some_and(|value| value.as_bytes().starts_with(EVENTS_TYPE.as_bytes()));
         response
-            .map(|body| AnswerBody::Stream(Streaming { body, activity: Arc::clone(connection), is_events }))
+            .map(|body| ResponseBody::Stream(Streaming { body, activity: Arc::clone(connection), is_events }))
     }
 }
 
@@ -90,7 +92,7 @@ impl Drop for Streaming {
     }
 }
 
-impl HttpBody for AnswerBody {
+impl HttpBody for ResponseBody {
     type Data = Bytes;
     type Error = axum::Error;
 

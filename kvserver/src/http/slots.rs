@@ -19,7 +19,7 @@ const WAIT_MAX: Duration = Duration::from_millis(400);
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(crate) struct Places {
+pub(crate) struct ConnectionSlots {
     free: Arc<Semaphore>,
     taken: Mutex<Taken>,
 }
@@ -35,20 +35,20 @@ struct Taken {
 
 /// A place; free again when dropped.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct ConnectionSlot {
     pub(crate) activity: Arc<Activity>,
     number: u64,
-    places: Arc<Places>,
+    places: Arc<ConnectionSlots>,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Places {
+impl ConnectionSlots {
     pub(crate) fn new(connections_max: usize) -> Arc<Self> {
         Arc::new(Self { free: Arc::new(Semaphore::new(connections_max)), taken: Mutex::default() })
     }
 
     /// A place for one connection; `None` where none became free in time.
-    pub(crate) async fn take(self: &Arc<Self>) -> Option<Place> {
+    pub(crate) async fn take(self: &Arc<Self>) -> Option<ConnectionSlot> {
         let permit = match Arc::clone(&self.free).try_acquire_owned() {
             Ok(permit) => permit,
             Err(_) => timeout(WAIT_MAX, self.freed()).await.ok()?,
@@ -58,7 +58,7 @@ impl Places {
         let number = taken.next;
         taken.next += 1;
         taken.by.insert(number, Arc::clone(&activity));
-        Some(Place { activity, number, places: Arc::clone(self), _permit: permit })
+        Some(ConnectionSlot { activity, number, places: Arc::clone(self), _permit: permit })
     }
 
     /// Waits for a place. Who waits sees to it that as many leave as wait: whoever waits longest gets the first place that
@@ -111,7 +111,7 @@ impl Taken {
 }
 
 /// Counts one who waits, until dropped.
-struct Waits<'a>(&'a Places);
+struct Waits<'a>(&'a ConnectionSlots);
 
 impl Drop for Waits<'_> {
     fn drop(&mut self) {
@@ -119,7 +119,7 @@ impl Drop for Waits<'_> {
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.places.lock().by.remove(&self.number);
     }
@@ -132,7 +132,7 @@ mod tests {
     /// Who rests longest leaves for who comes; who does not rest stays, and who finds no place in time is told so.
     #[tokio::test(start_paused = true)]
     async fn the_idlest_leaves() {
-        let places = Places::new(2);
+        let places = ConnectionSlots::new(2);
         let busy = places.take().await.unwrap();
         busy.activity.work();
         let idle = places.take().await.unwrap();
@@ -156,7 +156,7 @@ mod tests {
     /// As many leave as come, in whatever order those who wait look for somebody, so that all of them find a place.
     #[tokio::test(start_paused = true)]
     async fn all_who_wait_find_a_place() {
-        let places = Places::new(4);
+        let places = ConnectionSlots::new(4);
         let mut tasks = tokio::task::JoinSet::new();
         for number in 0..40 {
             sleep(Duration::from_millis(number % 3)).await;
