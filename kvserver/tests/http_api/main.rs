@@ -21,6 +21,7 @@ mod listing;
 mod mounted;
 mod reads;
 mod revocation;
+mod services;
 mod stopping;
 mod stream_limits;
 mod wire;
