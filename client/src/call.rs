@@ -18,7 +18,7 @@ use crate::operation::{Answered, Operation};
 use crate::principal::Principal;
 use crate::session::{SessionTable, Ticket};
 use crate::space::Space;
-use crate::{Error, Reply, TimeSource};
+use crate::{Error, TimeSource};
 use bytes::Bytes;
 use proto::{Code, Consistency, Outcome, ShardId, WriteToken, keys_of_shards, shard_of};
 use std::sync::atomic::AtomicU8;
@@ -140,28 +140,6 @@ impl Core {
             Err(_) => Err(refused),
         }
     }
-
-    /// [`call`](Self::call), with the reply as batches give it.
-    pub(crate) async fn reply(&self, operation: Operation, options: &CallOptions) -> Result<Reply, Error> {
-        let is_get = matches!(operation.wire(), proto::Operation::Get { .. });
-        match self.call(operation, options).await {
-            Ok(Answered::Value(value)) => Ok(Reply::Value(Some(value))),
-            Ok(Answered::Written(written)) => Ok(Reply::Written(written)),
-            Ok(Answered::Deleted(deleted)) => Ok(Reply::Deleted(deleted)),
-            Ok(Answered::Page { .. } | Answered::Kept(_)) => {
-                unreachable!("neither scans nor leases are offered in batches")
-            }
-            Err(Error::NotFound) if is_get => Ok(Reply::Value(None)),
-            Err(error) => Err(error),
-        }
-    }
-}
-
-/// What to do after a turn of attempts under one stamp.
-enum Turn {
-    Ended(Result<Answered, Error>),
-    /// The session is gone and the write certainly took no effect under it: a fresh stamp is safe.
-    Restamp,
 }
 
 struct Call<'c> {
@@ -170,8 +148,7 @@ struct Call<'c> {
     options: &'c CallOptions,
     deadline: Instant,
     /// How fresh the answer to a read must be, and what it must have seen.
-    consistency: Consistency,
-    seen: Option<WriteToken>,
+    freshness: (Consistency, Option<WriteToken>),
     /// Where this call's choices among equals begin.
     spin: usize,
     tried: Tried,
@@ -185,14 +162,12 @@ struct Call<'c> {
 
 impl<'c> Call<'c> {
     fn new(core: &'c Core, operation: Operation, options: &'c CallOptions, deadline: Instant) -> Self {
-        let (consistency, seen) = core.freshness(&operation, options);
         Self {
             core,
+            freshness: core.freshness(&operation, options),
             operation,
             options,
             deadline,
-            consistency,
-            seen,
             spin: core.shared.random.spin(),
             tried: Tried::default(),
             attempts: 0,
@@ -217,10 +192,10 @@ impl<'c> Call<'c> {
             let byte_permit = core.bytes.acquire_many(u32::try_from(weight).unwrap_or(u32::MAX)).await;
             let turn = self.turn(ticket.as_ref()).await;
             drop((byte_permit, call_permit, ticket));
-            match turn {
-                Turn::Ended(result) => return result,
-                Turn::Restamp => self.pause(None).await,
+            if let Some(answered) = turn? {
+                return Ok(answered);
             }
+            self.pause(None).await;
         }
         Err(self.failure())
     }
@@ -233,11 +208,12 @@ impl<'c> Call<'c> {
         Some(self.core.sessions.open(shard, &self.core.shared.random).await)
     }
 
-    /// Attempt after attempt under one stamp.
-    async fn turn(&mut self, ticket: Option<&Ticket>) -> Turn {
+    /// Attempt after attempt under one stamp. `None` if the session is gone and the write certainly took no effect under it: a fresh
+    /// stamp is safe.
+    async fn turn(&mut self, ticket: Option<&Ticket>) -> Result<Option<Answered>, Error> {
         loop {
             if ticket.is_some_and(Ticket::is_lost) {
-                return if self.unsettled { Turn::Ended(Err(self.failure())) } else { Turn::Restamp };
+                return if self.unsettled { Err(self.failure()) } else { Ok(None) };
             }
             let aim = self.aim();
             let lane = self.core.directory.pick(aim, &self.tried, self.spin);
@@ -249,7 +225,7 @@ impl<'c> Call<'c> {
                     } else if self.attempts > 1 {
                         self.core.directory.learn_success(aim, &lane);
                     }
-                    return Turn::Ended(Ok(answered));
+                    return Ok(Some(answered));
                 }
                 Err(fault) => fault,
             };
@@ -264,7 +240,7 @@ impl<'c> Call<'c> {
             self.unsettled |= self.is_write() && fault.outcome == Outcome::Unknown;
             if fault.is_final_answer() {
                 ticket.inspect(|ticket| ticket.confirm());
-                return Turn::Ended(Err(answer_of(fault)));
+                return Err(answer_of(fault));
             }
             if fault.cause == Cause::UnknownPath {
                 // A node of a later build may know of it.
@@ -275,12 +251,12 @@ impl<'c> Call<'c> {
                     continue;
                 }
             }
+            if !fault.retryable && !self.unsettled {
+                return Err(answer_of(fault));
+            }
             if !fault.retryable {
-                return Turn::Ended(Err(if self.unsettled {
-                    self.failed_by(fault)
-                } else {
-                    answer_of(fault)
-                }));
+                self.last = Some(fault);
+                return Err(self.failure());
             }
             // A leader that is merely busy stays the right one to ask, as others would only ask it too, and
             // any node follows a shard between two groups.
@@ -318,7 +294,7 @@ impl<'c> Call<'c> {
     /// asked for.
     fn freshness(&self) -> (Consistency, Option<WriteToken>) {
         let too_stale = self.last.as_ref().is_some_and(|fault| fault.code == Code::TooStale);
-        if too_stale { (Consistency::Linearizable, None) } else { (self.consistency, self.seen) }
+        if too_stale { (Consistency::Linearizable, None) } else { self.freshness }
     }
 
     async fn attempt(&mut self, lane: &Arc<Lane>, ticket: Option<&Ticket>) -> Result<Carried, Fault> {
@@ -357,11 +333,6 @@ impl<'c> Call<'c> {
             let sent = !attempt.withdraw();
             self.unsettled |= sent && self.is_write();
         }
-        self.failure()
-    }
-
-    fn failed_by(&mut self, fault: Fault) -> Error {
-        self.last = Some(fault);
         self.failure()
     }
 

@@ -5,7 +5,7 @@ use crate::call::{CallOptions, Core};
 use crate::directory::Directory;
 use crate::following::Following;
 use crate::lane::Shared;
-use crate::operation::{Deleted, Operation, Reply, Value, Written};
+use crate::operation::{Answered, Deleted, Operation, Reply, Value, Written, mismatched};
 use crate::space::Space;
 use crate::{Cluster, Credentials, DEADLINE_MAX, Error, TimeSource};
 use futures_util::future::join_all;
@@ -244,7 +244,13 @@ impl Client {
     }
 
     async fn one(&self, operation: Operation) -> Result<Reply, Error> {
-        self.core.reply(operation, &self.options).await
+        let is_get = matches!(operation.wire(), proto::Operation::Get { .. });
+        match self.core.call(operation, &self.options).await {
+            Ok(Answered::Item(reply)) => Ok(reply),
+            Ok(other) => mismatched(&other),
+            Err(Error::NotFound) if is_get => Ok(Reply::Value(None)),
+            Err(error) => Err(error),
+        }
     }
 
     async fn written(&self, operation: Operation) -> Result<Written, Error> {
@@ -253,8 +259,4 @@ impl Client {
             other => mismatched(&other),
         }
     }
-}
-
-fn mismatched<T>(reply: &Reply) -> T {
-    unreachable!("an answer of another kind is a fault of its attempt: {reply:?}")
 }

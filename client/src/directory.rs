@@ -129,7 +129,7 @@ struct Peer {
 #[derive(Clone, Copy, Debug, Default)]
 struct Leader {
     node: Option<NodeId>,
-    /// Of the view that named it; views of lower options are not believed. Hints carry no term and leave it.
+    /// Of the view that named it; views of lower terms are not believed. Hints carry no term and leave it.
     term: u64,
 }
 

@@ -545,18 +545,14 @@ impl Shared {
             return Ok(());
         };
         let (limits, key, value) = (self.limits(), key.len(), value.len());
-        if key > limits.key_bytes_max {
-            let message = format!("key is longer than {} bytes: {key}", limits.key_bytes_max);
-            return Err(Error::rejected(Code::KeyTooLarge, message));
-        }
-        if value > limits.value_bytes_max {
-            let message = format!("value is longer than {} bytes: {value}", limits.value_bytes_max);
-            return Err(Error::rejected(Code::ValueTooLarge, message));
-        }
-        if key + value > limits.batch_bytes_max {
-            let message =
-                format!("operation is longer than {} bytes: {}", limits.batch_bytes_max, key + value);
-            return Err(Error::rejected(Code::BatchTooLarge, message));
+        for (what, length, most, code) in [
+            ("key", key, limits.key_bytes_max, Code::KeyTooLarge),
+            ("value", value, limits.value_bytes_max, Code::ValueTooLarge),
+            ("operation", key + value, limits.batch_bytes_max, Code::BatchTooLarge),
+        ] {
+            if length > most {
+                return Err(Error::rejected(code, format!("{what} is longer than {most} bytes: {length}")));
+            }
         }
         Ok(())
     }

@@ -3,13 +3,12 @@
 use crate::failover::Retry;
 use crate::fault::Cause;
 use crate::lane::Timing;
-use crate::operation::{self, Answered, Kind, owned};
+use crate::operation::{self, Answered, Kind, mismatched, owned};
 use crate::space::Space;
 use crate::{Client, Error};
 use bytes::Bytes;
 use proto::request::{LeaseAsk, LeaseView, Operation, Request, item};
 use proto::{DEFAULT_SPACE, LeaseId, LeaseWord};
-use serde::Deserialize;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -28,7 +27,7 @@ pub struct Lease {
 }
 
 /// How long a lease lasts, by replicated time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaseTtl {
     /// Each time that it is kept alive, in milliseconds.
@@ -148,7 +147,7 @@ impl Lease {
         let renew = item::Operation::Lease { key, word: LeaseWord::KeepAlive(self.id) };
         match core.call(operation::Operation(Kind::Item(renew)), &options).await? {
             Answered::Kept(ttl) => Ok(ttl),
-            other => unreachable!("a lease is answered with how long it lasts, not {other:?}"),
+            other => mismatched(&other),
         }
     }
 

@@ -120,9 +120,7 @@ pub enum Reply {
 /// Every reply that may come back, also of what is not offered in batches. `Kept` says how long a lease lasts from then on.
 #[derive(Debug)]
 pub(crate) enum Answered {
-    Value(Value),
-    Written(Written),
-    Deleted(Deleted),
+    Item(Reply),
     Page { records: Vec<Record>, more: bool },
     Kept(Duration),
 }
@@ -131,8 +129,9 @@ impl Answered {
     /// The shard's revision after a write.
     pub(crate) fn revision(&self) -> Option<Revision> {
         match self {
-            Self::Written(Written { revision, .. }) | Self::Deleted(Deleted { revision }) => Some(*revision),
-            Self::Value(_) | Self::Page { .. } | Self::Kept(_) => None,
+            Self::Item(Reply::Written(written)) => Some(written.revision),
+            Self::Item(Reply::Deleted(deleted)) => Some(deleted.revision),
+            Self::Item(Reply::Value(_)) | Self::Page { .. } | Self::Kept(_) => None,
         }
     }
 
@@ -141,12 +140,14 @@ impl Answered {
         use proto::Operation::{Append, Delete, Get, Last, Lease, Put, Scan};
         Some(match (operation.wire(), reply) {
             (Get { .. }, proto::Reply::Value { value, version, revision }) => {
-                Self::Value(Value { bytes: owned(value), version, revision })
+                Self::Item(Reply::Value(Some(Value { bytes: owned(value), version, revision })))
             }
             (Put { .. } | Append { .. }, proto::Reply::Written { version, revision, length }) => {
-                Self::Written(Written { version, revision, length })
+                Self::Item(Reply::Written(Written { version, revision, length }))
             }
-            (Delete { .. }, proto::Reply::Deleted { revision }) => Self::Deleted(Deleted { revision }),
+            (Delete { .. }, proto::Reply::Deleted { revision }) => {
+                Self::Item(Reply::Deleted(Deleted { revision }))
+            }
             (Scan { .. } | Last { .. }, proto::Reply::Page { records, more }) => {
                 Self::Page { records: records.into_iter().map(owned_record).collect(), more }
             }
@@ -154,6 +155,11 @@ impl Answered {
             _ => return None,
         })
     }
+}
+
+/// For the answers that [`Answered::of`] has ruled out.
+pub(crate) fn mismatched(answer: &impl std::fmt::Debug) -> ! {
+    unreachable!("an answer of another kind is a fault of its attempt: {answer:?}")
 }
 
 fn owned_record(proto::Record { key, value, version, revision }: proto::Record<'_>) -> Record {
