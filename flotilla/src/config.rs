@@ -30,12 +30,12 @@ pub(crate) use services::Services;
 pub(crate) use standard::VARIABLES as STANDARD_VARIABLES;
 pub(crate) use unit::{LoadedConfig, Unit};
 
-use crate::error::Error;
 use crate::logging;
 use audit::Audit;
 use kvserver::{Join, NodeConfig, http};
 use proto::{Limits, NodeId, SHARDS_DEFAULT, SHARDS_MAX};
 use raftstore::{Address, RaftConfig, StorageConfig, TransportConfig};
+use service_cli::Failure;
 use shardctrler::bounds::{GROUPS_MAX, ZONE_BYTES_MAX};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -121,8 +121,8 @@ proto::settings! {
 
 impl Config {
     /// Checks what the types cannot say. The message starts with the path of the offending field.
-    pub(crate) fn validate(&self) -> Result<(), Error> {
-        self.check().map_err(Error::Usage)
+    pub(crate) fn validate(&self) -> Result<(), Failure> {
+        self.check().map_err(Failure::Usage)
     }
 
     fn check(&self) -> Result<(), String> {

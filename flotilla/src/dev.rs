@@ -19,16 +19,16 @@ pub(crate) use place::{DevDirectory, is_of_dev};
 
 use crate::config::{Config, Members, Services, Traces};
 use crate::descriptors;
-use crate::error::Error;
 use crate::running::{self, Running};
 use crate::services::Surroundings;
-use crate::signals::Signals;
-use crate::terminal::say;
 use driver::{Driver, TAKEN_PORT_ADVICE};
 use fleet::Fleet;
 use kvserver::NodeConfig;
 use proto::NodeId;
 use raftstore::Address;
+use service_cli::Failure;
+use service_cli::signals::Signals;
+use service_cli::terminal::say;
 use service_host::{Access, LogTail, Playground};
 use services::PEER_PORTS_ABOVE;
 use std::path::{Path, PathBuf};
@@ -95,7 +95,7 @@ impl DevArgs {
     }
 
     /// Refuses a port that is taken before anything is made.
-    pub(crate) fn check_ports(&self) -> Result<(), Error> {
+    pub(crate) fn check_ports(&self) -> Result<(), Failure> {
         let of_node = |node| {
             let services = self.services(node);
             let services = services.addresses().map(|(_, address)| (node, address.to_owned()));
@@ -132,7 +132,7 @@ pub(crate) async fn run(
     place: &mut Option<DevDirectory>,
     files: usize,
     log: Arc<LogTail>,
-) -> Result<ExitCode, Error> {
+) -> Result<ExitCode, Failure> {
     // Before there is anything to tidy away.
     let mut signals = Signals::catch()?;
     let place = place.insert(DevDirectory::prepare(&args)?);
@@ -169,11 +169,11 @@ pub(crate) async fn run(
     }
 }
 
-fn ended_alone(ended: Result<Result<(), Error>, tokio::task::JoinError>) -> Error {
+fn ended_alone(ended: Result<Result<(), Failure>, tokio::task::JoinError>) -> Failure {
     match ended {
         Ok(Err(error)) => error,
-        Ok(Ok(())) => Error::Failed("a node stopped although no signal and no order said so".into()),
-        Err(error) => Error::Failed(format!("a node's task ended: {error}")),
+        Ok(Ok(())) => Failure::Failed("a node stopped although no signal and no order said so".into()),
+        Err(error) => Failure::Failed(format!("a node's task ended: {error}")),
     }
 }
 
@@ -183,13 +183,13 @@ fn crew(
     data: &Path,
     files: usize,
     log: &Arc<LogTail>,
-) -> Result<(Arc<dyn Playground>, Vec<Driver>), Error> {
+) -> Result<(Arc<dyn Playground>, Vec<Driver>), Failure> {
     let (fleet, seats) = Fleet::new((1..=args.nodes).map(|node| (NodeId(node.into()), args.http(node))));
     let playground: Arc<dyn Playground> = Arc::new(fleet);
     let driver = |(node, seat)| {
         let config = args.config(node, data);
         config.validate()?;
-        let traces = config.traces.destination().map_err(Error::Usage)?;
+        let traces = config.traces.destination().map_err(Failure::Usage)?;
         let mut node_config: NodeConfig = (&config).into();
         descriptors::share(files, &mut node_config);
         let surroundings = Surroundings {
@@ -203,13 +203,13 @@ fn crew(
         };
         Ok(Driver::new(node_config, surroundings, seat))
     };
-    let drivers = (1..).zip(seats).map(driver).collect::<Result<Vec<Driver>, Error>>()?;
+    let drivers = (1..).zip(seats).map(driver).collect::<Result<Vec<Driver>, Failure>>()?;
     Ok((playground, drivers))
 }
 
 /// Starts every node, waits until each answers and every group has a leader, and says `greeting`. On an error those that
 /// run are stopped again.
-async fn start(drivers: Vec<Driver>, greeting: &str) -> Result<Vec<(Driver, Running)>, Error> {
+async fn start(drivers: Vec<Driver>, greeting: &str) -> Result<Vec<(Driver, Running)>, Failure> {
     let mut nodes = Vec::new();
     let outcome = start_each(drivers, &mut nodes).await.and_then(|()| say(greeting));
     if let Err(error) = outcome {
@@ -223,7 +223,7 @@ async fn start(drivers: Vec<Driver>, greeting: &str) -> Result<Vec<(Driver, Runn
     Ok(nodes)
 }
 
-async fn start_each(drivers: Vec<Driver>, nodes: &mut Vec<(Driver, Running)>) -> Result<(), Error> {
+async fn start_each(drivers: Vec<Driver>, nodes: &mut Vec<(Driver, Running)>) -> Result<(), Failure> {
     for driver in drivers {
         let node = driver.start().await?;
         nodes.push((driver, node));

@@ -9,20 +9,19 @@ mod formation;
 mod machine;
 mod service_user;
 
-use crate::arguments::parse_timeout;
 use crate::config::LoadedConfig;
-use crate::error::Error;
-use crate::output::OutputFormat;
 use crate::status::survey::{HttpReader, Surveyor};
-use crate::terminal::say;
 use cluster::{Ahead, Answers};
 use cluster_health::NodeReader;
 use finding::{Finding, Level};
 use formation::OwnAddress;
 use kvserver::service::{ClusterView, NodeStatus};
 use raftstore::{Clock, SystemClock};
-use service_cli::Nodes;
+use service_cli::arguments::parse_timeout;
+use service_cli::output::OutputFormat;
 use service_cli::readyz::unready;
+use service_cli::terminal::say;
+use service_cli::{Failure, Nodes};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -69,7 +68,7 @@ pub(crate) struct DoctorArgs {
 }
 
 /// Examines a cluster.
-pub(crate) async fn of_cluster(args: DoctorArgs) -> Result<ExitCode, Error> {
+pub(crate) async fn of_cluster(args: DoctorArgs) -> Result<ExitCode, Failure> {
     let surveyor = Surveyor::new(&args.nodes, args.timeout)?;
     let (reader, survey) = (&surveyor.reader, surveyor.survey().await);
     let members = survey.iter().flat_map(|survey| &survey.cluster.nodes).map(|node| node.http.clone());
@@ -94,7 +93,7 @@ pub(crate) async fn of_machine(
     LoadedConfig { config, warnings, files: sources, unit }: LoadedConfig<'_>,
     files: usize,
     output: OutputFormat,
-) -> Result<ExitCode, Error> {
+) -> Result<ExitCode, Failure> {
     // Where it listens everywhere, it is asked on this machine's own address.
     let address = config.http_listen.replace("0.0.0.0:", "127.0.0.1:").replace("[::]:", "[::1]:");
     let running = Surveyor::new(&address.clone().into(), OWN_TIME_MAX)?.reader.status(&address).await.ok();
@@ -119,7 +118,7 @@ pub(crate) async fn of_machine(
     tell(&findings, output)
 }
 
-fn tell(findings: &[Finding], output: OutputFormat) -> Result<ExitCode, Error> {
+fn tell(findings: &[Finding], output: OutputFormat) -> Result<ExitCode, Failure> {
     say(&match output {
         OutputFormat::Text => finding::to_text(findings),
         OutputFormat::Json => finding::to_json(findings),

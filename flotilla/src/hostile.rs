@@ -7,12 +7,12 @@ pub(crate) mod damage;
 pub(crate) mod memory;
 
 use crate::config::{Config, Layers, fields, load, sample};
-use crate::error::Error;
 use damage::damaged;
 use kvserver::NodeConfig;
 use memory::Bound;
 use proptest::prelude::*;
 use proptest::sample::select;
+use service_cli::Failure;
 use std::io::Write;
 
 /// What loading takes, of which the list of all fields is the most, and what it takes for each byte of the
@@ -26,7 +26,7 @@ fn load_file(bytes: &[u8]) -> Result<Config, String> {
     let path = file.path().display().to_string();
     match BOUND.hold(bytes, || load(Some(file.path()), &Layers::default())) {
         Ok((config, _)) => Ok(taken(config)),
-        Err(Error::Usage(why)) => {
+        Err(Failure::Usage(why)) => {
             assert!(why.contains(&path), "{why}");
             Err(why)
         }
@@ -127,7 +127,7 @@ proptest! {
         let lines: Vec<String> = numbers.iter().map(|(field, number)| format!("{field}={number}")).collect();
         match load(None, &Layers { flags: &lines, ..Layers::default() }) {
             Ok((config, _)) => drop(taken(config)),
-            Err(error) => prop_assert!(matches!(error, Error::Usage(_)), "{error}"),
+            Err(error) => prop_assert!(matches!(error, Failure::Usage(_)), "{error}"),
         }
     }
 
@@ -149,7 +149,7 @@ proptest! {
         for layers in [Layers { environment: vec![variable], flags: &[] }, both] {
             match BOUND.hold(text.as_bytes(), || load(None, &layers)) {
                 Ok((config, _)) => drop(taken(config)),
-                Err(error) => prop_assert!(matches!(error, Error::Usage(_)), "{error}"),
+                Err(error) => prop_assert!(matches!(error, Failure::Usage(_)), "{error}"),
             }
         }
     }

@@ -11,7 +11,6 @@ mod descriptors;
 mod dev;
 mod doctor;
 mod drain;
-mod error;
 mod exporting;
 mod group;
 mod help;
@@ -45,8 +44,7 @@ mod whole_file;
 
 use crate::supervisor::Supervisor;
 use clap::FromArgMatches;
-use service_cli::{CliCommand, Failure, Group, Invocation, block_on};
-use service_cli::{arguments, cause, credentials, escape, output, signals, terminal};
+use service_cli::{CliCommand, Failure, Group, Invocation, block_on, credentials, terminal};
 use std::io::IsTerminal;
 use std::os::unix::process::CommandExt;
 use std::process::{self, ExitCode};

@@ -3,13 +3,13 @@
 //! while a node runs, which is the log's level, the audited spaces and how the node encrypts; the rest is named as what the next start will bring.
 
 use crate::config::{self, Config, Layers};
-use crate::error::Error;
 use crate::logging::{Log, NODE_FILTER};
-use crate::signals::catch;
-use crate::terminal::human_time;
 use access::AuditedSpaces;
 use raftstore::{Clock, SystemClock};
+use service_cli::Failure;
 use service_cli::credentials::read_hint;
+use service_cli::signals::catch;
+use service_cli::terminal::human_time;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub(crate) struct Origin {
 
 impl Origin {
     /// The configuration as it is said now, and warnings about variables that are no settings.
-    pub(crate) fn load(&self) -> Result<(Config, Vec<String>), Error> {
+    pub(crate) fn load(&self) -> Result<(Config, Vec<String>), Failure> {
         let layers = Layers { environment: self.environment.clone(), flags: &self.flags };
         config::load(self.file.as_deref(), &layers)
     }
@@ -65,9 +65,9 @@ impl Reload {
     ///
     /// # Errors
     /// Where a certificate or its key cannot be used.
-    pub(crate) fn new(origin: Origin, running: Config, log: Log) -> Result<Self, Error> {
+    pub(crate) fn new(origin: Origin, running: Config, log: Log) -> Result<Self, Failure> {
         let tls = Tls::new(running.tls.mode, running.tls.settings());
-        let refused = |error: tls::Error| Error::Usage(format!("tls: {error}{}", read_hint(&error.path)));
+        let refused = |error: tls::Error| Failure::Usage(format!("tls: {error}{}", read_hint(&error.path)));
         let tls = Arc::new(tls.map_err(refused)?);
         let audited_spaces = Arc::<AuditedSpaces>::default();
         audited_spaces.set(&running.audit.writes);
@@ -88,7 +88,7 @@ impl Reload {
 
     /// Reads the configuration again at each SIGHUP from now on. Signals that programs are sent for a like purpose mean
     /// nothing here, and must not end a node.
-    pub(crate) fn on_hangup(mut self) -> Result<impl Future<Output = ()>, Error> {
+    pub(crate) fn on_hangup(mut self) -> Result<impl Future<Output = ()>, Failure> {
         let mut hangup = catch(SignalKind::hangup())?;
         let (mut first, mut second) =
             (catch(SignalKind::user_defined1())?, catch(SignalKind::user_defined2())?);

@@ -2,7 +2,6 @@
 //! and the order of stopping; which signals stop it, the callers decide.
 
 use crate::descriptors::ApiNetwork;
-use crate::error::Error;
 use crate::exporting::Exporting;
 use crate::peer_check::PeerCheck;
 use crate::readiness::{Readiness, StartupWaits};
@@ -12,10 +11,11 @@ use crate::waiting;
 use access::Authenticator;
 use futures_util::FutureExt;
 use kvserver::service::{MetricKind, MoreMetrics};
-use kvserver::{Failure, Node, NodeConfig, Parts, StartError};
+use kvserver::{Node, NodeConfig, Parts, StartError};
 use proto::{Level, NodeId};
 use raftstore::{Fatal, SledDisk};
 use rustix::fs::Mode;
+use service_cli::Failure;
 use service_host::{ClockSkew, Services};
 use std::convert::Infallible;
 use std::io::ErrorKind;
@@ -53,14 +53,14 @@ pub(crate) fn close_files() {
 /// Refuses addresses that cannot be listened on, with what to do (`advice`), before anything is made: a
 /// directory must not remember a node that could not be born. [`start`] notices another process that takes
 /// one of them in between.
-pub(crate) fn check_addresses(addresses: &[(NodeId, &str)], advice: &str) -> Result<(), Error> {
+pub(crate) fn check_addresses(addresses: &[(NodeId, &str)], advice: &str) -> Result<(), Failure> {
     let mut listeners = Vec::new();
     for (node, address) in addresses {
         let listener = TcpListener::bind(address).map_err(|error| {
             let why = format!("{node} cannot listen on {address}: {error}");
             match error.kind() {
-                ErrorKind::PermissionDenied => Error::Permanent(format!("{why}; {LOW_PORT_ADVICE}")),
-                _ => Error::Failed(format!("{why}; {advice}")),
+                ErrorKind::PermissionDenied => Failure::Permanent(format!("{why}; {LOW_PORT_ADVICE}")),
+                _ => Failure::Failed(format!("{why}; {advice}")),
             }
         })?;
         listeners.push(listener);
@@ -129,10 +129,10 @@ pub(crate) async fn start(
     parts: Parts,
     surroundings: Surroundings,
     advice: &str,
-) -> Result<Running, Error> {
+) -> Result<Running, Failure> {
     let node = config.node;
     raftstore::detect_pauses()
-        .map_err(|error| Error::Failed(format!("{node} cannot start a thread: {error}")))?;
+        .map_err(|error| Failure::Failed(format!("{node} cannot start a thread: {error}")))?;
     let (authenticator, tls) = (surroundings.access.authenticator.clone(), surroundings.tls.clone());
     let (tracer, exporting) = Exporting::start(surroundings.traces.clone(), &config)?;
     let clock_skew = ClockSkew::default();
@@ -161,15 +161,15 @@ pub(crate) async fn start(
 }
 
 /// Why `node`, whose directory is `data`, did not start; `advice` is for an address that is taken.
-fn start_failure(node: NodeId, error: StartError, data: &Path, advice: &str) -> Error {
-    let kind = if error.is_permanent() { Error::Permanent } else { Error::Failed };
+fn start_failure(node: NodeId, error: StartError, data: &Path, advice: &str) -> Failure {
+    let kind = if error.is_permanent() { Failure::Permanent } else { Failure::Failed };
     let with_directory = || format!("{node} cannot start: {error}; its data is in {}", data.display());
     match &error {
-        StartError::Config(what) | StartError::Host(Fatal::Config(what)) => Error::Usage(what.clone()),
+        StartError::Config(what) | StartError::Host(Fatal::Config(what)) => Failure::Usage(what.clone()),
         StartError::Http(_) | StartError::Host(Fatal::Listen { .. }) => {
             kind(format!("{node} cannot start: {error}; {advice}"))
         }
-        StartError::Host(Fatal::Full(_)) => Error::Full(with_directory()),
+        StartError::Host(Fatal::Full(_)) => Failure::Full(with_directory()),
         StartError::Join(_) => kind(format!("{node} {error}")),
         StartError::Host(Fatal::Storage(_)) => kind(with_directory()),
         StartError::Host(_) => kind(format!("{node} cannot start: {error}")),
@@ -196,7 +196,7 @@ pub(crate) async fn until_stopped(
     node: Running,
     mut stop: watch::Receiver<bool>,
     deadline: Duration,
-) -> Result<(), Error> {
+) -> Result<(), Failure> {
     let id = node.node();
     let failure = tokio::select! {
         failure = node.failure() => Some(failure),
@@ -207,7 +207,7 @@ pub(crate) async fn until_stopped(
     };
     let Some(failure) = failure else {
         let stopped = node.shutdown(deadline).await;
-        return stopped.map_err(|error| Error::Failed(format!("{id} did not stop cleanly: {error}")));
+        return stopped.map_err(|error| Failure::Failed(format!("{id} did not stop cleanly: {error}")));
     };
     tracing::error!(node = %id, reason = %failure, "node must stop");
     let is_permanent = node.has_failed_permanently();
@@ -219,10 +219,10 @@ pub(crate) async fn until_stopped(
     let why = format!("{id} had to stop: {failure}");
     // What failed may keep its files for ever: only another process is sure to find the directory free.
     Err(match failure {
-        Failure::Full(_) => Error::Full(why),
-        Failure::Outdated(_) => Error::Outdated(why),
-        Failure::Other(_) if is_permanent => Error::Permanent(why),
-        Failure::Other(_) => Error::Failed(why),
+        kvserver::Failure::Full(_) => Failure::Full(why),
+        kvserver::Failure::Outdated(_) => Failure::Outdated(why),
+        kvserver::Failure::Other(_) if is_permanent => Failure::Permanent(why),
+        kvserver::Failure::Other(_) => Failure::Failed(why),
     })
 }
 

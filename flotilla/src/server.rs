@@ -1,25 +1,24 @@
 //! `flotilla server`: one node in the foreground, from a configuration to a signal.
 
 use crate::config::{self, Config};
-use crate::credentials;
 use crate::descriptors;
 use crate::dev::is_of_dev;
-use crate::error::Error;
 use crate::ownership;
 use crate::peer_check::{PeerCheck, PeerCheckContext, PeerDiagnosis};
 use crate::reload::{Origin, Reload};
 use crate::running;
 use crate::secured::Secured;
 use crate::services::Surroundings;
-use crate::signals::Signals;
 use crate::status::survey::HttpReader;
 use crate::supervisor::Supervisor;
-use crate::terminal::say;
 use access::{AuditedSpaces, Authenticator, Mode, NODE_PREFIX, Token};
 use cluster_health::NodeReader;
 use kvserver::{NodeConfig, Parts, fresh_token};
 use proto::NodeId;
 use raftstore::{SledDisk, TcpNetwork};
+use service_cli::signals::Signals;
+use service_cli::terminal::say;
+use service_cli::{Failure, credentials};
 use service_host::{Access, LogTail};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -115,7 +114,7 @@ pub(crate) fn origin(
     args: &ServerArgs,
     log: Option<String>,
     environment: Vec<(String, String)>,
-) -> Result<Option<Origin>, Error> {
+) -> Result<Option<Origin>, Failure> {
     if args.sample_config {
         say(&config::sample())?;
         return Ok(None);
@@ -126,22 +125,22 @@ pub(crate) fn origin(
 }
 
 /// Runs the node until a signal, or until it must stop. The process may open so many `files`. Where the disk was full,
-/// [`Error::Full`] comes once there is room for another process.
+/// [`Failure::Full`] comes once there is room for another process.
 pub(crate) async fn serve(
     config: Config,
     reload: Reload,
     files: usize,
     log: Arc<LogTail>,
     supervisor: Supervisor,
-) -> Result<ExitCode, Error> {
+) -> Result<ExitCode, Failure> {
     let data = config.data.clone();
     let why = match serve_once(config, reload, files, log, supervisor).await {
-        Err(Error::Full(why)) => why,
+        Err(Failure::Full(why)) => why,
         ended => return ended,
     };
     let mut signals = Signals::catch_but_hangup()?;
     tokio::select! {
-        () = running::room(&data, &why) => Err(Error::Full(why)),
+        () = running::room(&data, &why) => Err(Failure::Full(why)),
         _ = signals.recv() => Ok(ExitCode::SUCCESS),
     }
 }
@@ -152,13 +151,13 @@ async fn serve_once(
     files: usize,
     log: Arc<LogTail>,
     supervisor: Supervisor,
-) -> Result<ExitCode, Error> {
+) -> Result<ExitCode, Failure> {
     let mut signals = Signals::catch_but_hangup()?;
     let (tls, audited_spaces) = (reload.tls(), reload.audited_spaces());
     tokio::spawn(reload.on_hangup()?);
     if is_of_dev(&config.data) {
         let path = config.data.display();
-        return Err(Error::Usage(format!(
+        return Err(Failure::Usage(format!(
             "data is {path}, a cluster of flotilla dev: flotilla dev --data {path}"
         )));
     }
@@ -167,7 +166,7 @@ async fn serve_once(
     let addresses = nodes.into_iter().chain(config.services.addresses().map(|(_, address)| address));
     let addresses: Vec<_> = addresses.map(|address| (id, address)).collect();
     running::check_addresses(&addresses, TAKEN_ADDRESS_ADVICE)?;
-    ownership::check(id, &config.data).map_err(|error| Error::Permanent(error.to_string()))?;
+    ownership::check(id, &config.data).map_err(|error| Failure::Permanent(error.to_string()))?;
     let mut node_config: NodeConfig = (&config).into();
     descriptors::share(files, &mut node_config);
     let config::Services(settings, custom_settings) = config.services.clone();
@@ -177,19 +176,19 @@ async fn serve_once(
     let (network, clients) = (secured(Audience::Nodes), secured(Audience::Clients));
     let peer_check = PeerCheck { config: node_config.clone(), network: network.clone() };
     let parts = Parts { first_token, network, clients, ..Parts::default() };
-    let traces = config.traces.destination().map_err(|what| Error::Usage(format!("traces.{what}")))?;
+    let traces = config.traces.destination().map_err(|what| Failure::Usage(format!("traces.{what}")))?;
     let surroundings = Surroundings { settings, custom_settings, log, playground: None, access, tls, traces };
     let node = tokio::select! {
         node = running::start(node_config, parts, surroundings, TAKEN_ADDRESS_ADVICE) => match node {
             Ok(node) => node,
-            Err(Error::Failed(why)) if !config.join.is_empty() => {
+            Err(Failure::Failed(why)) if !config.join.is_empty() => {
                 let situation = PeerCheckContext { is_running: false, uses_tls: config.tls.mode.connects_securely() };
                 let found = peer_check.diagnose(&peer_check.observe(None).await, situation);
                 let why = PeerDiagnosis { absent: Vec::new(), ..found }.describe(&why);
-                return Err(direct(Error::Failed(why), &config.join).await);
+                return Err(direct(Failure::Failed(why), &config.join).await);
             }
-            Err(Error::Permanent(why)) if why.contains(FOREIGN_DATA) => {
-                return Err(Error::Permanent(format!("{why}; {}", ownership::NEW_ID_ADVICE)));
+            Err(Failure::Permanent(why)) if why.contains(FOREIGN_DATA) => {
+                return Err(Failure::Permanent(format!("{why}; {}", ownership::NEW_ID_ADVICE)));
             }
             Err(error) => return Err(direct(error, &config.join).await),
         },
@@ -235,7 +234,7 @@ fn access_of(config: &Config, id: NodeId, audited_spaces: Arc<AuditedSpaces>) ->
 
 /// The token that an operator gives a new cluster. Its file may go once the cluster has taken it in, which a node that has run
 /// before does not wait for.
-pub(crate) fn first_token(config: &Config) -> Result<Option<Token>, Error> {
+pub(crate) fn first_token(config: &Config) -> Result<Option<Token>, Failure> {
     let file = &config.access.first_token_file;
     if file.as_os_str().is_empty() {
         return Ok(None);
@@ -246,7 +245,7 @@ pub(crate) fn first_token(config: &Config) -> Result<Option<Token>, Error> {
         return Ok(None);
     }
     let token = credentials::read_token(file)?;
-    let refused = |why| Error::Usage(format!("access.first_token_file {}: {why}", file.display()));
+    let refused = |why| Failure::Usage(format!("access.first_token_file {}: {why}", file.display()));
     let token: Token = token.parse().map_err(refused)?;
     if token.name().starts_with(NODE_PREFIX) {
         return Err(refused("nodes make their own tokens: name it otherwise"));
@@ -256,10 +255,10 @@ pub(crate) fn first_token(config: &Config) -> Result<Option<Token>, Error> {
 
 /// Adds to the error of a node that could not join the right address, where its seeds are clients' addresses
 /// that it took for nodes': the node there knows it.
-async fn direct(error: Error, seeds: &[String]) -> Error {
-    let (kind, why): (fn(String) -> Error, _) = match error {
-        Error::Failed(why) => (Error::Failed, why),
-        Error::Permanent(why) => (Error::Permanent, why),
+async fn direct(error: Failure, seeds: &[String]) -> Failure {
+    let (kind, why): (fn(String) -> Failure, _) = match error {
+        Failure::Failed(why) => (Failure::Failed, why),
+        Failure::Permanent(why) => (Failure::Permanent, why),
         error => return error,
     };
     let asking = async {
@@ -273,10 +272,10 @@ async fn direct(error: Error, seeds: &[String]) -> Error {
     }
 }
 
-fn ended_alone(ended: Result<Result<(), Error>, tokio::task::JoinError>) -> Result<ExitCode, Error> {
+fn ended_alone(ended: Result<Result<(), Failure>, tokio::task::JoinError>) -> Result<ExitCode, Failure> {
     match ended {
         Ok(result) => result.map(|()| ExitCode::SUCCESS),
-        Err(error) => Err(Error::Failed(format!("the node's task ended: {error}"))),
+        Err(error) => Err(Failure::Failed(format!("the node's task ended: {error}"))),
     }
 }
 

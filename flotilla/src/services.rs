@@ -4,11 +4,11 @@ mod in_process;
 
 pub(crate) use service_catalog::all;
 
-use crate::error::Error;
 use crate::exporting::Destination;
 use client::Credentials;
 use in_process::InProcessTransport;
 use kvserver::{NodeConfig, ServiceHooks};
+use service_cli::Failure;
 use service_host::{
     Access, ClockSkew, CustomSetting, Environment, LogTail, NodeContext, Playground, Services, Settings,
 };
@@ -48,10 +48,10 @@ pub(crate) fn mount(
     surroundings: Surroundings,
     tracer: Tracer,
     clock_skew: ClockSkew,
-) -> Result<(ServiceHooks, oneshot::Receiver<Services>), Error> {
+) -> Result<(ServiceHooks, oneshot::Receiver<Services>), Failure> {
     let Surroundings { mut settings, custom_settings, log, playground, access, tls, .. } = surroundings;
     let node = config.node;
-    let refused = |error| Error::Failed(format!("{node} cannot ask other nodes by HTTP: {error}"));
+    let refused = |error| Failure::Failed(format!("{node} cannot ask other nodes by HTTP: {error}"));
     let credentials = match access.authenticator.own() {
         Some(token) => Credentials::default().with_token(&token.reveal()).map_err(refused)?,
         None => Credentials::default(),

@@ -3,13 +3,12 @@
 pub(crate) mod summary;
 pub(crate) mod survey;
 
-use crate::arguments::parse_timeout;
-use crate::error::Error;
-use crate::output::OutputFormat;
-use crate::terminal::say;
 use cluster_health::NodeReader;
 use kvserver::service::SpacesJson;
-use service_cli::Nodes;
+use service_cli::arguments::parse_timeout;
+use service_cli::output::OutputFormat;
+use service_cli::terminal::say;
+use service_cli::{Failure, Nodes};
 use service_host::{CLOCK_PATH, NodeClock};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -42,7 +41,7 @@ pub(crate) struct StatusArgs {
 }
 
 /// Runs the command.
-pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Error> {
+pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
     let surveyor = Surveyor::new(&args.nodes, args.timeout)?;
     let (reader, survey) = (&surveyor.reader, surveyor.survey().await?);
     // A survey has at least one answer.

@@ -3,15 +3,14 @@
 
 mod scene;
 
-use crate::arguments::parse_timeout;
-use crate::error::Error;
-use crate::output::OutputFormat;
-use crate::signals::Signals;
 use crate::status::survey::Surveyor;
-use crate::terminal::{draw, say};
 use cluster_health::NodeReader;
 use scene::{Moment, Scene};
-use service_cli::Nodes;
+use service_cli::arguments::parse_timeout;
+use service_cli::output::OutputFormat;
+use service_cli::signals::Signals;
+use service_cli::terminal::{draw, say};
+use service_cli::{Failure, Nodes};
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -53,7 +52,7 @@ pub(crate) struct TopArgs {
 }
 
 /// Runs the command.
-pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Error> {
+pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Failure> {
     let surveyor = Surveyor::new(&args.nodes, args.timeout)?;
     let mut before = look(&surveyor).await?;
     let is_live = !args.once && args.output == OutputFormat::Text && std::io::stdout().is_terminal();
@@ -88,7 +87,7 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Error> {
             }
         }
     };
-    let ended: Result<(), Error> = tokio::select! {
+    let ended: Result<(), Failure> = tokio::select! {
         ended = shown => ended,
         _ = signals.recv() => Ok(()),
     };
@@ -97,7 +96,7 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Error> {
 }
 
 /// What all nodes say now.
-async fn look(surveyor: &Surveyor) -> Result<Moment, Error> {
+async fn look(surveyor: &Surveyor) -> Result<Moment, Failure> {
     let (survey, at) = (surveyor.survey().await?, Instant::now());
     let metrics = survey.read_each(|address| surveyor.reader.metrics(address)).await;
     Ok(Moment { at, survey, metrics })

@@ -4,9 +4,9 @@
 use super::precedence::{self, SettingSource};
 use super::schema::{Field, fields, section_of};
 use super::{Config, Members, standard};
-use crate::error::Error;
 use crate::likeness::nearest;
 use serde::Deserialize;
+use service_cli::Failure;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Read;
@@ -31,7 +31,7 @@ pub(crate) struct Layers<'a> {
 }
 
 /// The valid configuration, and warnings about settings that conflict and variables that look like settings and are none.
-pub(crate) fn load(file: Option<&Path>, layers: &Layers<'_>) -> Result<(Config, Vec<String>), Error> {
+pub(crate) fn load(file: Option<&Path>, layers: &Layers<'_>) -> Result<(Config, Vec<String>), Failure> {
     let text = file.map(read).transpose()?.unwrap_or_default();
     let mut fields = fields(Config::default());
     fields.sort_by(|one, other| one.path.cmp(&other.path));
@@ -48,7 +48,7 @@ pub(crate) fn load(file: Option<&Path>, layers: &Layers<'_>) -> Result<(Config, 
             (None, Some(path)) => format!("{}: ", path.display()),
             (_, None) => String::new(),
         };
-        Error::Usage(format!("{place}{message}"))
+        Failure::Usage(format!("{place}{message}"))
     })
 }
 
@@ -173,9 +173,9 @@ fn in_file(error: toml::de::Error) -> Mistake<'static> {
     (Some(Origin::File(offset)), error.message().trim().replace('\n', ", "))
 }
 
-pub(super) fn read(path: &Path) -> Result<String, Error> {
+pub(super) fn read(path: &Path) -> Result<String, Failure> {
     let refuse =
-        |why: String| Error::Usage(format!("cannot read the configuration {}: {why}", path.display()));
+        |why: String| Failure::Usage(format!("cannot read the configuration {}: {why}", path.display()));
     let opened: std::io::Result<Box<dyn Read>> = match path.as_os_str() == "-" {
         true => Ok(Box::new(std::io::stdin())),
         false => File::open(path).map(|file| Box::new(file) as Box<dyn Read>),
@@ -244,7 +244,7 @@ mod tests {
     fn refused(text: &str) -> String {
         let file = file(text);
         match load(Some(file.path()), &Layers::default()) {
-            Err(Error::Usage(message)) => message,
+            Err(Failure::Usage(message)) => message,
             other => panic!("expected a refusal, got {other:?}"),
         }
     }

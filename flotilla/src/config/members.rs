@@ -1,11 +1,11 @@
 //! Who the cluster consists of, as the operator writes it: a table in the file, or one line in a variable or a
 //! flag. This owns both notations and nothing else.
 
-use crate::arguments::parse_node;
 use proto::NodeId;
 use raftstore::Address;
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};
+use service_cli::arguments::parse_node;
 use std::collections::BTreeMap;
 use std::fmt;
 

@@ -2,10 +2,10 @@
 //! second list of settings exists.
 
 use super::{Config, List, Members, Services, Traces};
-use crate::arguments::parse_node;
 use proto::{Setting, SettingVisitor};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use service_cli::arguments::parse_node;
 use std::path::PathBuf;
 use toml::Value;
 

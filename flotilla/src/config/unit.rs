@@ -2,7 +2,7 @@
 
 use super::layers::{self, Layers};
 use super::{Config, STANDARD_VARIABLES, environment_file};
-use crate::error::Error;
+use service_cli::Failure;
 use std::path::{Path, PathBuf};
 
 /// What a systemd unit says about its node.
@@ -37,7 +37,11 @@ impl<'a> Unit<'a> {
 
     /// Loads `file`, by default the unit's if that exists. The unit's environment file applies to the unit's file only, and
     /// `layers` override it.
-    pub(crate) fn load(self, file: Option<&Path>, mut layers: Layers<'_>) -> Result<LoadedConfig<'a>, Error> {
+    pub(crate) fn load(
+        self,
+        file: Option<&Path>,
+        mut layers: Layers<'_>,
+    ) -> Result<LoadedConfig<'a>, Failure> {
         let file = file.or_else(|| may_exist(self.config).then_some(self.config));
         let mut files: Vec<PathBuf> = file.map(Path::to_owned).into_iter().collect();
         if !file.is_some_and(|file| is_same_file(file, self.config)) {
@@ -51,7 +55,7 @@ impl<'a> Unit<'a> {
         }
         let (mut config, mut warnings) = layers::load(file, &layers).map_err(|error| match files.get(1) {
             Some(variables) => {
-                Error::Usage(format!("{error} (with the variables in {})", variables.display()))
+                Failure::Usage(format!("{error} (with the variables in {})", variables.display()))
             }
             None => error,
         })?;
@@ -68,7 +72,7 @@ impl<'a> Unit<'a> {
     }
 
     /// Adds the node's variables that `environment` lacks. Returns warnings about those that systemd ignores.
-    fn add_variables(&self, environment: &mut Vec<(String, String)>) -> Result<Vec<String>, Error> {
+    fn add_variables(&self, environment: &mut Vec<(String, String)>) -> Result<Vec<String>, Failure> {
         let mut warnings = Vec::new();
         for (name, value) in environment_file::parse(&layers::read(self.environment_file)?) {
             let is_valid = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');

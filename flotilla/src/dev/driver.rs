@@ -11,11 +11,11 @@
 
 use super::fleet::{Order, Seat};
 use super::switch::{Position, SwitchedNetwork};
-use crate::error::Error;
 use crate::running::{self, Running};
 use crate::services::Surroundings;
-use kvserver::{Failure, NodeConfig, Parts};
+use kvserver::{NodeConfig, Parts};
 use raftstore::{DiskError, SledDisk, TcpNetwork};
+use service_cli::Failure;
 use service_host::{Action, NodeState};
 use std::path::Path;
 use std::pin::pin;
@@ -58,7 +58,7 @@ impl Driver {
     }
 
     /// Starts the node on its data.
-    pub(super) async fn start(&self) -> Result<Running, Error> {
+    pub(super) async fn start(&self) -> Result<Running, Failure> {
         self.peers.turn(Position::Open);
         self.clients.turn(Position::Open);
         let parts = Parts {
@@ -71,14 +71,14 @@ impl Driver {
 
     /// Waits until `node` serves. One whose data was put back from an older copy is not waited for: the others serve
     /// without it, and [`drive`](Self::drive) starts it again.
-    pub(super) async fn ready(&self, node: &Running) -> Result<(), Error> {
+    pub(super) async fn ready(&self, node: &Running) -> Result<(), Failure> {
         let id = self.config.node;
         tokio::select! {
             ready = node.ready(READY_DEADLINE) => ready
-                .map_err(|missing| Error::Failed(format!("{id} is not ready after {READY_DEADLINE:?}: {missing}"))),
+                .map_err(|missing| Failure::Failed(format!("{id} is not ready after {READY_DEADLINE:?}: {missing}"))),
             failure = node.failure() => match failure {
-                Failure::Outdated(_) => Ok(()),
-                Failure::Full(why) | Failure::Other(why) => Err(Error::Failed(format!("{id} had to stop: {why}"))),
+                kvserver::Failure::Outdated(_) => Ok(()),
+                kvserver::Failure::Full(why) | kvserver::Failure::Other(why) => Err(Failure::Failed(format!("{id} had to stop: {why}"))),
             },
         }
     }
@@ -91,13 +91,13 @@ impl Driver {
         mut self,
         mut node: Running,
         mut ending: watch::Receiver<bool>,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Failure> {
         loop {
             let outcome = self.run(node, &mut ending).await;
             let (id, is_told) = (self.config.node, self.is_stopped());
             match outcome {
                 outcome if *ending.borrow() => return outcome,
-                Err(Error::Outdated(_)) => {
+                Err(Failure::Outdated(_)) => {
                     tracing::warn!(node = %id, "node starts again, without its old data")
                 }
                 Err(error) if is_told => tracing::warn!(node = %id, %error, "node was stopped"),
@@ -111,7 +111,7 @@ impl Driver {
     }
 
     /// Runs `node` until an order or `ending` has it stop, or it ends by itself.
-    async fn run(&mut self, node: Running, ending: &mut watch::Receiver<bool>) -> Result<(), Error> {
+    async fn run(&mut self, node: Running, ending: &mut watch::Receiver<bool>) -> Result<(), Failure> {
         let (stop, stopped) = watch::channel(false);
         let mut running = pin!(running::until_stopped(node, stopped, STOP_DEADLINE));
         tokio::select! {
@@ -163,7 +163,7 @@ impl Driver {
 
     /// Waits, where an order had the node stop, until another one has it start again. A start that fails leaves it
     /// stopped, and the caller hears why.
-    async fn start_again(&mut self) -> Result<Running, Error> {
+    async fn start_again(&mut self) -> Result<Running, Failure> {
         if !self.is_stopped() {
             return self.restart().await;
         }
@@ -183,7 +183,7 @@ impl Driver {
         }
     }
 
-    async fn restart(&self) -> Result<Running, Error> {
+    async fn restart(&self) -> Result<Running, Failure> {
         released(&self.config.data).await;
         let node = self.start().await?;
         self.seat.state.send_replace(NodeState::Running);

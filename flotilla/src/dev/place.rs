@@ -2,8 +2,8 @@
 //! remembers how many nodes it was made for.
 
 use super::DevArgs;
-use crate::error::Error;
 use serde::{Deserialize, Serialize};
+use service_cli::Failure;
 use std::path::{Path, PathBuf};
 
 /// What a kept directory remembers of its first start.
@@ -53,7 +53,7 @@ pub(crate) fn is_of_dev(path: &Path) -> bool {
 
 impl DevDirectory {
     /// Makes the directory, or checks that it was made for the same cluster.
-    pub(crate) fn prepare(args: &DevArgs) -> Result<Self, Error> {
+    pub(crate) fn prepare(args: &DevArgs) -> Result<Self, Failure> {
         match &args.data {
             None => {
                 // An empty TMPDIR counts as unset, and not as the folder that this was started in.
@@ -61,7 +61,9 @@ impl DevDirectory {
                 let temporary = tempfile::Builder::new()
                     .prefix("flotilla-dev-")
                     .tempdir_in(folder.unwrap_or_else(|| PathBuf::from("/tmp")))
-                    .map_err(|error| Error::Failed(format!("cannot make a temporary directory: {error}")))?;
+                    .map_err(|error| {
+                        Failure::Failed(format!("cannot make a temporary directory: {error}"))
+                    })?;
                 Ok(Self { path: temporary.path().to_owned(), temporary: Some(temporary) })
             }
             Some(path) => {
@@ -78,8 +80,9 @@ impl DevDirectory {
     }
 }
 
-fn remember(path: &Path, birth: &Birth) -> Result<(), Error> {
-    let refuse = |what: &str, why: String| Error::Failed(format!("cannot {what} {}: {why}", path.display()));
+fn remember(path: &Path, birth: &Birth) -> Result<(), Failure> {
+    let refuse =
+        |what: &str, why: String| Failure::Failed(format!("cannot {what} {}: {why}", path.display()));
     std::fs::create_dir_all(path).map_err(|error| refuse("make", error.to_string()))?;
     let file = path.join(BIRTH_FILE);
     match std::fs::read_to_string(&file) {
@@ -90,7 +93,7 @@ fn remember(path: &Path, birth: &Birth) -> Result<(), Error> {
             if first == *birth {
                 return Ok(());
             }
-            Err(Error::Usage(format!(
+            Err(Failure::Usage(format!(
                 "{} was made with --nodes {} --groups {} --port {}: say the same again, or give another directory",
                 path.display(),
                 first.nodes,
@@ -107,14 +110,14 @@ fn remember(path: &Path, birth: &Birth) -> Result<(), Error> {
     }
 }
 
-fn refuse_strangers(path: &Path, strangers: Vec<String>) -> Result<(), Error> {
+fn refuse_strangers(path: &Path, strangers: Vec<String>) -> Result<(), Failure> {
     let Some(first) = strangers.first() else { return Ok(()) };
     let whose = match strangers.iter().any(|name| name == NODE_DATA) {
         true => "it is the data directory of a node of flotilla server".to_owned(),
         false => format!("it holds {first} and was not made by flotilla dev"),
     };
     let path = path.display();
-    Err(Error::Usage(format!("cannot use {path}: {whose}; give --data a new or empty directory")))
+    Err(Failure::Usage(format!("cannot use {path}: {whose}; give --data a new or empty directory")))
 }
 
 /// What is in a directory without a birth file, in order, beside what an interrupted first start left.
@@ -167,7 +170,7 @@ mod tests {
     #[test]
     fn other_directories_are_refused() {
         let refused = |path: &Path| match DevDirectory::prepare(&args(Some(path.to_owned()), 3)) {
-            Err(Error::Usage(why)) => why,
+            Err(Failure::Usage(why)) => why,
             other => panic!("expected a refusal, got {other:?}"),
         };
         let left = |path: &Path| strangers(path).expect("a directory");

@@ -39,7 +39,7 @@ struct Trial {
     http: reqwest::Client,
     playground: Arc<dyn Playground>,
     end: watch::Sender<bool>,
-    running: JoinSet<Result<(), Error>>,
+    running: JoinSet<Result<(), Failure>>,
     // Dropped last: the nodes write there.
     _place: DevDirectory,
 }

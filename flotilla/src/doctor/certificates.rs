@@ -1,7 +1,7 @@
 //! Certificates that end: from then on nobody who checks them connects.
 
 use super::finding::Finding;
-use crate::terminal::human_time;
+use service_cli::terminal::human_time;
 
 /// Before its end a certificate is worth a word for so long, and then a louder one, in seconds: as the alerts in `deploy/` have it.
 const SOON: f64 = 14.0 * 24.0 * 3_600.0;

@@ -4,10 +4,10 @@ use super::finding::Finding;
 use super::{balance, certificates};
 use crate::status::summary::lagging;
 use crate::status::survey::{Report, Survey};
-use crate::terminal::human_bytes;
 use cluster_health::{ClusterHealth, Metrics, Shortage};
 use kvserver::service::{ClusterLimits, MapJson, NodeStatus};
 use service_cli::Remedy;
+use service_cli::terminal::human_bytes;
 use service_host::{CLOCK_SKEW_MS_MAX, ClockSkew};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -263,8 +263,8 @@ fn told(values: &BTreeMap<String, Vec<u64>>) -> String {
 mod tests {
     use super::super::finding::Level;
     use super::*;
-    use crate::cause::Cause;
     use kvserver::service::DiskRoomStatus;
+    use service_cli::cause::Cause;
 
     fn answers(ms: i64, page: &str) -> Answers {
         let clock = Some(Ahead { ms, within_ms: 5 });

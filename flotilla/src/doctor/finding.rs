@@ -1,7 +1,7 @@
 //! What an examination found: what was looked at, what was seen, and what to do about it.
 
-use crate::terminal::columns;
 use serde::Serialize;
+use service_cli::terminal::columns;
 
 /// How bad it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

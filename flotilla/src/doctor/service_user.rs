@@ -2,9 +2,9 @@
 
 use super::finding::Finding;
 use crate::config::{Config, Unit};
-use crate::error::Error;
 use crate::ownership;
 use proto::NodeId;
+use service_cli::Failure;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use tokio::process::Command;
@@ -25,7 +25,7 @@ struct ServiceUser<'a> {
 }
 
 /// Checks the files and the data directory of the unit's node. Fails if this process runs as a third user who cannot examine them.
-pub(super) async fn examine(config: &Config, unit: &Unit<'_>) -> Result<Vec<Finding>, Error> {
+pub(super) async fn examine(config: &Config, unit: &Unit<'_>) -> Result<Vec<Finding>, Failure> {
     let name = unit.user;
     let Some(user) = ServiceUser::find(name).await else {
         let saw = format!("not checked: `id {name}` does not find the user of the systemd unit");
@@ -38,7 +38,7 @@ pub(super) async fn examine(config: &Config, unit: &Unit<'_>) -> Result<Vec<Find
     let is_denied = files.iter().any(|file| !service_cli::credentials::read_hint(file).is_empty())
         || ownership::check(NodeId(config.node), &config.data).is_err();
     if is_denied && ![0, user.uid].contains(&rustix::process::geteuid().as_raw()) {
-        return Err(Error::Usage(format!(
+        return Err(Failure::Usage(format!(
             "this user may not examine the files that {} names: run the command as root or as {name}",
             unit.config.display()
         )));

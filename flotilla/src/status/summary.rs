@@ -1,11 +1,11 @@
 //! Prints a cluster's health for `flotilla status`, as tables or JSON. `top` and `doctor` share its words for groups.
 
 use super::survey::{Report, Survey};
-use crate::terminal::{columns, human_bytes, human_time};
 use cluster_health::status::{MoveStatus, NodeStatus, Role};
 use cluster_health::{ClusterHealth, GroupHealth, GroupState, ReplicaHealth, Shortage};
 use kvserver::service::SpaceJson;
 use serde::Serialize;
+use service_cli::terminal::{columns, human_bytes, human_time};
 use service_host::ClockSkew;
 use std::collections::BTreeMap;
 

@@ -1,17 +1,15 @@
 //! Collects the reports of a cluster's nodes for `status`, `doctor` and `top`. Asks all nodes at once, each with a deadline, so
 //! that a dead node costs no more than that.
 
-use crate::cause::Cause;
-use crate::credentials;
-use crate::error::Error;
 use cluster_health::status::{ClusterView, NodeStatus};
 use cluster_health::{ClusterHealth, NodeReader};
 use futures_util::future::join_all;
 use serde::Serialize;
 use serde_json::Value;
+use service_cli::cause::Cause;
 use service_cli::nodes::NO_ANSWER_ADVICE;
 use service_cli::readyz::first_unready;
-use service_cli::{Nodes, Remedy};
+use service_cli::{Failure, Nodes, Remedy, credentials};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -83,25 +81,25 @@ pub(crate) struct Surveyor {
 
 impl Surveyor {
     /// Begins with `nodes`, or those of `flotilla dev`, and waits `timeout` for each answer.
-    pub(crate) fn new(nodes: &Nodes, timeout: Duration) -> Result<Self, Error> {
+    pub(crate) fn new(nodes: &Nodes, timeout: Duration) -> Result<Self, Failure> {
         let http = credentials::own().http().timeout(timeout).build();
-        let http = http.map_err(|error| Error::Failed(format!("cannot make HTTP requests: {error}")))?;
+        let http = http.map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))?;
         let seeds = BTreeSet::from_iter(nodes.seeds()?);
         match seeds.len() {
             ..=NODES_MAX => Ok(Self { reader: HttpReader(http), seeds }),
-            more => Err(Error::Usage(format!("--nodes names more than {NODES_MAX} nodes: {more}"))),
+            more => Err(Failure::Usage(format!("--nodes names more than {NODES_MAX} nodes: {more}"))),
         }
     }
 
     /// Asks the seeds for the members, and then all of them for their status. Fails if none answers.
-    pub(crate) async fn survey(&self) -> Result<Survey, Error> {
+    pub(crate) async fn survey(&self) -> Result<Survey, Failure> {
         let cluster = cluster(&self.reader, &self.seeds).await;
         let reports =
             by_address(&cluster, &self.seeds).into_iter().map(|(address, id)| self.report(address, id));
         let reports = one_for_each(&cluster, join_all(reports).await);
         let Some(unreachable) = all_unreachable(&reports) else { return Ok(Survey { cluster, reports }) };
         let unready = first_unready(self.seeds.clone()).await?;
-        Err(Error::Failed(unready.unwrap_or_else(|| format!("no node answered: {unreachable}"))))
+        Err(Failure::Failed(unready.unwrap_or_else(|| format!("no node answered: {unreachable}"))))
     }
 
     async fn report(&self, address: String, id: Option<u64>) -> Report {

@@ -2,9 +2,9 @@
 
 use crate::status::summary::{group_names, groups_table};
 use crate::status::survey::{Report, Survey};
-use crate::terminal::{columns, human_bytes};
 use cluster_health::{Histogram, Metrics, Sample};
 use serde::Serialize;
+use service_cli::terminal::{columns, human_bytes};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -19,7 +19,7 @@ const VARIABLES_BYTES_MAX: usize = 16 << 10;
 const BLANKS: [char; 2] = [' ', '\t'];
 
 /// Whether a user name stands between the time fields and the command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 #[non_exhaustive]
 pub enum Format {
     /// As `crontab -l` prints it.

@@ -1,6 +1,6 @@
 //! `flotilla schedule add`: from the command line to one schedule.
 
-use super::options::{RunOptions, parse_missed, parse_overlap};
+use super::options::{RunOptions, parse_variant};
 use super::{files, report, target};
 use crate::definition::ApplyOutcome;
 use crate::schedule::{Message, Missed, Overlap, Program, Request, Schedule, Target};
@@ -65,10 +65,10 @@ pub(super) struct AddArgs {
     #[arg(long, value_name = "WORKER", requires = "command")]
     on: Option<String>,
     /// What happens if the schedule is due and its last run has not ended
-    #[arg(long, value_name = "allow|skip|replace|queue", default_value = "skip", value_parser = parse_overlap)]
+    #[arg(long, value_name = "allow|skip|replace|queue", default_value = "skip", value_parser = parse_variant::<Overlap>)]
     overlap: Overlap,
     /// What runs for times that were missed while the cluster was down: one run, a run for each, or nothing
-    #[arg(long, value_name = "once|all|skip", default_value = "once", value_parser = parse_missed)]
+    #[arg(long, value_name = "once|all|skip", default_value = "once", value_parser = parse_variant::<Missed>)]
     missed: Missed,
     #[command(flatten)]
     options: RunOptions,

@@ -5,14 +5,14 @@
 
 use super::files::{directory, directory_text, read_text};
 use super::format::{HomeDirectories, detect, possible_user};
-use super::options::{RunOptions, parse_missed, parse_overlap};
+use super::options::{RunOptions, parse_variant};
 use super::report;
 use crate::crontab::{CronJob, Crontab, Format};
 use crate::definition::ApplyOutcome;
 use crate::page::when;
 use crate::schedule::{Missed, Overlap, Schedule, Target};
 use crate::store::Schedules;
-use clap::{Args, ValueEnum};
+use clap::Args;
 use client::{Client, Code, Error};
 use jiff::tz::TimeZone;
 use service_cli::Failure;
@@ -46,7 +46,7 @@ pub(super) struct ImportArgs {
     dry_run: bool,
     /// Whether a user name precedes each command [default: by the file's path and content]
     #[arg(long, value_enum)]
-    format: Option<FormatArg>,
+    format: Option<Format>,
     /// The time zone of jobs without CRON_TZ [default: this machine's]
     #[arg(long, value_name = "ZONE")]
     zone: Option<String>,
@@ -63,21 +63,13 @@ pub(super) struct ImportArgs {
     #[arg(long, value_name = "WORKER")]
     on: Option<String>,
     /// What happens if a job is due and its last run has not ended [default: allow, as in cron]
-    #[arg(long, value_name = "allow|skip|replace|queue", value_parser = parse_overlap)]
+    #[arg(long, value_name = "allow|skip|replace|queue", value_parser = parse_variant::<Overlap>)]
     overlap: Option<Overlap>,
     /// What runs for times that were missed while the cluster was down [default: skip, as in cron]
-    #[arg(long, value_name = "once|all|skip", value_parser = parse_missed)]
+    #[arg(long, value_name = "once|all|skip", value_parser = parse_variant::<Missed>)]
     missed: Option<Missed>,
     #[command(flatten)]
     options: RunOptions,
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum FormatArg {
-    /// As `crontab -l` prints it
-    User,
-    /// As /etc/crontab and /etc/cron.d, with a user name
-    System,
 }
 
 impl ImportArgs {
@@ -142,11 +134,7 @@ impl ImportArgs {
             ));
         }
         let (zone, text) = (self.zone()?, read_text(self.file())?);
-        let format = match self.format {
-            Some(FormatArg::User) => Format::User,
-            Some(FormatArg::System) => Format::System,
-            None => detect(self.file(), &text, accounts),
-        };
+        let format = self.format.unwrap_or_else(|| detect(self.file(), &text, accounts));
         Ok(Crontab::parse(&text, format, &zone))
     }
 

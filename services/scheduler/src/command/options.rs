@@ -1,7 +1,8 @@
 //! The options that `schedule add` and `schedule import` share: limits on a run, and what happens when it fails.
 
-use crate::schedule::{Message, Missed, Overlap, Request, Schedule, Target};
+use crate::schedule::{Message, Request, Schedule, Target};
 use clap::Args;
+use serde::de::DeserializeOwned;
 use service_cli::arguments::{millis, parse_time};
 use std::time::Duration;
 
@@ -46,21 +47,7 @@ impl RunOptions {
     }
 }
 
-pub(super) fn parse_overlap(text: &str) -> Result<Overlap, String> {
-    match text {
-        "allow" => Ok(Overlap::Allow),
-        "skip" => Ok(Overlap::Skip),
-        "replace" => Ok(Overlap::Replace),
-        "queue" => Ok(Overlap::Queue),
-        _ => Err("expected allow, skip, replace or queue".to_owned()),
-    }
-}
-
-pub(super) fn parse_missed(text: &str) -> Result<Missed, String> {
-    match text {
-        "once" => Ok(Missed::Once),
-        "all" => Ok(Missed::All),
-        "skip" => Ok(Missed::Skip),
-        _ => Err("expected once, all or skip".to_owned()),
-    }
+/// A variant by the name that it has in a schedule's JSON.
+pub(super) fn parse_variant<T: DeserializeOwned>(name: &str) -> serde_json::Result<T> {
+    serde_json::from_value(name.into())
 }
