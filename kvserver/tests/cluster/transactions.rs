@@ -11,6 +11,7 @@ use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::runtime::Handle;
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 
@@ -130,9 +131,11 @@ async fn no_transaction_outlasts_a_sleep() {
     let mut fleet = Fleet::prepare(Settings::groups(2));
     fleet.clock = clock.clone();
     fleet.start_all().await;
-    let noting = clock.clone();
+    let (noting, runtime) = (clock.clone(), Handle::current().id());
     set_hook(Some(Arc::new(move |_, _, at| {
-        noting.prepared.fetch_add(u64::from(at == Failpoint::TransactionPrepared), Ordering::Relaxed);
+        // The hook is process-wide, and other tests prepare transactions at the same time.
+        let is_own = at == Failpoint::TransactionPrepared && Handle::current().id() == runtime;
+        noting.prepared.fetch_add(u64::from(is_own), Ordering::Relaxed);
         Box::pin(ready(()))
     })));
     let keys: Vec<String> = keys_of_groups("k", 2, 1).into_values().flatten().collect();
