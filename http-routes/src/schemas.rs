@@ -122,6 +122,8 @@ fn rewrite(schema: &mut Value, direction: SchemaDirection) {
                     ("properties", Value::Object(fields)) => {
                         fields.values_mut().for_each(|field| rewrite(field, direction));
                     }
+                    // Generators expect `{}` for any value.
+                    ("items", any @ Value::Bool(true)) => *any = json!({}),
                     ("description", Value::String(text)) => *text = text.replace('\n', " "),
                     (_, value) => rewrite(value, direction),
                 }

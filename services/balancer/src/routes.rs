@@ -24,16 +24,19 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
+/// A configuration is returned as it was written, so a response may omit what a request may.
+const CONFIG: Content = Content::request::<ConfigFields>();
+
 pub(crate) fn routes(balancer: &Arc<Balancer>) -> Routes {
     Routes::new()
         .route("GET /", Read, current, "getConfig", "Read the configuration; the ETag is its revision")
-        .returns(Content::response::<ConfigFields>())
+        .returns(CONFIG)
         .route("PUT /", Admin, set, "putConfig", "Replace the configuration; If-Match checks the revision")
         .json_body::<ConfigFields>()
         .body_bytes_max(BODY_BYTES_MAX)
         .route("GET /revisions", Read, revisions, "listRevisions", "List the stored revisions")
         .route("GET /revisions/{revision}", Read, revision, "getRevision", "Read a stored configuration")
-        .returns(Content::response::<ConfigFields>())
+        .returns(CONFIG)
         .route("POST /revisions/{revision}", Admin, roll_back, "rollBack", "Restore a stored configuration")
         .route("GET /status", Read, status, "getStatus", "Show this node's view of the backends")
         .route("GET /metrics", Read, metrics, "getMetrics", "The status as Prometheus metrics")

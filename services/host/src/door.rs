@@ -122,13 +122,8 @@ impl Door {
         S: Future<Output = Result<(), Failure>> + Send + 'static,
     {
         let serve = move |host, connection| -> Served { Box::pin(serve(host, connection)) };
-        Self {
-            name,
-            needs,
-            asking: Asking::Line,
-            protocol: Protocol::Tcp(Arc::new(serve)),
-            http_routes: Vec::new(),
-        }
+        let protocol = Protocol::Tcp(Arc::new(serve));
+        Self { name, needs, asking: Asking::Line, protocol, http_routes: Vec::new() }
     }
 
     /// The same where the protocol has a word of its own for a token: nothing else may be done before
@@ -157,13 +152,8 @@ impl Door {
         S: Future<Output = Result<(), Failure>> + Send + 'static,
     {
         let serve = move |host, datagram| -> Served { Box::pin(serve(host, datagram)) };
-        Self {
-            name,
-            needs,
-            asking: Asking::Never,
-            protocol: Protocol::Udp(Arc::new(serve)),
-            http_routes: Vec::new(),
-        }
+        let protocol = Protocol::Udp(Arc::new(serve));
+        Self { name, needs, asking: Asking::Never, protocol, http_routes: Vec::new() }
     }
 
     /// Whether the access settings keep the door shut: callers need a token, and its protocol has no room for one.

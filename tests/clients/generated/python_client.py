@@ -122,6 +122,21 @@ def test_spaces_and_tokens():
     call("revoke_token", "py")
 
 
+def test_services():
+    call("registry_register", "web", "w1", body=m.RegistryRegistrationInput(address="127.0.0.1", port=80, tags=["a"]))
+    call("registry_put_check", "web", "w1", "alive", body=m.RegistryCheckDefinitionInput(ttl_ms=60_000))
+    assert list(call("registry_get_instance", "web", "w1").checks.additional_keys) == ["alive"]
+    assert [found.port for found in call("registry_list_instances", "web", tag="a")] == [80]
+    assert send("registry_get_instance", "web", "w2").parsed.code == "not_found"
+    call("work_submit_tasks", "py", body=[m.WorkOrderInput(name="t", kind="program", what={"command": ["true"]})])
+    assert call("work_get_task", "py", "t").state == "waiting"
+    target = m.ScheduleTargetInput(program=m.ScheduleProgramInput(command=["true"]))
+    call("schedule_put", "py", body=m.ScheduleDefinitionInput(when=m.ScheduleWhenInput(cron="@yearly"), do=target))
+    assert call("schedule_get", "py").schedule.do.program.command == ["true"]
+    job = call("mapreduce_submit_job", body=m.MapreduceJobInput(map_="words", input_=["/in"], output="/out"))
+    assert call("mapreduce_get_job", job.id).job.map_ == "words"
+
+
 def test_every_response_without_arguments_is_parsed():
     with open("openapi.json") as file:
         paths = json.load(file)["paths"]

@@ -92,6 +92,7 @@ fn check_schemas(document: &Value, value: &Value, pointer: &str) {
             for keyword in ["oneOf", "const", "prefixItems", "patternProperties"] {
                 assert!(!members.contains_key(keyword), "{pointer} has {keyword}");
             }
+            assert!(value["items"] != true, "{pointer} has a boolean schema");
             for (name, member) in members {
                 check_schemas(document, member, &format!("{pointer}/{name}"));
             }
