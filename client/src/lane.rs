@@ -292,7 +292,8 @@ impl Lane {
 
     fn answer(&self, batch: Vec<Waiting>, answer: &BatchAnswer, request_id: u128) {
         self.shared.epoch.fetch_max(answer.epoch.map_or(0, |epoch| epoch.0), Ordering::Relaxed);
-        let forwarded = answer.forwarded > 0;
+        // A service's own node forwards whatever others lead, which says nothing of the client's view.
+        let forwarded = answer.forwarded > 0 && self.shared.local.is_none();
         let answers = match proto::decode::<BatchReply<'_>>(&answer.reply) {
             Ok(reply) if reply.answers.len() == batch.len() => reply.answers,
             Ok(reply) => {
