@@ -58,9 +58,9 @@ impl Pattern {
     /// A sort key. Where two patterns first differ, literal text precedes a segment, and a segment precedes the rest.
     pub(crate) fn precedence(&self) -> Vec<u8> {
         let mut key = Vec::new();
-        for placeholder in &self.placeholders {
-            // UTF-8 uses neither byte.
-            key.extend(placeholder.prefix.bytes().chain([if placeholder.takes_rest { 0xff } else { 0xfe }]));
+        for Placeholder { prefix, takes_rest, may_be_empty, .. } in &self.placeholders {
+            // UTF-8 uses no byte from 0xfd on.
+            key.extend(prefix.bytes().chain([0xfd + u8::from(*takes_rest) + u8::from(*may_be_empty)]));
         }
         key.extend(self.suffix.bytes());
         key

@@ -205,6 +205,14 @@ mod tests {
         assert_eq!(table.miss(lookup), Problem::method_not_allowed("GET, PUT".into()));
     }
 
+    /// A router's fallback may stand beside its wildcard, and gets only the path that the wildcard leaves.
+    #[test]
+    fn an_empty_rest_comes_last() {
+        let table = RouteTable::new(vec![], routes(Method::GET, &["/{**path}", "/{*rest}"]));
+        let found = |path| table.route(table.find(&Method::GET, path)).unwrap().handler;
+        assert_eq!((found("/a"), found("/")), ("/{*rest}", "/{**path}"));
+    }
+
     /// Two routes that match the same requests are rejected when the table is built.
     #[test]
     #[should_panic(expected = "two routes serve the path")]
