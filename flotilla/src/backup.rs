@@ -78,6 +78,8 @@ Exit codes:
 /// Copy everything that a cluster holds, while it goes on working.
 #[derive(Debug, Args)]
 #[command(after_help = HELP, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+// `check` and `list` read only files.
+#[command(mut_arg("nodes", |nodes| nodes.global(false)))]
 pub(crate) struct BackupArgs {
     /// The folder to make
     #[arg(required = true)]
