@@ -59,7 +59,7 @@ mod tests {
 
     /// Seeds may be given as addresses or as plain HTTP URLs, nothing else.
     #[test]
-    fn addresses() {
+    fn bare_addresses() {
         assert_eq!(bare_address("http://127.0.0.1:7101/").as_deref(), Ok("127.0.0.1:7101"));
         assert_eq!(bare_address("[::1]:7101").as_deref(), Ok("[::1]:7101"));
         for bad in ["", "localhost", ":80", "h:port", "http://h:1/path", "u@h:1"] {
