@@ -545,8 +545,10 @@ fn is_permanent(faults: &SeedFaults<'_>) -> bool {
 }
 
 fn wrong_setting(faults: &SeedFaults<'_>) -> Option<&'static str> {
-    known_faults(faults)
-        .find_map(|fault| if let Cause::Tls(setting) = fault.cause { Some(setting) } else { None })
+    known_faults(faults).find_map(|fault| match &fault.cause {
+        Cause::Tls(misfit) => Some(misfit.setting()),
+        _ => None,
+    })
 }
 
 /// The error when no seed has described the cluster. It names the wrong setting, if there is one.

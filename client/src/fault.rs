@@ -2,10 +2,11 @@
 //! here, and each fault says whether the operation may have taken effect. Where no answer rules it out, it
 //! may.
 
-use crate::Error;
 use crate::transport::{Response, TransportError};
+use crate::{Error, Misfit};
 use proto::{Code, Outcome};
 use serde::Deserialize;
+use std::num::NonZeroU128;
 use std::time::Duration;
 
 /// No wait that a node asks for is honoured beyond this.
@@ -29,11 +30,11 @@ pub(crate) struct Fault {
     pub(crate) node_failed: bool,
     pub(crate) cause: Cause,
     /// Known once a batch carried the attempt.
-    pub(crate) request_id: Option<u128>,
+    pub(crate) request_id: Option<NonZeroU128>,
 }
 
 /// The kinds of failure that callers treat differently.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// The node answered with an error that none of the next three describes.
     Refusal,
@@ -49,8 +50,8 @@ pub(crate) enum Cause {
     NoResponse,
     /// The address refuses connections.
     ConnectionRefused,
-    /// The client and the node disagree about TLS, and this setting must change.
-    Tls(&'static str),
+    /// The client and the node disagree about TLS.
+    Tls(Box<Misfit>),
 }
 
 /// The body of a refusal, `application/problem+json`.
@@ -188,7 +189,7 @@ impl From<TransportError> for Fault {
             TransportError::NotSent(_) => Self::not_sent(message),
             TransportError::Refused(_) => Self { cause: Cause::ConnectionRefused, ..Self::not_sent(message) },
             TransportError::Misfit(misfit) => {
-                Self { cause: Cause::Tls(misfit.setting()), ..Self::not_sent(message) }
+                Self { cause: Cause::Tls(misfit.into()), ..Self::not_sent(message) }
             }
             TransportError::NoAnswer(_) => Self::no_answer(message),
             TransportError::TooLarge { .. } => {

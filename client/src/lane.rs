@@ -28,6 +28,7 @@ use bytes::Bytes;
 use proto::request::{self, BatchAnswer, Request};
 use proto::{Answer, BatchReply, BatchRequest, Code, Consistency, Item, Limits, Stamp, WriteToken};
 use std::collections::VecDeque;
+use std::num::NonZeroU128;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -315,14 +316,15 @@ impl Lane {
                     .ok_or_else(|| Fault::no_answer("answer is of another kind than its operation")),
                 Err(error) => Err(Fault::of_answer(error)),
             };
-            waiting.answer(verdict.map_err(|fault| Fault { request_id: Some(request_id), ..fault }));
+            waiting
+                .answer(verdict.map_err(|fault| Fault { request_id: NonZeroU128::new(request_id), ..fault }));
         }
     }
 
     /// Answers a whole batch with one fault.
     fn refuse(&self, batch: Vec<Waiting>, fault: Fault, request_id: u128) {
         let message = format!("{}: {}", self.address, fault.message);
-        let mut fault = Fault { request_id: Some(request_id), message, ..fault };
+        let mut fault = Fault { request_id: NonZeroU128::new(request_id), message, ..fault };
         // A node refuses a whole batch for one forbidden key. Smaller batches bring the refusal to the call that named it.
         if (fault.cause == Cause::Oversize || fault.code == Code::Forbidden) && batch.len() > 1 {
             lock(&self.state).items_max = (batch.len() / 2).max(1);
