@@ -62,7 +62,6 @@ pub(crate) fn applicable<'a>(
 /// Refuses what cannot be a topic's name: words with points between them.
 pub(crate) fn check(name: &str, may_be_pattern: bool) -> Result<(), Problem> {
     let is_bad = |letter: char| letter.is_whitespace() || letter.is_control() || "{}/".contains(letter);
-    let is_wild = name.split('.').any(|word| word == "*" || word == ">");
     if name.is_empty()
         || name.len() > NAME_BYTES_MAX
         || name.contains(is_bad)
@@ -75,7 +74,7 @@ pub(crate) fn check(name: &str, may_be_pattern: bool) -> Result<(), Problem> {
     if is_closed(name.as_bytes()) {
         return Err(Problem::bad_request(format!("this topic is the chat's own: {name}")));
     }
-    match is_wild && !may_be_pattern {
+    match is_pattern(name) && !may_be_pattern {
         true => Err(Problem::bad_request(format!("nothing can be published on a pattern: {name}"))),
         false => Ok(()),
     }

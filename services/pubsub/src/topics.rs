@@ -1,6 +1,6 @@
 //! Topics: what becomes of a message that is published.
 
-use crate::log::{bytes_of, log_of, number, size_of};
+use crate::log::{bytes_of, count_in, log_of, number, size_of};
 use crate::overview::TopicSummary;
 use crate::setting::{Setting, check, is_pattern};
 use crate::setting_cache::SettingCache;
@@ -172,12 +172,7 @@ impl Topics {
             Some([refused, ..]) => Err(refusal(refused)),
             _ => {
                 let known = self.data.call([b"get", stamp.unwrap_or_default().as_bytes()]).await;
-                let number = if let Reply::Bulk(number) = known {
-                    String::from_utf8_lossy(&number).parse().ok()
-                } else {
-                    None
-                };
-                Ok((number.unwrap_or_default(), false))
+                Ok((count_in(&known).unwrap_or_default(), false))
             }
         }
     }
@@ -229,15 +224,9 @@ impl Topics {
     pub(crate) async fn kept(&self) -> Result<Vec<TopicSummary>, Problem> {
         let mut all = Vec::new();
         for topic in self.with_logs().await? {
-            let count = |reply| {
-                if let Reply::Integer(count) = reply { u64::try_from(count).unwrap_or_default() } else { 0 }
-            };
-            let length = count(self.data.call([b"xlen", log_of(&topic).as_bytes()]).await);
-            let bytes = match self.data.call([b"get", bytes_of(&topic).as_bytes()]).await {
-                Reply::Bulk(bytes) => String::from_utf8_lossy(&bytes).parse().ok(),
-                _ => None,
-            };
-            all.push(TopicSummary { topic, messages: length, bytes });
+            let length = count_in(&self.data.call([b"xlen", log_of(&topic).as_bytes()]).await);
+            let bytes = count_in(&self.data.call([b"get", bytes_of(&topic).as_bytes()]).await);
+            all.push(TopicSummary { topic, messages: length.unwrap_or_default(), bytes });
         }
         all.sort_by(|a, b| a.topic.cmp(&b.topic));
         Ok(all)

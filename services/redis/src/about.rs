@@ -10,7 +10,7 @@ use crate::request::{integer, is};
 use crate::scan::check_pattern;
 use crate::script::REDIS_VERSION as VERSION;
 use crate::script_host::ScriptHost;
-use crate::stop::{Done, Stop, refused, syntax};
+use crate::stop::{Done, Stop, invalid_subcommand, refused, syntax, unknown_subcommand};
 use crate::store::error_text;
 use crate::table::{COMMANDS, Effect, Entry, find, takes};
 use bytes::Bytes;
@@ -125,10 +125,6 @@ pub(crate) fn wrong_count(name: &[u8]) -> Reply {
     Reply::Error(format!("ERR wrong number of arguments for '{name}' command").into())
 }
 
-fn word(text: &'static str) -> Reply {
-    Reply::Bulk(Bytes::from_static(text.as_bytes()))
-}
-
 pub(crate) async fn answer(caller: &mut Caller, name: &str, command: &[Bytes]) -> Done {
     if let Some(reply) = answer_for_node(&caller.node, name, command).await {
         return reply;
@@ -154,7 +150,9 @@ pub(crate) async fn answer(caller: &mut Caller, name: &str, command: &[Bytes]) -
             let majority = i64::try_from(others.div_ceil(2)).unwrap_or_default();
             Ok(Reply::Integer(majority.min(integer(count)?.max(majority))))
         }
-        ("role", []) => Ok(Reply::Array(vec![word("master"), Reply::Integer(0), Reply::Array(Vec::new())])),
+        ("role", []) => {
+            Ok(Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())]))
+        }
         _ if is_known(name.as_bytes()) => Ok(wrong_count(name.as_bytes())),
         _ => Ok(unknown(command)),
     }
@@ -257,13 +255,13 @@ fn hello(caller: &mut Caller, arguments: &[Bytes]) -> Done {
     caller.is_modern = version.map_or(caller.is_modern, |version| version == 3);
     caller.registered.client.known().is_modern = caller.is_modern;
     Ok(Reply::Map(vec![
-        (word("server"), word("redis")),
-        (word("version"), word(VERSION)),
-        (word("proto"), Reply::Integer(if caller.is_modern { 3 } else { 2 })),
-        (word("id"), Reply::Integer(i64::try_from(caller.registered.client.id).unwrap_or(i64::MAX))),
-        (word("mode"), word("standalone")),
-        (word("role"), word("master")),
-        (word("modules"), Reply::Array(Vec::new())),
+        (Reply::text("server"), Reply::text("redis")),
+        (Reply::text("version"), Reply::text(VERSION)),
+        (Reply::text("proto"), Reply::Integer(if caller.is_modern { 3 } else { 2 })),
+        (Reply::text("id"), Reply::Integer(i64::try_from(caller.registered.client.id).unwrap_or(i64::MAX))),
+        (Reply::text("mode"), Reply::text("standalone")),
+        (Reply::text("role"), Reply::text("master")),
+        (Reply::text("modules"), Reply::Array(Vec::new())),
     ]))
 }
 
@@ -306,10 +304,7 @@ fn commands(arguments: &[Bytes]) -> Done {
             Some(keys) if keys.is_empty() => refused("ERR The command has no key arguments"),
             Some(keys) => Ok(Reply::bulks(keys.into_iter().cloned())),
         },
-        [what, ..] => {
-            let what = String::from_utf8_lossy(what);
-            refused(format!("ERR unknown subcommand '{what}'. Try COMMAND HELP."))
-        }
+        [what, ..] => unknown_subcommand("COMMAND", what),
     }
 }
 
@@ -321,7 +316,7 @@ fn config(caller: &Caller, arguments: &[Bytes]) -> Done {
                 patterns.iter().any(|pattern| matches(&pattern.to_ascii_lowercase(), name.as_bytes()))
             };
             let found = SETTINGS.into_iter().filter(|(name, _)| wanted(name));
-            Ok(Reply::Map(found.map(|(name, value)| (word(name), word(value))).collect()))
+            Ok(Reply::Map(found.map(|(name, value)| (Reply::text(name), Reply::text(value))).collect()))
         }
         [what] if is(what, "RESETSTAT") => {
             caller.node.clients.commands.store(0, Relaxed);
@@ -334,12 +329,7 @@ fn config(caller: &Caller, arguments: &[Bytes]) -> Done {
             _ => Ok(wrong_count(b"config|set")),
         },
         [what, ..] if is(what, "REWRITE") => refused(SETTINGS_ARE_FIXED),
-        [what, ..] => {
-            let what = String::from_utf8_lossy(what);
-            refused(format!(
-                "ERR unknown subcommand or wrong number of arguments for '{what}'. Try CONFIG HELP."
-            ))
-        }
+        [what, ..] => invalid_subcommand("CONFIG", what),
         [] => syntax(),
     }
 }

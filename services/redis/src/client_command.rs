@@ -7,7 +7,7 @@ use crate::caller::Caller;
 use crate::clients::{Client, Clients};
 use crate::reply::Reply;
 use crate::request::{integer, is};
-use crate::stop::{Done, Stop, refused, syntax};
+use crate::stop::{Done, Stop, refused, syntax, unknown_subcommand};
 use axum::Json;
 use axum::extract::State;
 use bytes::Bytes;
@@ -78,7 +78,7 @@ pub(crate) async fn execute(caller: &Caller, subcommand: &[u8], arguments: &[Byt
             Ok(Reply::count(ClientQuery::of_kill(arguments, own.id)?.run_everywhere(host).await.len()))
         }
         (b"no-evict" | b"no-touch", [state]) if is(state, "ON") || is(state, "OFF") => Ok(Reply::OK),
-        _ => refused(format!("ERR unknown subcommand '{}'. Try CLIENT HELP.", text(subcommand))),
+        _ => unknown_subcommand("CLIENT", subcommand),
     }
 }
 

@@ -39,9 +39,9 @@ pub(crate) fn commit_wait(time: ClusterTime) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::dispatch::call;
     use crate::known::Known;
     use crate::reply::Reply;
-    use crate::table::call;
     use crate::view::View;
     use bytes::Bytes;
 

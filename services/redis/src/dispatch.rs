@@ -63,13 +63,15 @@ pub(crate) fn call(view: &mut View<'_>, words: &[Bytes]) -> Done {
             let name = String::from_utf8_lossy(name);
             return refused(format!("ERR {name} command is not allowed with BLOCK option from scripts"));
         }
+        (entry.run)(view, arguments)
     } else if let Some(arity) = node_command_arity(name) {
         check_arity(arity, words)?;
-        return node_reply(view, words);
+        node_reply(view, words)
     } else if is_forbidden(name) {
-        return refused("ERR This Redis command is not allowed from script");
+        refused("ERR This Redis command is not allowed from script")
+    } else {
+        refused("ERR Unknown Redis command called from script")
     }
-    table::call(view, words)
 }
 
 /// Whether a client may execute a command; `None` for an unknown one. Tokens have no rights for single commands or keys.

@@ -7,7 +7,7 @@ use crate::known::end_of;
 use crate::lists::count_of;
 use crate::reply::Reply;
 use crate::request::{integer, is};
-use crate::stop::{Done, Stop, refused, syntax};
+use crate::stop::{Done, Stop, invalid_subcommand, refused, syntax};
 use crate::streams::{ENTRIES, Id, Read, bound, entries, entry};
 use crate::view::{Collection, Direction, View};
 use bytes::Bytes;
@@ -257,12 +257,7 @@ pub(crate) fn xgroup(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
             view.take(&stream, CONSUMERS, &of_group(name, consumer));
             Reply::count(own.len())
         }
-        _ => {
-            let word = String::from_utf8_lossy(word);
-            return refused(format!(
-                "ERR unknown subcommand or wrong number of arguments for '{word}'. Try XGROUP HELP."
-            ));
-        }
+        _ => return invalid_subcommand("XGROUP", word),
     };
     view.save(&stream);
     Ok(answer)
@@ -402,14 +397,8 @@ pub(crate) fn xpending(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
         is_own && now.saturating_sub(pending.delivered_ms) >= idle_ms
     })?;
     let told = wanted.into_iter().map(|(id, Pending { delivered_ms, deliveries, consumer })| {
-        let idle = i64::try_from(now.saturating_sub(delivered_ms)).unwrap_or(i64::MAX);
-        let deliveries = i64::try_from(deliveries).unwrap_or(i64::MAX);
-        Reply::Array(vec![
-            id.reply(),
-            Reply::Bulk(consumer),
-            Reply::Integer(idle),
-            Reply::Integer(deliveries),
-        ])
+        let idle = time(now.saturating_sub(delivered_ms));
+        Reply::Array(vec![id.reply(), Reply::Bulk(consumer), idle, time(deliveries)])
     });
     Ok(Reply::Array(told.collect()))
 }
@@ -553,10 +542,6 @@ pub(crate) fn xautoclaim(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     Ok(Reply::Array(vec![next.reply(), Reply::Array(told), Reply::Array(gone)]))
 }
 
-fn word(text: &'static str) -> Reply {
-    Reply::Bulk(Bytes::from_static(text.as_bytes()))
-}
-
 fn time(ms: u64) -> Reply {
     Reply::Integer(i64::try_from(ms).unwrap_or(i64::MAX))
 }
@@ -580,11 +565,11 @@ pub(crate) fn xinfo(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
             let rows = consumers(view, &stream, name)?.into_iter().map(|(consumer, known)| {
                 let own = all.iter().filter(|(_, pending)| pending.consumer == consumer).count();
                 Reply::Map(vec![
-                    (word("name"), Reply::Bulk(consumer)),
-                    (word("pending"), Reply::count(own)),
-                    (word("idle"), time(now.saturating_sub(known.seen_ms))),
+                    (Reply::text("name"), Reply::Bulk(consumer)),
+                    (Reply::text("pending"), Reply::count(own)),
+                    (Reply::text("idle"), time(now.saturating_sub(known.seen_ms))),
                     (
-                        word("inactive"),
+                        Reply::text("inactive"),
                         if known.active_ms == 0 {
                             Reply::Integer(-1)
                         } else {
@@ -607,16 +592,16 @@ fn about(view: &mut View<'_>, stream: &Collection) -> Done {
         |found: Option<(Vec<u8>, Bytes)>| found.map_or(Reply::Nothing, |(place, bytes)| entry(&place, bytes));
     let first_id = first.as_ref().map_or_else(Id::default, |(place, _)| Id::at(place));
     Ok(Reply::Map(vec![
-        (word("length"), Reply::count(stream.count())),
-        (word("radix-tree-keys"), Reply::Integer(1)),
-        (word("radix-tree-nodes"), Reply::Integer(2)),
-        (word("last-generated-id"), stream.last_id().reply()),
-        (word("max-deleted-entry-id"), stream.removed_id().reply()),
-        (word("entries-added"), time(stream.many.more[2])),
-        (word("recorded-first-entry-id"), first_id.reply()),
-        (word("groups"), Reply::count(groups)),
-        (word("first-entry"), told(first)),
-        (word("last-entry"), told(last)),
+        (Reply::text("length"), Reply::count(stream.count())),
+        (Reply::text("radix-tree-keys"), Reply::Integer(1)),
+        (Reply::text("radix-tree-nodes"), Reply::Integer(2)),
+        (Reply::text("last-generated-id"), stream.last_id().reply()),
+        (Reply::text("max-deleted-entry-id"), stream.removed_id().reply()),
+        (Reply::text("entries-added"), time(stream.many.more[2])),
+        (Reply::text("recorded-first-entry-id"), first_id.reply()),
+        (Reply::text("groups"), Reply::count(groups)),
+        (Reply::text("first-entry"), told(first)),
+        (Reply::text("last-entry"), told(last)),
     ]))
 }
 
@@ -638,12 +623,12 @@ fn groups(view: &mut View<'_>, stream: &Collection) -> Done {
         };
         let lag = lag.map_or(Reply::Nothing, Reply::Integer);
         rows.push(Reply::Map(vec![
-            (word("name"), Reply::Bulk(name.into())),
-            (word("consumers"), Reply::count(consumers)),
-            (word("pending"), Reply::count(pending)),
-            (word("last-delivered-id"), group.last.reply()),
-            (word("entries-read"), group.read.map_or(Reply::Nothing, time)),
-            (word("lag"), lag),
+            (Reply::text("name"), Reply::Bulk(name.into())),
+            (Reply::text("consumers"), Reply::count(consumers)),
+            (Reply::text("pending"), Reply::count(pending)),
+            (Reply::text("last-delivered-id"), group.last.reply()),
+            (Reply::text("entries-read"), group.read.map_or(Reply::Nothing, time)),
+            (Reply::text("lag"), lag),
         ]));
     }
     Ok(Reply::Array(rows))

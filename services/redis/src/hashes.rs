@@ -167,19 +167,29 @@ pub(crate) fn count_to_draw(argument: &[u8]) -> Result<i64, Stop> {
 }
 
 pub(crate) fn hrandfield(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+    random_members(view, arguments, Kind::Hash, "WITHVALUES", Reply::Bulk)
+}
+
+/// `HRANDFIELD` and `ZRANDMEMBER`. With `option`, each name is paired with the reply for its stored value.
+pub(crate) fn random_members(
+    view: &mut View<'_>,
+    arguments: &[Bytes],
+    kind: Kind,
+    option: &str,
+    value_reply: fn(Bytes) -> Reply,
+) -> Done {
     let (count, has_values) = match &arguments[1..] {
         [] => (None, false),
         [count] => (Some(count_to_draw(count)?), false),
-        [count, with] if is(with, "WITHVALUES") => (Some(count_to_draw(count)?), true),
+        [count, with] if is(with, option) => (Some(count_to_draw(count)?), true),
         _ => return syntax(),
     };
-    let hash = view.open(&arguments[0], Kind::Hash)?;
-    let drawn = hash.map(|hash| sample(view, &hash, count.unwrap_or(1))).transpose()?.unwrap_or_default();
+    let of = view.open(&arguments[0], kind)?;
+    let drawn = of.map(|of| sample(view, &of, count.unwrap_or(1))).transpose()?.unwrap_or_default();
+    let pair = |(name, value)| (Reply::Bulk(name), value_reply(value));
     Ok(match count {
         None => Reply::maybe(drawn.into_iter().next().map(|(name, _)| name)),
-        Some(_) if has_values => Reply::Pairs(
-            drawn.into_iter().map(|(name, value)| (Reply::Bulk(name), Reply::Bulk(value))).collect(),
-        ),
+        Some(_) if has_values => Reply::Pairs(drawn.into_iter().map(pair).collect()),
         Some(_) => Reply::bulks(drawn.into_iter().map(|(name, _)| name)),
     })
 }

@@ -4,7 +4,7 @@ use crate::deadline;
 use crate::head::{Head, Kind, What};
 use crate::reply::Reply;
 use crate::request::{integer, is};
-use crate::stop::{Done, Stop, refused, syntax};
+use crate::stop::{Done, Stop, refused, syntax, unknown_subcommand};
 use crate::view::View;
 use bytes::Bytes;
 use client::ClusterTime;
@@ -221,9 +221,7 @@ pub(crate) fn object(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
             "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when \
              switching between policies at runtime LRU and LFU data will take some time to adjust.",
         ),
-        () => {
-            refused(format!("ERR unknown subcommand '{}'. Try OBJECT HELP.", String::from_utf8_lossy(word)))
-        }
+        () => unknown_subcommand("OBJECT", word),
     }
 }
 

@@ -5,7 +5,7 @@ use crate::channels::{SHARDED, sharded};
 use crate::reply::Reply;
 use crate::request::is;
 use crate::scan::check_pattern;
-use crate::stop::{Done, refused};
+use crate::stop::{Done, invalid_subcommand, refused};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use service_bus::{Bounds, Bus, Ear, Heard, Interest, Message, Policy, is_own, matches};
@@ -187,12 +187,7 @@ pub(crate) fn about(bus: &Bus, arguments: &[Bytes]) -> Done {
         [what] if is(what, "NUMPAT") => Ok(Reply::count(
             subscriptions.keys().filter(|interest| matches!(interest, Interest::Glob(_))).count(),
         )),
-        [what, ..] => {
-            let what = String::from_utf8_lossy(what);
-            refused(format!(
-                "ERR unknown subcommand or wrong number of arguments for '{what}'. Try PUBSUB HELP."
-            ))
-        }
+        [what, ..] => invalid_subcommand("PUBSUB", what),
         [] => refused("ERR wrong number of arguments for 'pubsub' command"),
     }
 }

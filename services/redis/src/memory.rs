@@ -5,7 +5,7 @@ use crate::names::NAMES;
 use crate::place::place;
 use crate::reply::Reply;
 use crate::request::{integer, is};
-use crate::stop::{Done, Stop, refused, syntax};
+use crate::stop::{Done, Stop, refused, syntax, unknown_subcommand};
 use crate::streams::ENTRIES;
 use crate::view::View;
 use bytes::Bytes;
@@ -35,10 +35,7 @@ pub(crate) fn memory(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
         [word] if is(word, "USAGE") => refused("ERR wrong number of arguments for 'memory|usage' command"),
         [word] if is(word, "PURGE") => Ok(Reply::OK),
         [word] if is(word, "HELP") => Ok(Reply::Array(HELP.map(|line| Reply::Simple(line.into())).into())),
-        _ => {
-            let word = String::from_utf8_lossy(&arguments[0]);
-            refused(format!("ERR unknown subcommand '{word}'. Try MEMORY HELP."))
-        }
+        _ => unknown_subcommand("MEMORY", &arguments[0]),
     }
 }
 

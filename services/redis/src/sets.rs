@@ -13,7 +13,7 @@ use crate::view::{Collection, View};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-fn all(view: &mut View<'_>, key: &[u8]) -> Result<BTreeSet<Bytes>, Stop> {
+pub(crate) fn all(view: &mut View<'_>, key: &[u8]) -> Result<BTreeSet<Bytes>, Stop> {
     let Some(set) = view.open(key, Kind::Set)? else { return Ok(BTreeSet::new()) };
     Ok(view.first(&set, NAMES, &[], usize::MAX)?.into_iter().map(|(place, _)| name_at(&place)).collect())
 }
@@ -141,8 +141,8 @@ pub(crate) fn srandmember(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
 }
 
 /// What is made of several sets.
-#[derive(Clone, Copy)]
-enum Of {
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Of {
     Inter,
     Union,
     Diff,

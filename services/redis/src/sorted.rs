@@ -1,18 +1,16 @@
 //! Sorted sets: names with scores, and the same once more in the order of the scores.
 
-use crate::hashes::count_to_draw;
+use crate::hashes::random_members;
 use crate::head::Kind;
 use crate::lists::{count_of, count_of_some, numbered};
-use crate::names::{NAMES, name_at};
 use crate::ranges::{Range, ranged};
 use crate::reply::Reply;
 use crate::request::{float, is};
-use crate::sample::sample;
 use crate::scan::Scan;
 use crate::scores::{
     SCORES, Scored, put, ranked, score, score_of, scored, take, take_scored, with_scores, write,
 };
-use crate::sets::limit;
+use crate::sets::{self, Of, limit};
 use crate::stop::{Done, Stop, refused, syntax};
 use crate::view::{Collection, Direction, View};
 use bytes::Bytes;
@@ -242,20 +240,7 @@ pub(crate) fn bzmpop(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
 }
 
 pub(crate) fn zrandmember(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let (count, has_scores) = match &arguments[1..] {
-        [] => (None, false),
-        [count] => (Some(count_to_draw(count)?), false),
-        [count, with] if is(with, "WITHSCORES") => (Some(count_to_draw(count)?), true),
-        _ => return syntax(),
-    };
-    let set = view.open(&arguments[0], Kind::Sorted)?;
-    let drawn = set.map(|set| sample(view, &set, count.unwrap_or(1))).transpose()?.unwrap_or_default();
-    let drawn: Vec<Scored> = drawn.into_iter().map(|(name, score)| (name, score_of(&score))).collect();
-    Ok(match count {
-        None => Reply::maybe(drawn.into_iter().next().map(|(name, _)| name)),
-        Some(_) if has_scores => with_scores(drawn),
-        Some(_) => Reply::bulks(drawn.into_iter().map(|(name, _)| name)),
-    })
+    random_members(view, arguments, Kind::Sorted, "WITHSCORES", |score| Reply::Double(score_of(&score)))
 }
 
 pub(crate) fn zscan(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
@@ -264,14 +249,6 @@ pub(crate) fn zscan(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     scan.answer(view, set.as_ref(), |name, score, into| {
         into.extend([Reply::Bulk(name), Reply::text(crate::reply::shown(score_of(&score)))]);
     })
-}
-
-/// What is made of several sorted sets.
-#[derive(Clone, Copy, PartialEq)]
-enum Of {
-    Inter,
-    Union,
-    Diff,
 }
 
 /// How scores of one name in several sets become one.
@@ -285,12 +262,7 @@ enum Sum {
 /// The members of a set or a sorted set; those of a set count as 1.
 fn members(view: &mut View<'_>, key: &[u8]) -> Result<Vec<Scored>, Stop> {
     match view.open(key, Kind::Sorted) {
-        Err(Stop::Refused(_)) => {
-            let set = view.open(key, Kind::Set)?;
-            let names =
-                set.map(|set| view.first(&set, NAMES, &[], usize::MAX)).transpose()?.unwrap_or_default();
-            Ok(names.into_iter().map(|(place, _)| (name_at(&place), 1.0)).collect())
-        }
+        Err(Stop::Refused(_)) => Ok(sets::all(view, key)?.into_iter().map(|name| (name, 1.0)).collect()),
         Err(stop) => Err(stop),
         Ok(None) => Ok(Vec::new()),
         Ok(Some(_)) => ranged(view, key, &Range::ALL),

@@ -25,3 +25,12 @@ pub(crate) fn syntax<T>() -> Result<T, Stop> {
 pub(crate) fn refused<T>(why: impl Into<Cow<'static, str>>) -> Result<T, Stop> {
     Err(Stop::Refused(why.into()))
 }
+
+pub(crate) fn unknown_subcommand(command: &str, subcommand: &[u8]) -> Done {
+    refused(format!("ERR unknown subcommand '{}'. Try {command} HELP.", String::from_utf8_lossy(subcommand)))
+}
+
+pub(crate) fn invalid_subcommand(command: &str, subcommand: &[u8]) -> Done {
+    let name = String::from_utf8_lossy(subcommand);
+    refused(format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try {command} HELP."))
+}

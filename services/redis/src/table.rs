@@ -1,6 +1,6 @@
 //! Every command that works on data: its name, its arguments, and what carries it out.
 
-use crate::stop::{Done, refused};
+use crate::stop::Done;
 use crate::view::View;
 use crate::{
     bitfield, groups, hashes, keys, lists, memory, ranges, script, sets, sort, sorted, streams, strings,
@@ -216,20 +216,6 @@ pub(crate) fn find(name: &[u8]) -> Option<&'static Entry> {
 pub(crate) fn takes(arity: i32, count: usize) -> bool {
     let count = i32::try_from(count).unwrap_or(i32::MAX);
     if arity < 0 { count >= -arity } else { count == arity }
-}
-
-/// Carries out one of the commands that a script consists of: its name, then its arguments.
-pub(crate) fn call(view: &mut View<'_>, words: &[Bytes]) -> Done {
-    let Some((name, arguments)) = words.split_first() else {
-        return refused("ERR Please specify at least one argument for this redis.call() call");
-    };
-    match find(name).filter(|entry| !entry.name.starts_with("eval")) {
-        None => refused("ERR Unknown Redis command called from script"),
-        Some(entry) if !takes(entry.arity, words.len()) => {
-            refused("ERR Wrong number of args calling Redis command from script")
-        }
-        Some(entry) => (entry.run)(view, arguments),
-    }
 }
 
 impl Entry {

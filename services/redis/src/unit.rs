@@ -64,12 +64,6 @@ impl Unit {
     }
 }
 
-impl std::fmt::Debug for Unit {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} commands", self.commands.asked.len())
-    }
-}
-
 /// Carries a command out; `None` where something has to be read first.
 pub(crate) fn carry_out(view: &mut View<'_>, asked: &Asked) -> Option<Reply> {
     view.begin(asked.db);
