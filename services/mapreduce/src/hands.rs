@@ -9,9 +9,9 @@ use crate::depot::{self, Depot};
 use crate::engine::error::Error;
 use crate::engine::keys::KeyFormat;
 use crate::engine::program::Program;
-use crate::engine::report::{Counters, Report};
+use crate::engine::report::Report;
 use crate::engine::stop::Stop;
-use crate::record::{Made, Record, Step, TIMED_OUT, What};
+use crate::record::{Counters, Made, Record, Step, TIMED_OUT, What};
 use crate::store::{Store, id_of};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
@@ -46,8 +46,7 @@ impl Hand for MapReduce {
     }
 
     fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>> {
-        let depot = self.depot.clone();
-        Box::pin(async move { work(depot, turn).await })
+        Box::pin(work(self.depot.clone(), turn))
     }
 }
 
@@ -64,28 +63,18 @@ struct Attempt {
 }
 
 /// Why it came to nothing.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
 enum Failure {
     /// The work itself failed.
-    Work(Error),
+    Work(#[from] Error),
     /// The cluster did not answer, which is nobody's fault here.
-    Cluster(client::Error),
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        Self::Work(error)
-    }
+    Cluster(#[from] client::Error),
 }
 
 impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Self {
         Self::Work(error.into())
-    }
-}
-
-impl From<client::Error> for Failure {
-    fn from(error: client::Error) -> Self {
-        Self::Cluster(error)
     }
 }
 

@@ -276,10 +276,10 @@ impl Desk {
         let fate = |run: &Run| match tasks.get(&run.id)? {
             Some(task) => fate(task),
             None if let Some(why) = rejected.get(&run.id) => {
-                Some(Fate { is_done: false, code: None, attempts: 0, why: why.clone() })
+                Some(Fate { why: why.clone(), ..Fate::default() })
             }
             // It was to end before anything had begun, and nothing begins for a run that is to end.
-            None => run.ending.map(|_| Fate { is_done: false, code: None, attempts: 0, why: String::new() }),
+            None => run.ending.map(|_| Fate::default()),
         };
         let is_unstarted = |run: &Run| matches!(tasks.get(&run.id), Some(Some(task)) if task.attempt == 0);
         let decided = state.decide(schedule, &times, now_ms, fate);

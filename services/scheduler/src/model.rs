@@ -122,7 +122,7 @@ pub enum Outcome {
 }
 
 /// What has become of a run that was begun.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Fate {
     pub(crate) is_done: bool,
     pub(crate) code: Option<i64>,
@@ -212,10 +212,7 @@ impl State {
         for run in self.runs.iter().cloned() {
             match (fate(&run).filter(|_| !run.is_waiting), run.ending) {
                 (Some(fate), _) => next.ended.push(run.ended(fate, now_ms)),
-                (None, Some(_)) if run.is_waiting => {
-                    let fate = Fate { is_done: false, code: None, attempts: 0, why: String::new() };
-                    next.ended.push(run.ended(fate, now_ms));
-                }
+                (None, Some(_)) if run.is_waiting => next.ended.push(run.ended(Fate::default(), now_ms)),
                 (None, _) => next.state.runs.push(run),
             }
         }

@@ -12,7 +12,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use schemars::JsonSchema;
 use serde::Serialize;
 use service_mapreduce::Jobs;
-use service_recipes::from_json;
+use service_recipes::{from_json, or_empty};
 use service_work::{Known as Task, Output, Roster, State as TaskState};
 use std::collections::{HashMap, HashSet};
 
@@ -177,12 +177,7 @@ impl Schedules {
     /// The run that ended last, for each schedule with a run under `prefix`.
     async fn last_results(&self, prefix: &str) -> Result<HashMap<String, Ended>, Error> {
         let (mut latest, mut pages) = (HashMap::new(), self.space.scan(Range::prefix(prefix)));
-        loop {
-            let page = match pages.next_page().await {
-                Ok(Some(page)) => page,
-                Ok(None) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => break,
-                Err(error) => return Err(error),
-            };
+        while let Some(page) = or_empty(pages.next_page().await)? {
             for record in &page.records {
                 let Some((name, ended)) = schedule_of(&record.key).zip(from_json::<Ended>(&record.value))
                 else {

@@ -269,10 +269,8 @@ impl Schedules {
     /// # Errors
     /// As any read.
     pub async fn log(&self, name: &str, id: &str) -> Result<Vec<Line>, Error> {
-        check_name(name)?;
-        let job = job(name, id);
-        match self.orders.one(&job, TASK).await? {
-            Some(task) => self.orders.log(&job, TASK, task.attempt, 0).await,
+        match self.task(name, id).await? {
+            Some(task) => self.orders.log(&job(name, id), TASK, task.attempt, 0).await,
             None => Ok(Vec::new()),
         }
     }

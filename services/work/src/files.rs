@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 
 /// The longest file, in bytes: nodes keep it in memory.
-const FILE_BYTES_MAX: usize = 64 << 20;
+pub(crate) const FILE_BYTES_MAX: usize = 64 << 20;
 
 /// The length of a piece, unless the cluster takes no such values.
 const PIECE_BYTES: usize = 512 << 10;

@@ -7,10 +7,10 @@
 use crate::names::{self, Part};
 use crate::order::Known;
 use crate::record::{Begun, Record};
-use client::{Change, ChangeKind, Client, Code, Error, Range, Record as Found, Watched};
+use client::{Change, ChangeKind, Client, Code, Error, Record as Found, Watched};
 use parking_lot::Mutex;
 use serde_json::Value;
-use service_recipes::from_json;
+use service_recipes::{from_json, scan_prefix};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Weak};
@@ -140,12 +140,7 @@ fn part_of(job: &str, key: &[u8]) -> Option<(Part, String)> {
 
 /// Reads a job's tasks.
 pub(crate) async fn list(client: &Client, job: &str) -> Result<Tasks, Error> {
-    match client.scan(Range::prefix(names::states(job))).collect(usize::MAX).await {
-        Ok(found) => Ok(Tasks::listed(job, &found)),
-        // Nobody has handed anything in yet.
-        Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(Tasks::default()),
-        Err(error) => Err(error),
-    }
+    Ok(Tasks::listed(job, &scan_prefix(client, &names::states(job)).await?))
 }
 
 /// What is heard of a job: nothing at first, and an error once it cannot be followed any more.

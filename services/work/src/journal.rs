@@ -29,7 +29,7 @@ const ENTRY_BYTES_MAX: usize = 16 << 10;
 const WRITE_KEYS_MAX: usize = 64;
 
 /// See the module.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Journal {
     piece_bytes_max: usize,
     /// The unfinished last line of each stream. Held back briefly, so that the other stream does not cut into it.
@@ -77,18 +77,8 @@ pub(crate) struct LogWrite {
 impl Journal {
     /// An empty journal for a cluster with this value limit. A piece takes half of it: the last shares a batch with the task's record.
     pub(crate) fn new(value_bytes_max: usize) -> Self {
-        Self {
-            piece_bytes_max: (value_bytes_max / 2).clamp(2 * ENTRY_OVERHEAD_BYTES_MAX, PIECE_BYTES_MAX),
-            tails: Default::default(),
-            entries: 0,
-            totals: OutputSize::default(),
-            open: Encoder::default(),
-            sealed_entries: 0,
-            pieces: VecDeque::new(),
-            stored_bytes: 0,
-            obsolete: Vec::new(),
-            outbox: VecDeque::new(),
-        }
+        let piece_bytes_max = (value_bytes_max / 2).clamp(2 * ENTRY_OVERHEAD_BYTES_MAX, PIECE_BYTES_MAX);
+        Self { piece_bytes_max, ..Self::default() }
     }
 
     pub(crate) fn write(&mut self, at_ms: u64, stream: Stream, bytes: &[u8]) {

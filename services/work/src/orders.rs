@@ -414,17 +414,13 @@ impl Orders {
             page_records: u32::try_from(KEYS_AT_ONCE).unwrap_or(u32::MAX),
             ..Range::prefix(prefix)
         });
-        loop {
-            let page = match pages.next_page().await {
-                Ok(Some(page)) => page,
-                Ok(None) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => return Ok(()),
-                Err(error) => return Err(error),
-            };
+        while let Some(page) = or_empty(pages.next_page().await)? {
             if !page.records.is_empty() {
                 let all = page.records.iter().fold(self.transaction(), |all, found| all.delete(&found.key));
                 self.commit(all).await?;
             }
         }
+        Ok(())
     }
 
     /// What an attempt has said, after the line of that number; from the first that is kept where it is 0.

@@ -1,5 +1,6 @@
 //! Tasks over HTTP: `/v1/work/jobs/{job}/tasks/{task}`.
 
+use crate::files::FILE_BYTES_MAX;
 use crate::order::{Known, Order, Sent};
 use crate::orders::{Job, Orders};
 use crate::output::{Line, Output, Truncation};
@@ -18,9 +19,6 @@ use std::collections::BTreeMap;
 
 /// The longest list of orders, in bytes.
 const ORDERS_BYTES_MAX: usize = 8 << 20;
-
-/// The longest file that is taken by HTTP, in bytes.
-const FILE_BYTES_MAX: usize = 64 << 20;
 
 const SCRIPT: &str = include_str!("../assets/live.js");
 

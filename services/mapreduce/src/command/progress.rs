@@ -8,6 +8,7 @@ use service_work::command::DelayNotice;
 use std::io::{IsTerminal, stderr};
 
 /// See the module. Where the errors go to a file, only delays are shown.
+#[derive(Default)]
 pub(super) struct Progress {
     id: String,
     is_shown: bool,
@@ -17,12 +18,7 @@ pub(super) struct Progress {
 
 impl Progress {
     pub(super) fn new(id: &str) -> Self {
-        Self {
-            id: id.to_owned(),
-            is_shown: stderr().is_terminal(),
-            last: String::new(),
-            notice: DelayNotice::default(),
-        }
+        Self { id: id.to_owned(), is_shown: stderr().is_terminal(), ..Self::default() }
     }
 
     pub(super) fn show(&mut self, seen: &Seen) {

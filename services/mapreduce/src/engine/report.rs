@@ -1,7 +1,7 @@
 //! What an attempt tells of itself while it works on threads: its log, its counters, and how far it is.
 
+use crate::record::Counters;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The most counters of a task. Reports of further ones stay in the log, with a note.
@@ -15,9 +15,6 @@ const COUNTER: &str = "reporter:counter:";
 const STATUS: &str = "reporter:status:";
 
 type Say = dyn Fn(&[u8]) + Send + Sync;
-
-/// Names with numbers that add up over tasks.
-pub(crate) type Counters = BTreeMap<String, u64>;
 
 /// See the module.
 pub(crate) struct Report {
@@ -103,8 +100,7 @@ mod tests {
     fn programs_count() {
         let said = Arc::new(Mutex::new(Vec::new()));
         let heard = said.clone();
-        let report =
-            Report::new(move |line| heard.lock().push(String::from_utf8_lossy(line).into_owned()));
+        let report = Report::new(move |line| heard.lock().push(String::from_utf8_lossy(line).into_owned()));
         for line in [
             "reporter:counter:words,long,2",
             "reporter:counter:words,long,3",

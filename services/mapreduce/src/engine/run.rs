@@ -9,6 +9,7 @@
 //! Numbers of fixed length are little-endian. A partition is read without the rest, also from another machine.
 
 use super::{RECORD_BYTES_MAX, bytes};
+use ::bytes::Buf;
 use crc32fast::Hasher;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -147,13 +148,8 @@ pub(crate) fn index(file: &mut File) -> io::Result<Vec<Extent>> {
 
 impl Extent {
     fn read(entry: &[u8; ENTRY_BYTES]) -> Self {
-        let number = |at: usize| {
-            let mut bytes = [0; 8];
-            bytes.copy_from_slice(&entry[at..at + 8]);
-            u64::from_le_bytes(bytes)
-        };
-        let crc = u32::from_le_bytes([entry[16], entry[17], entry[18], entry[19]]);
-        Self { begin: number(0), end: number(8), crc }
+        let mut entry = entry.as_slice();
+        Self { begin: entry.get_u64_le(), end: entry.get_u64_le(), crc: entry.get_u32_le() }
     }
 
     pub(crate) fn length(&self) -> u64 {

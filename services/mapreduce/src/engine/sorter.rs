@@ -36,7 +36,7 @@ impl<'a> Sorter<'a> {
 
     /// Lines go through a combiner before they go into runs.
     pub(crate) fn combined(memory: usize, combine: Combine<'a>) -> Self {
-        let partitions = combine.partitions();
+        let partitions = combine.into.partitions;
         Self { table: Table::new(memory), partitions, target: Target::Combine(Box::new(combine)) }
     }
 
@@ -107,7 +107,7 @@ impl<'a> Sorter<'a> {
         }
         match self.target {
             Target::Runs(_, runs) => Ok(runs),
-            Target::Combine(combine) => combine.finish(),
+            Target::Combine(combine) => combine.into.finish(),
         }
     }
 }

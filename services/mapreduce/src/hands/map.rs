@@ -10,7 +10,7 @@ use crate::engine::skips::Skips;
 use crate::engine::spread::Spread;
 use crate::input::{Keys, Split};
 use crate::raw::Raw;
-use crate::record::{Made, Output, Plan, Runs};
+use crate::record::{Counters, Made, Output, Plan, Runs};
 use crate::store::{Committed, Kept};
 use client::Range;
 use service_work::{InvalidText, TextEncoding};
@@ -40,26 +40,9 @@ impl Attempt {
         let name = self.draw_name();
         let folder = depot::make(self.turn.folder(), &self.id, &self.record, &name)?;
         let mut unless = Unless(Some(folder.clone()));
-        let (record, program, memory, runs) =
-            (self.record.clone(), self.program(), self.memory(), folder.clone());
-        let (runs, counters) = self
-            .on_thread(move |report, stop| {
-                let job = &record.job;
-                let mapping = Mapping {
-                    map: &job.map,
-                    program: &program,
-                    combine: job.combine.as_deref(),
-                    parts: &parts,
-                    spread: &spread,
-                    partitions: plan.reducers,
-                    memory,
-                    skips: Skips::new(job.skips_max),
-                    base: &job.folder,
-                    surroundings: (report, stop),
-                };
-                mapping.sort(&runs)
-            })
-            .await?;
+        let runs = folder.clone();
+        let (runs, counters) =
+            self.run_mapper(parts, spread, plan.reducers, move |mapping| mapping.sort(&runs)).await?;
         let count = u32::try_from(runs.len()).unwrap_or(u32::MAX);
         let address = self.depot.address(self.turn.folder()).await?;
         let made = Runs { name, folder, host: lending::host(), address, count, counters };
@@ -73,28 +56,38 @@ impl Attempt {
     }
 
     async fn map_to_output(&self, parts: Vec<Part>) -> Result<Made, Failure> {
-        let (record, program, name) = (self.record.clone(), self.program(), self.draw_name());
+        let name = self.draw_name();
         let path = self.record.aside().join(&name);
         let spread = self.keys.clone().map_or(Spread::Hash, Spread::KeyFields);
-        let (_, counters) = self
-            .on_thread(move |report, stop| {
-                let job = &record.job;
-                let mapping = Mapping {
-                    map: &job.map,
-                    program: &program,
-                    combine: None,
-                    parts: &parts,
-                    spread: &spread,
-                    partitions: 1,
-                    memory: 0,
-                    skips: Skips::new(job.skips_max),
-                    base: &job.folder,
-                    surroundings: (report, stop),
-                };
-                mapping.write(&path).map_err(|error| error.writing(&path))
-            })
-            .await?;
+        let write = move |mapping: Mapping<'_>| mapping.write(&path).map_err(|error| error.writing(&path));
+        let (_, counters) = self.run_mapper(parts, spread, 1, write).await?;
         self.commit_output(Output { name, counters }).await
+    }
+
+    /// Builds the job's map task and passes it to `run` on a blocking thread.
+    async fn run_mapper<T: Send + 'static>(
+        &self,
+        parts: Vec<Part>,
+        spread: Spread,
+        partitions: u32,
+        run: impl FnOnce(Mapping<'_>) -> Result<T, Error> + Send + 'static,
+    ) -> Result<(T, Counters), Failure> {
+        let (record, program, memory) = (self.record.clone(), self.program(), self.memory());
+        self.on_thread(move |report, stop| {
+            run(Mapping {
+                map: &record.job.map,
+                program: &program,
+                combine: record.job.combine.as_deref(),
+                parts: &parts,
+                spread: &spread,
+                partitions,
+                memory,
+                skips: Skips::new(record.job.skips_max),
+                base: &record.job.folder,
+                surroundings: (report, stop),
+            })
+        })
+        .await
     }
 
     /// Has a file of the output count, unless another attempt was faster. Those that do not count go when the job is finished.

@@ -250,8 +250,7 @@ impl ImportArgs {
 fn stem(job: &CronJob, worker: Option<&str>) -> String {
     let identity =
         [job.user.as_deref().unwrap_or_default(), worker.unwrap_or_default(), &job.command].join("\n");
-    let hash: String =
-        Sha256::digest(identity)[..HASH_DIGITS / 2].iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = service_recipes::to_hex(&Sha256::digest(identity)[..HASH_DIGITS / 2]);
     // In `test -x A && A` and `cd A && B` the last part says most.
     let last = job.command.rsplit("&&").next().unwrap_or_default();
     let is_program = |word: &&str| {

@@ -9,7 +9,6 @@ use crate::engine::report::Report;
 use crate::engine::spread::Spread;
 use crate::engine::stop::Stop;
 use crate::engine::table::{Event, Table};
-use std::path::PathBuf;
 use std::process::ChildStdout;
 
 /// See the module.
@@ -22,10 +21,6 @@ pub(crate) struct Combine<'a> {
 }
 
 impl Combine<'_> {
-    pub(super) fn partitions(&self) -> u32 {
-        self.into.partitions
-    }
-
     /// Has the program read all that the table holds.
     pub(super) fn run(&mut self, table: &mut Table) -> Result<(), Error> {
         let Self { program, spread, surroundings, into } = self;
@@ -55,9 +50,5 @@ impl Combine<'_> {
         surroundings.0.count("combiner read lines", read);
         surroundings.0.count("combined lines", put_out);
         Ok(())
-    }
-
-    pub(super) fn finish(self) -> Result<Vec<PathBuf>, Error> {
-        self.into.finish()
     }
 }
