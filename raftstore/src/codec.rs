@@ -33,7 +33,7 @@ fn malformed<T>(what: &'static str, why: &'static str) -> Result<T, Malformed> {
     Err(Malformed { what, why })
 }
 
-type Taken<T> = Result<T, Malformed>;
+pub(crate) type Taken<T> = Result<T, Malformed>;
 
 const BLANK: u8 = 0;
 const DATA: u8 = 1;
@@ -77,7 +77,12 @@ fn put_text(into: &mut impl BufMut, text: &str) {
     into.put_slice(text.as_bytes());
 }
 
-fn take_text(from: &mut Bytes, what: &'static str) -> Taken<String> {
+/// Returns `value` if it was decoded from all of the input, so that `rest` is empty.
+pub(crate) fn expect_end<T>(rest: &[u8], what: &'static str, value: T) -> Taken<T> {
+    if rest.is_empty() { Ok(value) } else { malformed(what, "stray bytes follow") }
+}
+
+pub(crate) fn take_text(from: &mut Bytes, what: &'static str) -> Taken<String> {
     let length = take_u16(from, what)?;
     let bytes = take_bytes(from, usize::from(length), what)?;
     String::from_utf8(bytes.to_vec()).or_else(|_| malformed(what, "text is not UTF-8"))
@@ -165,10 +170,7 @@ pub(crate) fn take_entry(from: &mut Bytes) -> Taken<Entry> {
         DATA => Payload::Normal(Data(Bytes::copy_from_slice(&payload))),
         MEMBERSHIP => {
             let membership = take_membership(&mut payload)?;
-            if payload.has_remaining() {
-                return malformed("membership", "stray bytes follow");
-            }
-            Payload::Membership(membership)
+            Payload::Membership(expect_end(&payload, "membership", membership)?)
         }
         _ => return malformed("entry", "unknown kind"),
     };

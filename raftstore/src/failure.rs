@@ -30,14 +30,7 @@ impl Failure {
     /// Resolves with the reason once the node must stop.
     pub(crate) async fn noted(&self) -> Fatal {
         let mut failure = self.0.subscribe();
-        loop {
-            if let Some(fatal) = failure.borrow_and_update().clone() {
-                return fatal;
-            }
-            if failure.changed().await.is_err() {
-                // The sender lives in `self`.
-                std::future::pending::<()>().await;
-            }
-        }
+        let reason = failure.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
+        reason.expect("the sender lives in `self`")
     }
 }

@@ -31,8 +31,7 @@ impl Cell {
     ) -> Result<Option<T>, Fatal> {
         let name = self.name;
         let reading = disk.clone();
-        let read = offload(disk, async move { reading.read_cell(name) }).await;
-        let cell = read.and_then(|cell| cell).map_err(Fatal::from)?;
+        let cell = offload(disk, async move { reading.read_cell(name) }).await??;
         let damaged = |error| Fatal::Storage(format!("cell {name} is damaged: {error}"));
         cell.map(decode).transpose().map_err(damaged)
     }
@@ -43,8 +42,7 @@ impl Cell {
     /// [`Fatal::Storage`] where the disk fails.
     pub(crate) async fn save(&self, disk: &Arc<dyn Disk>, cell: Bytes) -> Result<(), Fatal> {
         let (name, writing) = (self.name, disk.clone());
-        let written = offload(disk, async move { writing.write_cell(name, &cell) }).await;
-        written.and_then(|written| written).map_err(Fatal::from)
+        Ok(offload(disk, async move { writing.write_cell(name, &cell) }).await??)
     }
 
     pub(crate) fn seal(&self, content: &[u8]) -> Bytes {

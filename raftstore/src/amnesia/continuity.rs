@@ -58,7 +58,7 @@ const FULL_PACE: Duration = Duration::from_secs(1);
 /// How often others are told of new records.
 const TELL_PACE: Duration = Duration::from_secs(1);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
     /// The start that others are told of: the last one that was counted before this one is.
     starts: u64,
@@ -155,18 +155,7 @@ impl Continuity {
             tracing::error!(%node, "replicas keep silent: {forgotten}");
         }
         let found = Position { starts: load_starts(disk).await?, record: storage.sequence() };
-        let state = State {
-            starts: found.starts,
-            is_counted: false,
-            is_wanted: false,
-            awaited: BTreeMap::new(),
-            told: BTreeMap::new(),
-            strangers: BTreeMap::new(),
-            is_patient: true,
-            takes_part: false,
-            speaks: false,
-            forgotten,
-        };
+        let state = State { starts: found.starts, is_patient: true, forgotten, ..State::default() };
         Ok(Arc::new(Self {
             node,
             incarnation,

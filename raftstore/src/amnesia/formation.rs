@@ -19,7 +19,7 @@
 //! ```
 
 use crate::amnesia::cell::Cell;
-use crate::codec::{Malformed, take_u8, take_u16, take_u64, take_u128};
+use crate::codec::{Malformed, expect_end, take_u8, take_u16, take_u64, take_u128};
 use crate::disk::Disk;
 use crate::error::Fatal;
 use crate::runtime::random;
@@ -98,10 +98,7 @@ impl Formation {
             let node = NodeId(take_u64(&mut answer, what)?);
             members.insert(node, Incarnation(take_u128(&mut answer, what)?));
         }
-        if !answer.is_empty() {
-            return Err(Malformed { what, why: "stray bytes follow" });
-        }
-        Ok(Self { incarnation, members: formed.then_some(members) })
+        expect_end(&answer, what, Self { incarnation, members: formed.then_some(members) })
     }
 }
 

@@ -12,7 +12,7 @@
 //! ```
 
 use crate::amnesia::cell::Cell;
-use crate::codec::{Malformed, take_u8, take_u64, take_u128};
+use crate::codec::{Malformed, expect_end, take_u8, take_u64, take_u128};
 use crate::disk::Disk;
 use crate::error::Fatal;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -66,7 +66,7 @@ pub(crate) async fn load_starts(disk: &Arc<dyn Disk>) -> Result<u64, Fatal> {
     let decode = |cell| {
         let mut rest = CELL.unseal(cell)?;
         let starts = take_u64(&mut rest, CELL.name)?;
-        ended(&rest, CELL.name).map(|()| starts)
+        expect_end(&rest, CELL.name, starts)
     };
     Ok(CELL.load(disk, decode).await?.unwrap_or_default())
 }
@@ -91,7 +91,7 @@ pub(crate) fn told(mut question: Bytes) -> Result<(Incarnation, Position), Malfo
     check_version(&mut question, what)?;
     let incarnation = Incarnation(take_u128(&mut question, what)?);
     let position = Position::take(&mut question, what)?;
-    ended(&question, what).map(|()| (incarnation, position))
+    expect_end(&question, what, (incarnation, position))
 }
 
 /// The answer: where the disk was known to be before.
@@ -107,7 +107,7 @@ pub(crate) fn answered(mut answer: Bytes) -> Result<Position, Malformed> {
     let what = "known position";
     check_version(&mut answer, what)?;
     let known = Position::take(&mut answer, what)?;
-    ended(&answer, what).map(|()| known)
+    expect_end(&answer, what, known)
 }
 
 fn check_version(from: &mut Bytes, what: &'static str) -> Result<(), Malformed> {
@@ -115,10 +115,6 @@ fn check_version(from: &mut Bytes, what: &'static str) -> Result<(), Malformed> 
         VERSION => Ok(()),
         _ => Err(Malformed { what, why: "unknown version" }),
     }
-}
-
-pub(crate) fn ended(rest: &Bytes, what: &'static str) -> Result<(), Malformed> {
-    if rest.is_empty() { Ok(()) } else { Err(Malformed { what, why: "stray bytes follow" }) }
 }
 
 #[cfg(test)]

@@ -16,8 +16,7 @@ use std::sync::Arc;
 pub async fn begin_anew(disk: &Arc<dyn Disk>) -> Result<(), Fatal> {
     Formation::load(disk).await?.renewed().save(disk).await?;
     let of = disk.clone();
-    let emptied = offload(disk, async move { empty(&*of) }).await;
-    emptied.and_then(|emptied| emptied).map_err(Fatal::from)
+    Ok(offload(disk, async move { empty(&*of) }).await??)
 }
 
 fn empty(disk: &dyn Disk) -> Result<(), DiskError> {

@@ -10,7 +10,7 @@
 //! ```
 
 use crate::amnesia::cell::Cell;
-use crate::codec::{Malformed, take_u8, take_u32, take_u64};
+use crate::codec::{Malformed, expect_end, take_u8, take_u32, take_u64};
 use crate::disk::Disk;
 use crate::error::Fatal;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -82,10 +82,7 @@ impl ReplicaGenerations {
             };
             generations.insert(group, Generation { number, forgotten });
         }
-        if !rest.is_empty() {
-            return refuse("stray bytes follow");
-        }
-        Ok(Self(generations))
+        expect_end(&rest, what, Self(generations))
     }
 }
 

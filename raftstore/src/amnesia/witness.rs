@@ -11,8 +11,8 @@
 //! ```
 
 use crate::amnesia::cell::Cell;
-use crate::amnesia::position::{Position, ended};
-use crate::codec::{Malformed, take_u32, take_u64, take_u128};
+use crate::amnesia::position::Position;
+use crate::codec::{Malformed, expect_end, take_u32, take_u64, take_u128};
 use crate::disk::Disk;
 use crate::error::Fatal;
 use crate::locks::lock;
@@ -161,7 +161,7 @@ fn decode(cell: Bytes) -> Result<BTreeMap<NodeId, Vec<(Incarnation, Position)>>,
         let incarnation = Incarnation(take_u128(&mut rest, what)?);
         disks.entry(node).or_default().push((incarnation, Position::take(&mut rest, what)?));
     }
-    ended(&rest, what).map(|()| disks)
+    expect_end(&rest, what, disks)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! version u8 (1) · time_ms u64 · count u32 · per command: length u32 · bytes
 //! ```
 
-use crate::codec::{Malformed, take_u8, take_u32, take_u64};
+use crate::codec::{Malformed, expect_end, take_u8, take_u32, take_u64};
 use bytes::{BufMut, Bytes};
 
 const VERSION: u8 = 1;
@@ -53,10 +53,7 @@ pub(crate) fn unpack(data: &[u8]) -> Result<(u64, Vec<&[u8]>), Malformed> {
         commands.push(command);
         from = rest;
     }
-    if !from.is_empty() {
-        return Err(malformed("stray bytes follow"));
-    }
-    Ok((time_ms, commands))
+    expect_end(from, "commands", (time_ms, commands))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! A group's replica as the host drives it, without knowing its machine.
 
-use super::{AnyGroup, peer};
+use super::AnyGroup;
 use crate::replicas::Hosted;
 use crate::transport::Replica;
 use crate::types::{Address, ReplicaId};
@@ -17,7 +17,7 @@ impl Hosted for AnyGroup {
     }
 
     fn replica(&self) -> Arc<dyn Replica> {
-        peer::replica(&self.inner)
+        self.inner.clone()
     }
 
     fn replica_id(&self) -> Option<ReplicaId> {

@@ -18,7 +18,7 @@
 use super::leader_log::LeaderLog;
 use super::leadership::fullest;
 use super::{AnyGroup, Group, Role};
-use crate::codec::{Malformed, put_replica_id, take_replica_id, take_u64};
+use crate::codec::{Malformed, expect_end, put_replica_id, take_replica_id, take_u64};
 use crate::error::{MemberError, ReadError};
 use crate::machine::Machine;
 use crate::mutation::{Mutation, is_on};
@@ -457,11 +457,7 @@ pub(super) fn ask_group(group: GroupId) -> Bytes {
 /// The group of which a replica is asked for.
 pub(crate) fn asked_group(mut question: Bytes) -> Result<GroupId, Malformed> {
     let group = GroupId(take_u64(&mut question, "question")?);
-    if question.is_empty() {
-        Ok(group)
-    } else {
-        Err(Malformed { what: "question", why: "stray bytes follow" })
-    }
+    expect_end(&question, "question", group)
 }
 
 pub(crate) fn tell_replica(replica: ReplicaId) -> Bytes {
@@ -472,11 +468,7 @@ pub(crate) fn tell_replica(replica: ReplicaId) -> Bytes {
 
 fn heard_replica(mut answer: Bytes) -> Result<ReplicaId, Malformed> {
     let replica = take_replica_id(&mut answer)?;
-    if answer.is_empty() {
-        Ok(replica)
-    } else {
-        Err(Malformed { what: "replica id", why: "stray bytes follow" })
-    }
+    expect_end(&answer, "replica id", replica)
 }
 
 #[cfg(test)]

@@ -245,10 +245,5 @@ impl PieceReader for SnapshotReader {
     }
 }
 
-/// The peers' side of a group's replica.
-pub(crate) fn replica(inner: &Arc<Inner>) -> Arc<dyn Replica> {
-    inner.clone()
-}
-
 #[cfg(test)]
 mod tests;

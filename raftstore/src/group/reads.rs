@@ -2,6 +2,7 @@
 //! has caught up with what it had shown before.
 
 use super::Group;
+use super::membership::ask_group;
 use crate::error::ReadError;
 use crate::machine::Machine;
 use crate::services;
@@ -73,10 +74,8 @@ impl<M: Machine + ?Sized> Group<M> {
         let group = self.inner.id;
         let unknown = ReadError::NotLeader { group, leader: None };
         let address = self.address_of(leader).ok_or(unknown)?;
-        let mut body = BytesMut::with_capacity(8);
-        body.put_u64_le(group.0);
-        let call =
-            self.inner.transport.call(leader, &address.peer, services::READ_INDEX, body.freeze(), deadline);
+        let body = ask_group(group);
+        let call = self.inner.transport.call(leader, &address.peer, services::READ_INDEX, body, deadline);
         let answer = call.await.map_err(|error| {
             tracing::debug!(%group, %leader, %error, "read index was not answered");
             ReadError::NoQuorum(group)

@@ -18,15 +18,9 @@ tokio::task_local! {
 
 /// Hears of panics of the tasks started within [`watch_over`](Self::watch_over), and of those that they
 /// start.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Supervisor {
     panicked: Arc<watch::Sender<Option<String>>>,
-}
-
-impl Default for Supervisor {
-    fn default() -> Self {
-        Self { panicked: Arc::new(watch::Sender::new(None)) }
-    }
 }
 
 impl Supervisor {
@@ -38,15 +32,8 @@ impl Supervisor {
     /// Resolves with the message of the first panic.
     pub(crate) async fn panicked(&self) -> String {
         let mut panicked = self.panicked.subscribe();
-        loop {
-            if let Some(message) = panicked.borrow_and_update().clone() {
-                return message;
-            }
-            if panicked.changed().await.is_err() {
-                // The sender lives in `self`.
-                std::future::pending::<()>().await;
-            }
-        }
+        let first = panicked.wait_for(Option::is_some).await.ok().and_then(|first| first.clone());
+        first.expect("the sender lives in `self`")
     }
 
     /// What to start in place of `future`: the same, under the supervisor of the task that starts it,

@@ -7,9 +7,9 @@
 use super::config::TransportConfig;
 use super::frame::{Frame, HEADER, Kind};
 use super::inbound::Refusal;
-use super::message::{put_request, put_text, take_text};
+use super::message::{put_request, put_text};
 use super::queue::Queue;
-use crate::codec::{Malformed, take_u8};
+use crate::codec::{Malformed, take_text, take_u8};
 use bytes::{BufMut, Bytes};
 use proto::GroupId;
 use std::sync::Arc;

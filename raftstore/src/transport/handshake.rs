@@ -18,9 +18,9 @@
 use super::frame::{Frame, FrameError, FrameReader, Kind, encode};
 use super::lane_kind::LaneKind;
 use super::local::Local;
-use super::message::{put_text, take_text};
+use super::message::put_text;
 use super::unwelcome::{GreetError, Unwelcome};
-use crate::codec::{Malformed, take_bytes, take_u8, take_u16, take_u64};
+use crate::codec::{Malformed, expect_end, take_bytes, take_text, take_u8, take_u16, take_u64};
 use bytes::{BufMut, Bytes};
 use proto::{GroupId, NodeId};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -98,10 +98,7 @@ impl Hello {
         if at.len() > ADDRESS_BYTES_MAX {
             return Err(Malformed { what, why: "address is too long" });
         }
-        if !from.is_empty() {
-            return Err(Malformed { what, why: "stray bytes follow" });
-        }
-        Ok(Ok(Self { protocol, lane, from: sender, to, cluster, at }))
+        expect_end(&from, what, Ok(Self { protocol, lane, from: sender, to, cluster, at }))
     }
 
     /// Whether `node` of `cluster` is one that the sender means.
@@ -168,10 +165,7 @@ fn take_welcome(mut from: Bytes) -> Result<NodeId, Malformed> {
     if node == ANYBODY {
         return Err(Malformed { what, why: "names no node" });
     }
-    if !from.is_empty() {
-        return Err(Malformed { what, why: "stray bytes follow" });
-    }
-    Ok(node)
+    expect_end(&from, what, node)
 }
 
 fn refusal(code: u8, why: String) -> Unwelcome {

@@ -15,8 +15,8 @@
 //! Log ids, votes, entries and metas are laid out in [`crate::codec`]; `?` marks a leading byte 0 or 1.
 
 use crate::codec::{
-    ENTRY_OVERHEAD, Malformed, put_entry, put_log_id, put_option, put_snapshot_meta, put_vote, take_bytes,
-    take_entry, take_log_id, take_option, take_snapshot_meta, take_u8, take_u16, take_u32, take_u64,
+    ENTRY_OVERHEAD, Malformed, Taken, expect_end, put_entry, put_log_id, put_option, put_snapshot_meta,
+    put_vote, take_entry, take_log_id, take_option, take_snapshot_meta, take_u8, take_u32, take_u64,
     take_vote,
 };
 use crate::types::{
@@ -25,8 +25,6 @@ use crate::types::{
 };
 use bytes::{BufMut, Bytes};
 use openraft::raft::{StreamAppendError, TransferLeaderError};
-
-type Taken<T> = Result<T, Malformed>;
 
 /// The bytes of an append beyond its entries, at most.
 pub(crate) const APPEND_OVERHEAD: usize = 8 + 17 + 17 + 17 + 4;
@@ -75,16 +73,6 @@ pub(crate) fn put_text(into: &mut Vec<u8>, text: &str) {
     into.put_slice(&text.as_bytes()[..end]);
 }
 
-pub(crate) fn take_text(from: &mut Bytes, what: &'static str) -> Taken<String> {
-    let length = take_u16(from, what)?;
-    let bytes = take_bytes(from, usize::from(length), what)?;
-    String::from_utf8(bytes.to_vec()).map_err(|_| Malformed { what, why: "text is not UTF-8" })
-}
-
-fn end<T>(from: &Bytes, what: &'static str, value: T) -> Taken<T> {
-    if from.is_empty() { Ok(value) } else { Err(Malformed { what, why: "stray bytes follow" }) }
-}
-
 fn take_flag(from: &mut Bytes, what: &'static str) -> Taken<bool> {
     match take_u8(from, what)? {
         0 => Ok(false),
@@ -113,7 +101,7 @@ pub(crate) fn take_append(mut from: Bytes) -> Taken<(u64, AppendEntriesRequest)>
     }
     check_order(prev_log_id, &entries)?;
     check_leader("append", &vote, entries.last().map(|entry| entry.log_id).or(prev_log_id))?;
-    end(from, "append", (sequence, AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }))
+    expect_end(from, "append", (sequence, AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }))
 }
 
 /// openraft takes the entries' order for granted, so it is made sure of here.
@@ -150,7 +138,11 @@ pub(crate) fn put_heartbeat(into: &mut Vec<u8>, head: &AppendHead) {
 pub(crate) fn take_heartbeat(mut from: Bytes) -> Taken<AppendEntriesRequest> {
     let AppendHead { vote, prev_log_id, leader_commit } = AppendHead::take(&mut from)?;
     check_leader("heartbeat", &vote, prev_log_id)?;
-    end(&from, "heartbeat", AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit })
+    expect_end(
+        &from,
+        "heartbeat",
+        AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit },
+    )
 }
 
 pub(crate) fn put_outcome(into: &mut Vec<u8>, outcome: &StreamAppendResult) {
@@ -177,7 +169,7 @@ pub(crate) fn take_outcome(mut from: Bytes) -> Taken<StreamAppendResult> {
         2 => Err(StreamAppendError::HigherVote(take_vote(&mut from)?)),
         _ => return Err(Malformed { what: "outcome", why: "unknown kind" }),
     };
-    end(&from, "outcome", outcome)
+    expect_end(&from, "outcome", outcome)
 }
 
 pub(crate) fn put_appended(into: &mut Vec<u8>, sequence: u64, outcome: &StreamAppendResult) {
@@ -199,7 +191,7 @@ pub(crate) fn put_vote_request(into: &mut Vec<u8>, request: &VoteRequest) {
 pub(crate) fn take_vote_request(mut from: Bytes) -> Taken<VoteRequest> {
     let mut request = VoteRequest::new(take_vote(&mut from)?, take_optional_log_id(&mut from)?);
     request.leadership_transfer = take_flag(&mut from, "vote request")?;
-    end(&from, "vote request", request)
+    expect_end(&from, "vote request", request)
 }
 
 pub(crate) fn put_vote_response(into: &mut Vec<u8>, response: &VoteResponse) {
@@ -212,7 +204,7 @@ pub(crate) fn take_vote_response(mut from: Bytes) -> Taken<VoteResponse> {
     let vote = take_vote(&mut from)?;
     let granted = take_flag(&mut from, "vote response")?;
     let response = VoteResponse::new(vote, take_optional_log_id(&mut from)?, granted);
-    end(&from, "vote response", response)
+    expect_end(&from, "vote response", response)
 }
 
 pub(crate) fn put_transfer(into: &mut Vec<u8>, request: &TransferLeaderRequest) {
@@ -225,7 +217,7 @@ pub(crate) fn take_transfer(mut from: Bytes) -> Taken<TransferLeaderRequest> {
     let vote = take_vote(&mut from)?;
     let to = take_u64(&mut from, "transfer")?;
     let request = TransferLeaderRequest::new(vote, to, take_optional_log_id(&mut from)?);
-    end(&from, "transfer", request)
+    expect_end(&from, "transfer", request)
 }
 
 pub(crate) fn put_transfer_response(into: &mut Vec<u8>, response: &TransferLeaderResponse) {
@@ -257,7 +249,7 @@ pub(crate) fn take_transfer_response(mut from: Bytes) -> Taken<TransferLeaderRes
         }
         _ => return Err(Malformed { what: "transfer response", why: "unknown kind" }),
     };
-    end(&from, "transfer response", response)
+    expect_end(&from, "transfer response", response)
 }
 
 pub(crate) fn put_snapshot_begin(into: &mut Vec<u8>, vote: &Vote, meta: &SnapshotMeta) {
@@ -272,19 +264,19 @@ pub(crate) fn take_snapshot_begin(mut from: Bytes) -> Taken<(Vote, SnapshotMeta)
     if *meta.last_membership.log_id() > meta.last_log_id {
         return Err(Malformed { what: "snapshot begin", why: "its members are of after its end" });
     }
-    end(&from, "snapshot begin", (vote, meta))
+    expect_end(&from, "snapshot begin", (vote, meta))
 }
 
 /// A lone number: the pieces that were sent, or the bytes that were taken.
 pub(crate) fn take_count(mut from: Bytes) -> Taken<u64> {
     let count = take_u64(&mut from, "count")?;
-    end(&from, "count", count)
+    expect_end(&from, "count", count)
 }
 
 /// A lone vote: what a snapshot is answered with.
 pub(crate) fn take_lone_vote(mut from: Bytes) -> Taken<Vote> {
     let vote = take_vote(&mut from)?;
-    end(&from, "vote", vote)
+    expect_end(&from, "vote", vote)
 }
 
 pub(crate) fn put_request(into: &mut Vec<u8>, service: u8, deadline_ms: u32, body: &Bytes) {

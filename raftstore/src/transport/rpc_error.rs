@@ -7,9 +7,8 @@
 //! whose replica has stopped, is `Unreachable`: it is asked less and less often, until it connects itself
 //! (see [`crate::replicas::Replicas::retry`]).
 
-use super::message;
 use super::queue::Failure;
-use crate::codec::{Malformed, take_u8};
+use crate::codec::{Malformed, take_text, take_u8};
 use crate::types::TypeConfig;
 use bytes::Bytes;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
@@ -35,6 +34,6 @@ pub(crate) fn rpc_malformed(error: &Malformed) -> RPCError<TypeConfig> {
 
 /// The text of a frame that says why something was not done.
 pub(crate) fn reason(mut payload: Bytes) -> String {
-    let text = take_u8(&mut payload, "failure").and_then(|_code| message::take_text(&mut payload, "failure"));
+    let text = take_u8(&mut payload, "failure").and_then(|_code| take_text(&mut payload, "failure"));
     text.unwrap_or_else(|error| error.to_string())
 }

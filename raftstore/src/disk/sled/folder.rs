@@ -17,23 +17,15 @@ const FOLDER_MODE: u32 = 0o700;
 /// Makes a folder where there is none, with all that lead to it, and their names durable. Only its owner has access to
 /// it; to those that lead to it, whichever users the process's mask allows.
 pub(super) fn make(syncer: &dyn Syncer, path: &Path) -> Result<(), DiskError> {
-    if path.is_dir() {
-        return Ok(());
-    }
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    if !parent.is_dir() {
-        make_leading(syncer, parent)?;
-    }
-    made(path, DirBuilder::new().mode(FOLDER_MODE).create(path))?;
-    sync_folder(syncer, parent)
+    if path.is_dir() { Ok(()) } else { create_with_mode(syncer, path, FOLDER_MODE) }
 }
 
-fn make_leading(syncer: &dyn Syncer, path: &Path) -> Result<(), DiskError> {
+fn create_with_mode(syncer: &dyn Syncer, path: &Path, mode: u32) -> Result<(), DiskError> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     if !parent.is_dir() {
-        make_leading(syncer, parent)?;
+        create_with_mode(syncer, parent, 0o777)?;
     }
-    made(path, fs::create_dir(path))?;
+    made(path, DirBuilder::new().mode(mode).create(path))?;
     sync_folder(syncer, parent)
 }
 

@@ -24,9 +24,9 @@ const NAMES: [&str; 2] = ["journal", "journal.2"];
 #[derive(Debug)]
 pub(super) struct Newest {
     /// Takes what is put.
-    filling: Journal,
+    pub(super) filling: Journal,
     /// Took it before; empty once sled has its values, durably.
-    filled: Journal,
+    pub(super) filled: Journal,
     /// Whether sled was given all that stands in both since the last sync, and is given all that follows until the next.
     direct: bool,
     /// What failed first: then it is unknown what sled's file holds, and the journals stay.
@@ -81,22 +81,6 @@ impl Newest {
     /// Sled has the values of the journal that was filled, durably.
     pub(super) fn caught_up(&mut self) {
         self.filled.begin_lap();
-    }
-
-    pub(super) fn filled(&self) -> &Journal {
-        &self.filled
-    }
-
-    pub(super) fn filled_mut(&mut self) -> &mut Journal {
-        &mut self.filled
-    }
-
-    pub(super) fn filling(&self) -> &Journal {
-        &self.filling
-    }
-
-    pub(super) fn filling_mut(&mut self) -> &mut Journal {
-        &mut self.filling
     }
 
     pub(super) fn fail(&mut self, error: &DiskError) {

@@ -218,11 +218,11 @@ impl SledTable {
     /// Gives sled all values of both journals. Not more than one holds before it syncs: see
     /// [`super::journal::JOURNAL_BYTES`].
     fn hand_on_all(&self, newest: &Newest) -> Result<(), DiskError> {
-        if !newest.filled().is_empty() {
-            self.hand_on(newest.filled().values(0))?;
+        if !newest.filled.is_empty() {
+            self.hand_on(newest.filled.values(0))?;
             self.flush()?;
         }
-        self.hand_on(newest.filling().values(0))
+        self.hand_on(newest.filling.values(0))
     }
 
     fn put_newest(&self, newest: &Mutex<Newest>, key: u64, value: &[u8]) -> Result<(), DiskError> {
@@ -256,11 +256,11 @@ impl SledTable {
             let (file, path): (Arc<File>, PathBuf) = written?;
             self.root.sync_data(&file, &path)
         };
-        if !lock(newest).filled().is_written() {
-            let written = lock(newest).filled_mut().write();
+        if !lock(newest).filled.is_written() {
+            let written = lock(newest).filled.write();
             sync(written)?;
         }
-        let written = lock(newest).filling_mut().write();
+        let written = lock(newest).filling.write();
         sync(written)
     }
 
@@ -271,7 +271,7 @@ impl SledTable {
             if !newest.is_behind() {
                 return Ok(());
             }
-            newest.filled().values(0).map(|(key, value)| (key, value.to_vec())).collect()
+            newest.filled.values(0).map(|(key, value)| (key, value.to_vec())).collect()
         };
         self.hand_on(values.iter().map(|(key, value)| (*key, &value[..])))?;
         self.flush()?;

@@ -22,8 +22,8 @@
 //! part but for itself. Sequences rise by one over all segments, so a lost record shows.
 
 use crate::codec::{
-    ENTRY_OVERHEAD, Malformed, put_entry, put_log_id, put_option, put_vote, take_bytes, take_entry,
-    take_log_id, take_option, take_u8, take_u16, take_u32, take_u64, take_vote,
+    ENTRY_OVERHEAD, Malformed, expect_end, put_entry, put_log_id, put_option, put_vote, take_bytes,
+    take_entry, take_log_id, take_option, take_u8, take_u16, take_u32, take_u64, take_vote,
 };
 use crate::disk::VALUE_BYTES_MAX;
 use crate::storage::manifest::Manifest;
@@ -294,10 +294,7 @@ impl Operations {
     fn take_operation(&mut self) -> Result<(GroupId, Operation), Malformed> {
         let (group, kind, mut payload) = self.take_header()?;
         let operation = Operation::take_payload(kind, &mut payload)?;
-        if !payload.is_empty() {
-            return Err(Malformed { what: "operation", why: "stray bytes follow" });
-        }
-        Ok((group, operation))
+        expect_end(&payload, "operation", (group, operation))
     }
 }
 

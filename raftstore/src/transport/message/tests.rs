@@ -1,6 +1,7 @@
 //! Layouts held fast, and hostile payloads.
 
 use super::*;
+use crate::codec::take_text;
 use crate::types::{CommittedLeaderId, Data, Membership, Payload, StoredMembership};
 use proptest::prelude::*;
 
