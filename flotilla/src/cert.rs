@@ -69,7 +69,7 @@ fn parse_node(text: &str) -> Result<Node, String> {
 /// Runs the command.
 pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Failure> {
     let failed = |error: rcgen::Error| Failure::Failed(format!("cannot make a certificate: {error}"));
-    fs::create_dir_all(&args.folder).map_err(|error| unwritten(&args.folder, &error))?;
+    fs::create_dir_all(&args.folder).map_err(|error| Failure::on_path("write", &args.folder, error))?;
     let authority = authority(&args.folder)?;
     for node in &args.nodes {
         let key = KeyPair::generate().map_err(failed)?;
@@ -123,7 +123,7 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
             say(&format!("{} and {}\n", path.display(), key_path.display()))?;
             key
         }
-        Err(error) => return Err(Failure::Failed(format!("cannot read {}: {error}", key_path.display()))),
+        Err(error) => return Err(Failure::on_path("read", &key_path, error)),
     };
     Ok(Issuer::new(params, key))
 }
@@ -133,7 +133,7 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
 fn check_pair(path: &Path, key_path: &Path, key: &KeyPair) -> Result<(), Failure> {
     let text = match fs::read(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        text => text.map_err(|error| Failure::Failed(format!("cannot read {}: {error}", path.display())))?,
+        text => text.map_err(|error| Failure::on_path("read", path, error))?,
     };
     let known = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
     let known = known.map_err(|error| {
@@ -175,11 +175,7 @@ fn lasting(params: &mut CertificateParams, lasts: Duration) {
 
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     let written = WholeFile::beside(path, mode).and_then(|file| file.put(text));
-    written.map_err(|error| unwritten(path, &error))
-}
-
-fn unwritten(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::Failed(format!("cannot write {}: {error}", path.display()))
+    written.map_err(|error| Failure::on_path("write", path, error))
 }
 
 #[cfg(test)]

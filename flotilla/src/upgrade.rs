@@ -4,7 +4,7 @@ use crate::admin::{self, AdminArgs, Asking, EXIT_CODES};
 use clap::{Args, Subcommand};
 use kvserver::service::{NodeBuildJson, UpgradeJson};
 use service_cli::Failure;
-use service_cli::terminal::columns;
+use service_cli::terminal::table;
 
 const PATH: &str = "/v1/cluster/upgrade";
 
@@ -36,12 +36,12 @@ pub(crate) async fn run(args: UpgradeArgs) -> Result<(), Failure> {
 }
 
 fn told(upgrade: &UpgradeJson) -> String {
-    let mut rows = vec![["NODE", "RELEASE", "READS UP TO"].map(String::from).to_vec()];
-    rows.extend(upgrade.nodes.iter().map(|node| {
+    let rows = upgrade.nodes.iter().map(|node| {
         let latest = node.latest.map_or("no answer".to_owned(), |latest| format!("level {latest}"));
         vec![format!("n{}", node.id), node.version.clone().unwrap_or_else(|| "-".into()), latest]
-    }));
-    format!("the cluster is at level {}\n\n{}\n{}\n", upgrade.level, columns(&rows), next(upgrade))
+    });
+    let nodes = table(&["NODE", "RELEASE", "READS UP TO"], rows);
+    format!("the cluster is at level {}\n\n{nodes}\n{}\n", upgrade.level, next(upgrade))
 }
 
 /// What the operator does next.

@@ -83,10 +83,7 @@ pub(super) fn say_why_whole(why: &dyn std::fmt::Display) {
 /// Where `folder` is, from the folder in which `place` is: by its name alone where both are in one, so that they can be moved
 /// together.
 fn way(place: &Path, folder: &Path) -> Result<PathBuf, Failure> {
-    let whole = |path: &Path| {
-        path.canonicalize()
-            .map_err(|error| Failure::Failed(format!("cannot find {}: {error}", path.display())))
-    };
+    let whole = |path: &Path| path.canonicalize().map_err(|error| Failure::on_path("find", path, error));
     let folder = whole(folder)?;
     let name = folder
         .file_name()

@@ -78,10 +78,6 @@ pub(crate) struct Since {
     pub(crate) folder: PathBuf,
 }
 
-fn failed(what: &str, path: &Path, error: impl std::fmt::Display) -> Failure {
-    Failure::Failed(format!("cannot {what} {}: {error}", path.display()))
-}
-
 /// A backup in the making, beside its place; it is gone when this is dropped.
 pub(crate) struct Draft {
     folder: TempDir,
@@ -105,7 +101,7 @@ impl Draft {
         builder.prefix(&prefix).suffix(".partial").permissions(Permissions::from_mode(MODE));
         let folder = builder
             .tempdir_in(folder_of(place))
-            .map_err(|error| failed("make a folder beside", place, error))?;
+            .map_err(|error| Failure::on_path("make a folder beside", place, error))?;
         Ok(Self { folder, place: place.to_owned() })
     }
 
@@ -147,7 +143,7 @@ impl Draft {
             std::fs::rename(folder, place)?;
             File::open(folder_of(place))?.sync_all()
         };
-        put().map_err(|error| failed("complete", place, error))?;
+        put().map_err(|error| Failure::on_path("complete", place, error))?;
         // It has another name by now.
         drop(self.folder.keep());
         Ok(())
@@ -172,7 +168,7 @@ impl Backup {
         let path = folder.join(MANIFEST);
         let text = std::fs::read(&path).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => Failure::Failed(format!("there is no backup in {}", folder.display())),
-            _ => failed("read", &path, error),
+            _ => Failure::on_path("read", &path, error),
         })?;
         let damaged = |why: String| Failure::Failed(format!("{} is damaged: {why}", path.display()));
         let manifest: Manifest = serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
@@ -213,7 +209,7 @@ impl Backup {
 
     fn locked(self) -> Result<Self, Failure> {
         let path = self.folder.join(MANIFEST);
-        let file = File::open(&path).map_err(|error| failed("read", &path, error))?;
+        let file = File::open(&path).map_err(|error| Failure::on_path("read", &path, error))?;
         match file.try_lock_shared() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
@@ -280,7 +276,7 @@ impl Backup {
     /// Where their sums cannot be read.
     pub(crate) fn damages(&self) -> Result<impl Iterator<Item = Option<String>>, Failure> {
         let path = self.folder.join(SUMS);
-        let text = std::fs::read_to_string(&path).map_err(|error| failed("read", &path, error))?;
+        let text = std::fs::read_to_string(&path).map_err(|error| Failure::on_path("read", &path, error))?;
         let lines = text.lines().filter_map(|line| line.split_once("  "));
         let sums: HashMap<String, String> =
             lines.map(|(sum, name)| (name.to_owned(), sum.to_owned())).collect();

@@ -82,10 +82,6 @@ pub(crate) fn hex(sum: &[u8]) -> String {
     })
 }
 
-fn unwritten(path: &Path, error: &io::Error) -> Failure {
-    Failure::Failed(format!("cannot write {}: {error}", path.display()))
-}
-
 impl PartWriter {
     pub(crate) fn new(folder: &Path) -> Self {
         Self { folder: folder.to_owned(), written: Vec::new(), open: None, bytes: 0 }
@@ -105,7 +101,8 @@ impl PartWriter {
             Some(open) => open,
             None => self.begin()?,
         };
-        let bytes = entry.write(&mut open.file).map_err(|error| unwritten(&open.path, &error))?;
+        let bytes =
+            entry.write(&mut open.file).map_err(|error| Failure::on_path("write", &open.path, error))?;
         open.bytes += bytes;
         self.bytes += bytes;
         let is_full = open.bytes >= PART_BYTES;
@@ -116,25 +113,25 @@ impl PartWriter {
     fn begin(&self) -> Result<Open, Failure> {
         let name = format!("part-{:05}.gz", self.written.len() + 1);
         let path = self.folder.join(&name);
-        let begun = || {
+        let begun = || -> io::Result<_> {
             let file = BufWriter::new(File::create_new(&path)?);
             let mut file =
                 GzEncoder::new(Summed { file, sum: Sha256::new(), unsynced: 0 }, Compression::fast());
             file.write_all(HEAD)?;
             Ok(file)
         };
-        let file = begun().map_err(|error| unwritten(&path, &error))?;
+        let file = begun().map_err(|error| Failure::on_path("write", &path, error))?;
         Ok(Open { name, path, file, bytes: 0 })
     }
 
     fn end(&mut self) -> Result<(), Failure> {
         let Some(Open { name, path, file, .. }) = self.open.take() else { return Ok(()) };
-        let ended = || {
+        let ended = || -> io::Result<_> {
             let Summed { file, sum, .. } = file.finish()?;
             file.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
             Ok(hex(&sum.finalize()))
         };
-        let sha256 = ended().map_err(|error| unwritten(&path, &error))?;
+        let sha256 = ended().map_err(|error| Failure::on_path("write", &path, error))?;
         self.written.push(Written { name, sha256 });
         Ok(())
     }
@@ -170,8 +167,7 @@ fn damaged(path: &Path, why: impl std::fmt::Display) -> Failure {
 }
 
 fn open(path: &Path) -> Result<GzDecoder<BufReader<File>>, Failure> {
-    let file = File::open(path)
-        .map_err(|error| Failure::Failed(format!("cannot read {}: {error}", path.display())))?;
+    let file = File::open(path).map_err(|error| Failure::on_path("read", path, error))?;
     let mut file = GzDecoder::new(BufReader::new(file));
     let mut head = [0; HEAD.len()];
     file.read_exact(&mut head).map_err(|error| damaged(path, error))?;

@@ -81,8 +81,7 @@ impl DevDirectory {
 }
 
 fn remember(path: &Path, birth: &Birth) -> Result<(), Failure> {
-    let refuse =
-        |what: &str, why: String| Failure::Failed(format!("cannot {what} {}: {why}", path.display()));
+    let refuse = |what: &str, why: String| Failure::on_path(what, path, why);
     std::fs::create_dir_all(path).map_err(|error| refuse("make", error.to_string()))?;
     let file = path.join(BIRTH_FILE);
     match std::fs::read_to_string(&file) {

@@ -5,7 +5,7 @@ use cluster_health::status::{MoveStatus, NodeStatus, Role};
 use cluster_health::{ClusterHealth, GroupHealth, GroupState, ReplicaHealth, Shortage};
 use kvserver::service::SpaceJson;
 use serde::Serialize;
-use service_cli::terminal::{columns, human_bytes, human_time};
+use service_cli::terminal::{human_bytes, human_time, table};
 use service_host::ClockSkew;
 use std::collections::BTreeMap;
 
@@ -43,23 +43,20 @@ impl Summary {
     /// A table of nodes, one of groups, one of spaces where there are others than `default`, and one of moves where any is
     /// under way.
     pub(super) fn to_text(&self) -> String {
-        let mut nodes =
-            vec![row(["NODE", "ADDRESS", "VERSION", "UPTIME", "DISK", "MEMORY", "REPLICAS", "LEADS"])];
-        nodes.extend(self.nodes.iter().map(Report::row));
+        let header = ["NODE", "ADDRESS", "VERSION", "UPTIME", "DISK", "MEMORY", "REPLICAS", "LEADS"];
+        let nodes = table(&header, self.nodes.iter().map(Report::row));
         let mut words: String = self.health.shortages.iter().map(shortage_lines).collect();
         words.extend(self.clock_skew_ms.iter().filter_map(|(node, skew_ms)| {
             Some(format!("n{node}: clock is {}\n", ClockSkew::describe(*skew_ms)?))
         }));
         words.extend(self.idle_nodes.iter().map(|node| format!("n{node} {IDLE}: {IDLE_ADVICE}\n")));
-        let mut text =
-            format!("cluster {}\n\n{}{words}\n{}", self.cluster, columns(&nodes), groups_table(&self.health));
+        let mut text = format!("cluster {}\n\n{nodes}{words}\n{}", self.cluster, groups_table(&self.health));
         if self.spaces.len() > 1 {
             text += &format!("\n{}", crate::space::table(&self.spaces));
         }
         if !self.moves.is_empty() {
-            let mut moves = vec![row(["MOVE", "FROM", "TO", "PHASE", "COPIED", "LEFT", "RATE", "TIME"])];
-            moves.extend(self.moves.iter().map(move_row));
-            text += &format!("\n{}", columns(&moves));
+            let header = ["MOVE", "FROM", "TO", "PHASE", "COPIED", "LEFT", "RATE", "TIME"];
+            text += &format!("\n{}", table(&header, self.moves.iter().map(move_row)));
         }
         text
     }
@@ -67,10 +64,8 @@ impl Summary {
 
 /// A line for each group.
 pub(crate) fn groups_table(health: &ClusterHealth) -> String {
-    let mut groups =
-        vec![row(["GROUP", "STATE", "LEADER", "TERM", "COMMITTED", "KEYS", "BYTES", "LOG", "LAGGING"])];
-    groups.extend(health.groups.iter().map(group_row));
-    columns(&groups)
+    let header = ["GROUP", "STATE", "LEADER", "TERM", "COMMITTED", "KEYS", "BYTES", "LOG", "LAGGING"];
+    table(&header, health.groups.iter().map(group_row))
 }
 
 /// The replicas of `group` that are behind or away, as `n2 by 7, n3 (unreachable)`; none if all are well.
@@ -171,10 +166,6 @@ fn status_row(address: &str, status: &NodeStatus) -> Vec<String> {
         status.groups.len().to_string(),
         group_names(&status.led_groups()),
     ]
-}
-
-fn row<const N: usize>(cells: [&str; N]) -> Vec<String> {
-    cells.map(String::from).to_vec()
 }
 
 #[cfg(test)]

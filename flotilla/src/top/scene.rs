@@ -4,7 +4,7 @@ use crate::status::summary::{group_names, groups_table};
 use crate::status::survey::{Report, Survey};
 use cluster_health::{Histogram, Metrics, Sample};
 use serde::Serialize;
-use service_cli::terminal::{columns, human_bytes};
+use service_cli::terminal::{human_bytes, table};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -165,14 +165,11 @@ impl Scene {
         let down = self.down.iter().map(|node| (node.id.unwrap_or(u64::MAX), node.row()));
         let mut rows: Vec<_> = self.nodes.iter().map(|node| (node.id, node.row())).chain(down).collect();
         rows.sort_by_key(|(id, _)| *id);
-        let nodes =
-            [heads.map(str::to_owned).to_vec()].into_iter().chain(rows.into_iter().map(|(_, row)| row));
-        text += &columns(&nodes.collect::<Vec<_>>());
+        text += &table(&heads, rows.into_iter().map(|(_, row)| row));
         text += &format!("\n{}", self.groups);
         if !self.shards.is_empty() {
-            let heads = ["HOTTEST SHARD", "GROUP", "READS/S", "WRITES/S"].map(str::to_owned).to_vec();
-            let shards = [heads].into_iter().chain(self.shards.iter().map(Shard::row));
-            text += &format!("\n{}", columns(&shards.collect::<Vec<_>>()));
+            let heads = ["HOTTEST SHARD", "GROUP", "READS/S", "WRITES/S"];
+            text += &format!("\n{}", table(&heads, self.shards.iter().map(Shard::row)));
         }
         text
     }

@@ -4,6 +4,7 @@ use crate::escape;
 use crate::output::is_closed_pipe;
 use crate::remedy::Remedy;
 use client::Code;
+use std::path::Path;
 use std::process::ExitCode;
 use std::{fmt, io};
 
@@ -53,6 +54,11 @@ impl Failure {
     /// [`Failed`](Self::Failed) with the message of any error, on one line.
     pub fn failed(error: impl fmt::Display) -> Self {
         Self::Failed(escape::line(error.to_string()))
+    }
+
+    /// [`Failed`](Self::Failed) for a file operation: "cannot `action` `path`: `error`".
+    pub fn on_path(action: &str, path: &Path, error: impl fmt::Display) -> Self {
+        Self::Failed(format!("cannot {action} {}: {error}", path.display()))
     }
 
     /// Exits with `code`, unless the command line, a signal, a closed pipe or the command itself has decided the code already.

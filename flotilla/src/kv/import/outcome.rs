@@ -13,9 +13,10 @@ const FAILURES_MAX: usize = 100;
 const FAILURES_NAMED: usize = 10;
 
 /// Why no further lines are put.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) enum End {
     /// There are none.
+    #[default]
     Read,
     /// Too many have failed, or the cluster did not answer in time.
     GaveUp,
@@ -25,7 +26,7 @@ pub(super) enum End {
     Interrupted(Signal),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Outcome {
     pub(super) end: End,
     created: u64,
@@ -47,18 +48,7 @@ pub(super) struct Outcome {
 
 impl Outcome {
     pub(super) fn new(first_line: u64) -> Self {
-        Self {
-            end: End::Read,
-            created: 0,
-            replaced: 0,
-            skipped: 0,
-            failures: 0,
-            is_unanswered: false,
-            is_unknown: false,
-            named: Vec::new(),
-            next_line: first_line,
-            remarks: Vec::new(),
-        }
+        Self { next_line: first_line, ..Self::default() }
     }
 
     pub(super) fn settle(&mut self, line: u64, result: Result<Written, Error>) {
