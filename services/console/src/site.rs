@@ -3,6 +3,7 @@
 use crate::assets;
 use crate::desk::{Desk, View};
 use crate::fields::Fields;
+use crate::frame::Frame;
 use crate::live;
 use crate::logbook;
 use crate::pages::key::{self, Answer};
@@ -117,9 +118,7 @@ async fn list_keys(desk: Extension<Desk>, uri: Uri) -> Response {
 async fn show_key(desk: Extension<Desk>, uri: Uri) -> Response {
     let (scene, fields) = (desk.scene().await, fields(&uri));
     let answer = key::show(&desk.keys(&fields), &scene.fleet, &fields).await;
-    answer_key(answer, &uri, |status, page| {
-        desk.frame(&scene, "Key", &uri.to_string(), &fields).answer(status, page, &html! {})
-    })
+    answer_key(answer, &uri, &desk.frame(&scene, "Key", &uri.to_string(), &fields))
 }
 
 /// The console writes with its node's client, so the host checks and audits the write for `caller`.
@@ -136,18 +135,12 @@ async fn change_key(
     let change = key::change(&client, &scene.fleet, &fields, &sent);
     let answer = desk.host.write_for(&caller, target, change, Answer::status).await;
     let answer = answer.unwrap_or_else(|refusal| key::forbidden(&refusal.message));
-    answer_key(answer, &uri, |status, page| {
-        desk.frame(&scene, "Key", &uri.to_string(), &fields).answer(status, page, &html! {})
-    })
+    answer_key(answer, &uri, &desk.frame(&scene, "Key", &uri.to_string(), &fields))
 }
 
-fn answer_key(
-    answer: Answer,
-    uri: &Uri,
-    frame: impl FnOnce(StatusCode, &maud::Markup) -> Response,
-) -> Response {
+fn answer_key(answer: Answer, uri: &Uri, frame: &Frame) -> Response {
     match answer {
-        Answer::Page(status, page) => frame(status, &page),
+        Answer::Page(status, page) => frame.answer(status, &page, &html! {}),
         Answer::Elsewhere(address) => Redirect::to(&relative_url(uri.path(), &address)).into_response(),
     }
 }
@@ -155,7 +148,7 @@ fn answer_key(
 /// A value as a file. It is never shown as what it may pretend to be.
 async fn download(desk: Extension<Desk>, uri: Uri) -> Result<Response, Problem> {
     let fields = fields(&uri);
-    let value = key::download(&desk.keys(&fields), &fields).await?;
+    let value = desk.keys(&fields).get(fields.bytes("key").unwrap_or_default()).await?;
     let value = value.ok_or_else(|| Problem::not_found("key does not exist"))?;
     let headers =
         [(CONTENT_TYPE, "application/octet-stream"), (CONTENT_DISPOSITION, "attachment; filename=\"value\"")];

@@ -8,12 +8,12 @@ use crate::check_definition::{agent_check, status_of};
 use crate::fields::Fields;
 use crate::health::{filtered, flag};
 use crate::place::Place;
-use crate::rows::{ALIVE, NODE, NODE_MAINTENANCE, STATIC_TTL_MS, check as check_row, program_checks};
+use crate::rows::{ALIVE, NODE, NODE_MAINTENANCE, STATIC_TTL_MS, by_id, check as check_row, program_checks};
 use crate::state::{Of, State};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::Path;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use service_host::DoorRoutes;
 use service_registry::{Check, CheckSpec, Finding, Status, Subject};
 
@@ -106,12 +106,8 @@ async fn checks(state: State, caller: Caller, asked: Asked) -> Result<Json<Value
         .into_iter()
         .map(|(_, id, checked)| check_row(NODE, id, None, checked));
     // Of checks with the same ID the last stays, which is the one that the caller means.
-    let rows = by_check_id(of_services.chain(of_node)).into_iter().map(|(_, row)| row);
-    Ok(Json(by_check_id(filtered(&asked, rows)?).into()))
-}
-
-fn by_check_id(rows: impl IntoIterator<Item = Value>) -> Map<String, Value> {
-    rows.into_iter().map(|row| (row["CheckID"].as_str().unwrap_or_default().to_owned(), row)).collect()
+    let rows = by_id("CheckID", of_services.chain(of_node)).into_iter().map(|(_, row)| row);
+    Ok(Json(by_id("CheckID", filtered(&asked, rows)?).into()))
 }
 
 async fn register(state: State, caller: Caller, body: Bytes) -> Result<(), Refusal> {

@@ -181,8 +181,8 @@ async fn maintenance(
 
 async fn services(state: State, caller: Caller, asked: Asked) -> Result<Json<Value>, Refusal> {
     let known = state.known(Of::All).await?;
-    let rows = by_id(visible(&known.programs, &caller).into_iter().map(agent_service).collect());
-    Ok(Json(json!(by_id(filtered(&asked, rows.into_iter().map(|(_, row)| row))?))))
+    let rows = by_id("ID", visible(&known.programs, &caller).into_iter().map(agent_service));
+    Ok(Json(json!(by_id("ID", filtered(&asked, rows.into_iter().map(|(_, row)| row))?))))
 }
 
 /// One service. With `hash` the request blocks until the service's `ContentHash` differs.

@@ -21,12 +21,6 @@ pub(crate) struct Indexed {
     pub(crate) value: Value,
 }
 
-impl Indexed {
-    pub(crate) fn new(index: u64, value: Value) -> Self {
-        Self { index, value }
-    }
-}
-
 impl IntoResponse for Indexed {
     fn into_response(self) -> Response {
         (indexed(self.index, true), Json(self.value)).into_response()

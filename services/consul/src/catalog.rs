@@ -88,7 +88,8 @@ async fn of_node(
 ) -> Result<Indexed, Refusal> {
     let tell = |known: &Snapshot| {
         let shown = shown(&asked, &name, known, visitor.local.ip())?;
-        Ok(shown.map_or(Value::Null, |(node, services)| json!({"Node": node, "Services": by_id(services)})))
+        Ok(shown
+            .map_or(Value::Null, |(node, services)| json!({"Node": node, "Services": by_id("ID", services)})))
     };
     state.answer(&asked, Of::All, tell).await
 }

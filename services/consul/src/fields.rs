@@ -1,6 +1,7 @@
 //! JSON as Consul's clients write it: names in any letter case, with underscores or without.
 
 use crate::answer::Refusal;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,36 +39,30 @@ impl Fields {
         self.0.remove(&plain(name)).map(|(_, value)| value).filter(|value| !value.is_null())
     }
 
+    /// Takes a field of type `T`, which errors describe as `expected`; the default if the field is missing.
+    fn take_as<T: DeserializeOwned + Default>(&mut self, name: &str, expected: &str) -> Result<T, Refusal> {
+        self.any(name).map_or(Ok(T::default()), serde_json::from_value).map_err(|_| wrong(name, expected))
+    }
+
     pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, Refusal> {
-        match self.any(name) {
-            None => Ok(None),
-            Some(Value::String(text)) => Ok(Some(text).filter(|text| !text.is_empty())),
-            Some(_) => Err(wrong(name, "a string")),
-        }
+        Ok(Some(self.take_as::<String>(name, "a string")?).filter(|text| !text.is_empty()))
     }
 
     pub(crate) fn flag(&mut self, name: &str) -> Result<bool, Refusal> {
-        match self.any(name) {
-            None => Ok(false),
-            Some(Value::Bool(flag)) => Ok(flag),
-            Some(_) => Err(wrong(name, "true or false")),
-        }
+        self.take_as(name, "true or false")
     }
 
     pub(crate) fn port(&mut self, name: &str) -> Result<u16, Refusal> {
-        let port = self.any(name).map_or(Some(0), |port| port.as_u64());
-        port.and_then(|port| u16::try_from(port).ok()).ok_or_else(|| wrong(name, "a port"))
+        self.take_as(name, "a port")
     }
 
     /// A whole number; 0 if the field is missing.
     pub(crate) fn count(&mut self, name: &str) -> Result<u32, Refusal> {
-        let count = self.any(name).map_or(Some(0), |count| count.as_u64());
-        count.and_then(|count| u32::try_from(count).ok()).ok_or_else(|| wrong(name, "a whole number"))
+        self.take_as(name, "a whole number")
     }
 
     pub(crate) fn texts(&mut self, name: &str) -> Result<Vec<String>, Refusal> {
-        let texts = self.any(name).map_or(Ok(Vec::new()), serde_json::from_value);
-        texts.map_err(|_| wrong(name, "a list of strings"))
+        self.take_as(name, "a list of strings")
     }
 
     /// Names that belong to the caller, as they are.

@@ -200,12 +200,9 @@ pub(crate) fn program_checks(program: &Program) -> impl Iterator<Item = Value> {
     program.checks.iter().map(move |(id, checked)| check(node_of(program), id, Some(program), checked))
 }
 
-/// Services by their ids.
-pub(crate) fn by_id(services: Vec<Value>) -> Map<String, Value> {
-    services
-        .into_iter()
-        .map(|service| (service["ID"].as_str().unwrap_or_default().to_owned(), service))
-        .collect()
+/// Indexes rows by their string field `id`. Among rows with the same value the last one wins.
+pub(crate) fn by_id(id: &str, rows: impl IntoIterator<Item = Value>) -> Map<String, Value> {
+    rows.into_iter().map(|row| (row[id].as_str().unwrap_or_default().to_owned(), row)).collect()
 }
 
 fn fields(value: Value) -> Map<String, Value> {

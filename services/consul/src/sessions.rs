@@ -117,10 +117,10 @@ async fn rows(
             json!(meant.map(|(id, session, revision)| session.row(id, *revision)).collect::<Vec<_>>());
         let Some(waiting) = waits.filter(|waiting| waiting.knows(&value)) else {
             let count = *state.catalogue.changes().borrow();
-            return Ok(Indexed::new(index_of(&value, count_after(waits, count)), value));
+            return Ok(Indexed { index: index_of(&value, count_after(waits, count)), value });
         };
         if timeout_at(waiting.until, subscription.changed()).await.is_err() {
-            return Ok(Indexed::new(waiting.index, value));
+            return Ok(Indexed { index: waiting.index, value });
         }
     }
 }

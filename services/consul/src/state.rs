@@ -129,12 +129,12 @@ impl State {
             let known = if is_stale { self.heard(of)? } else { self.known(of).await? };
             let value = tell(&known)?;
             let Some(waiting) = waits.filter(|waiting| waiting.knows(&value)) else {
-                return Ok(Indexed::new(index_of(&value, count_after(waits, count)), value));
+                return Ok(Indexed { index: index_of(&value, count_after(waits, count)), value });
             };
             loop {
                 match timeout_at(waiting.until, changes.changed()).await {
                     Ok(changed) => changed.map_err(|_| Refusal::failed("this node is about to stop"))?,
-                    Err(_) => return Ok(Indexed::new(waiting.index, value)),
+                    Err(_) => return Ok(Indexed { index: waiting.index, value }),
                 }
                 if matches!(of, Of::Service(service) if !self.catalogue.has_changed(service, &mut cursor)) {
                     continue;

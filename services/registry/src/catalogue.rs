@@ -130,7 +130,7 @@ impl Catalogue {
     /// All that is known.
     pub fn snapshot(&self) -> Snapshot {
         let mut gathering = Gathering::default();
-        self.mirror.each("", |key, item| gathering.add(key, &item.value, item.revision));
+        self.add("", &mut gathering);
         gathering.finish()
     }
 
@@ -164,7 +164,7 @@ impl Catalogue {
     /// The nodes that run checks.
     pub(crate) fn checkers(&self) -> BTreeSet<NodeId> {
         let mut gathering = Gathering::default();
-        self.mirror.each(CHECKERS, |key, item| gathering.add(key, &item.value, item.revision));
+        self.add(CHECKERS, &mut gathering);
         gathering.finish().checkers
     }
 

@@ -6,10 +6,13 @@ use crate::check_id::{CheckId, Subject};
 use crate::check_options::CheckOptions;
 use crate::instance::Entry;
 use crate::registry::{RETRY_PAUSE, Registry, is_committed};
-use client::{Client, Code, Error, Expect, LeaseId, Transaction, Value};
+#[cfg(doc)]
+use client::Client;
+use client::{Code, Error, Expect, LeaseId, Transaction, Value};
+use serde::Serialize;
 use serde_json::Map;
 use service_host::found_space;
-use service_recipes::bad_request;
+use service_recipes::{bad_request, or_empty, to_json};
 use tokio::time::sleep;
 
 /// No program has more checks.
@@ -193,7 +196,7 @@ impl Registry {
         loop {
             let write = self.owner_guard(subject).await?;
             let Some(found) = self.client.get(&key).await? else { return Ok(false) };
-            let Some(mut stored) = read(&found) else { return Ok(false) };
+            let Ok(mut stored) = serde_json::from_slice::<Stored>(&found.bytes) else { return Ok(false) };
             let finding = CheckOptions::from_fields(&stored.more).truncate(finding.clone());
             let lease = self.report_lease(&key, &stored.check, &finding, stored.report).await?;
             let lease = lease.map_or(0, |lease| lease.0);
@@ -238,11 +241,7 @@ impl Registry {
         let (key, report) = subject.keys(name)?;
         let removal =
             self.owner_guard(subject).await?.when(&key, Expect::Present).delete(&key).delete(&report);
-        match removal.commit().await {
-            Ok(removed) => Ok(removed.held),
-            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(false),
-            Err(error) => Err(error),
-        }
+        or_empty(removal.commit().await.map(|removed| removed.held))
     }
 
     /// Removes the checks of an instance or machine that was removed, unless it has been registered again.
@@ -308,26 +307,16 @@ impl Registry {
     /// # Errors
     /// As [`Client::delete`].
     pub async fn remove_machine(&self, name: &str) -> Result<(), Error> {
-        gone(&self.client, machine(name)?.as_bytes()).await?;
-        self.remove_checks(Subject::Machine(name)).await
+        match or_empty(self.client.delete(machine(name)?).await.map(drop)) {
+            Ok(()) | Err(Error::NotFound) => self.remove_checks(Subject::Machine(name)).await,
+            Err(error) => Err(error),
+        }
     }
 }
 
 fn machine(name: &str) -> Result<String, Error> {
     Subject::Machine(name).validate()?;
     Ok(Subject::Machine(name).key())
-}
-
-/// Removes a key, where it is there.
-async fn gone(client: &Client, key: &[u8]) -> Result<(), Error> {
-    match client.delete(key).await {
-        Ok(_) | Err(Error::NotFound | Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(()),
-        Err(error) => Err(error),
-    }
-}
-
-fn read(found: &Value) -> Option<Stored> {
-    serde_json::from_slice(&found.bytes).ok()
 }
 
 impl Stored {
@@ -341,10 +330,14 @@ impl Stored {
     }
 
     pub(crate) fn put_tied(&self, write: Transaction, key: &[u8]) -> Transaction {
-        let value = serde_json::to_vec(self).expect("strings and numbers are always JSON");
-        match self.tie {
-            0 => write.put(key, value),
-            lease => write.put_leased(key, value, LeaseId(lease)),
-        }
+        put_record(write, key, self, self.tie)
+    }
+}
+
+/// Adds a write of `record` as JSON, attached to `lease` unless that is 0.
+pub(crate) fn put_record(write: Transaction, key: &[u8], record: &impl Serialize, lease: u64) -> Transaction {
+    match lease {
+        0 => write.put(key, to_json(record)),
+        lease => write.put_leased(key, to_json(record), LeaseId(lease)),
     }
 }

@@ -5,7 +5,7 @@
 
 use crate::SPACE;
 use crate::check_id::Subject;
-use crate::checks::{CheckSpec, validate_checks};
+use crate::checks::{CheckSpec, put_record, validate_checks};
 use crate::instance::{Entry, Instance, Registration, check_printable};
 use crate::keys::key;
 use crate::registry::{Registry, is_committed};
@@ -131,12 +131,8 @@ impl Registry {
     }
 
     fn put_entry(&self, key: &str, found: Option<&Value>, entry: &Entry) -> Transaction {
-        let value = serde_json::to_vec(entry).expect("strings and numbers are always JSON");
         let write = self.client.transaction().when(key, Value::unchanged(found));
-        match entry.lease {
-            0 => write.put(key, value),
-            lease => write.put_leased(key, value, LeaseId(lease)),
-        }
+        put_record(write, key.as_bytes(), entry, entry.lease)
     }
 
     /// A lease that lasts from now on as long as is wanted; `None` where no end is.

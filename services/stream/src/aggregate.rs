@@ -3,10 +3,12 @@
 
 use crate::amount::Amount;
 use crate::datum::{DATUM_BYTES_MAX, Datum};
-use crate::fields::Fields;
+use crate::fields::{Fields, value_text};
+use crate::plan::at;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 /// So many different values are told apart; where there are more, the result says so instead of a number.
@@ -108,9 +110,9 @@ impl Aggregate {
                 Amount::of(value).map(Some).ok_or_else(|| format!("{field} is no number: {}", cut(value)))
             }
         };
-        let compared = |field: &str| named(field, Datum::compared(fields.find(field)));
+        let compared = |field: &str| at(field, Datum::compared(fields.find(field)));
         let dated = |field: &str| {
-            Ok::<_, String>(named(field, Datum::of(fields.find(field)))?.map(|datum| (time, datum)))
+            Ok::<_, String>(at(field, Datum::of(fields.find(field)))?.map(|datum| (time, datum)))
         };
         Ok(match self {
             Self::Count(None) => Partial::Count(1),
@@ -133,7 +135,7 @@ impl Aggregate {
             Self::Last(field) => Partial::Last(dated(field)?),
             Self::Top { count, field, beside } => {
                 let beside = match beside {
-                    Some(beside) => named(beside, Datum::of(fields.find(beside)))?,
+                    Some(beside) => at(beside, Datum::of(fields.find(beside)))?,
                     None => None,
                 };
                 Partial::Top(*count, compared(field)?.map(|datum| (datum, beside)).into_iter().collect())
@@ -180,10 +182,6 @@ impl Aggregate {
     }
 }
 
-fn named<T>(field: &str, found: Result<T, String>) -> Result<T, String> {
-    found.map_err(|why| format!("{field}: {why}"))
-}
-
 /// The beginning of a value, for people.
 fn cut(value: &Value) -> String {
     value.to_string().chars().take(40).collect()
@@ -191,15 +189,19 @@ fn cut(value: &Value) -> String {
 
 /// What stands for a value among others: itself where it is short.
 fn told_apart(value: &Value) -> String {
-    let text = match value {
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    };
+    let text = value_text(value);
     if text.len() < TOLD_APART_BYTES {
         return text;
     }
     let digest = Sha256::digest(text.as_bytes());
     digest.iter().take(TOLD_APART_BYTES / 2).map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Replaces `mine` with `other` if it is unset, or if `other` compares to it as `wanted`.
+fn keep_extreme<T: Clone + Ord>(mine: &mut Option<T>, other: Option<&T>, wanted: Ordering) {
+    if other.is_some_and(|other| mine.as_ref().is_none_or(|mine| other.cmp(mine) == wanted)) {
+        *mine = other.cloned();
+    }
 }
 
 impl Partial {
@@ -211,16 +213,8 @@ impl Partial {
         match (self, other) {
             (Self::Count(mine), Self::Count(other)) => *mine += other,
             (Self::Sum(mine), Self::Sum(other)) => *mine = mine.plus(*other),
-            (Self::Min(mine), Self::Min(Some(other))) => {
-                if mine.as_ref().is_none_or(|mine| other < mine) {
-                    *mine = Some(other.clone());
-                }
-            }
-            (Self::Max(mine), Self::Max(Some(other))) => {
-                if mine.as_ref().is_none_or(|mine| other > mine) {
-                    *mine = Some(other.clone());
-                }
-            }
+            (Self::Min(mine), Self::Min(other)) => keep_extreme(mine, other.as_ref(), Ordering::Less),
+            (Self::Max(mine), Self::Max(other)) => keep_extreme(mine, other.as_ref(), Ordering::Greater),
             (Self::Mean(sum, count), Self::Mean(more, times)) => {
                 (*sum, *count) = (sum.plus(*more), *count + times);
             }
@@ -232,16 +226,8 @@ impl Partial {
                 }
             }
             // Of two at the same time the lesser is the first, the greater the last, in whatever order they came.
-            (Self::First(mine), Self::First(Some(other))) => {
-                if mine.as_ref().is_none_or(|mine| other < mine) {
-                    *mine = Some(other.clone());
-                }
-            }
-            (Self::Last(mine), Self::Last(Some(other))) => {
-                if mine.as_ref().is_none_or(|mine| other > mine) {
-                    *mine = Some(other.clone());
-                }
-            }
+            (Self::First(mine), Self::First(other)) => keep_extreme(mine, other.as_ref(), Ordering::Less),
+            (Self::Last(mine), Self::Last(other)) => keep_extreme(mine, other.as_ref(), Ordering::Greater),
             (Self::Top(count, mine), Self::Top(_, other)) => {
                 for value in other {
                     let place = mine.partition_point(|mine| mine >= value);
@@ -251,10 +237,6 @@ impl Partial {
                     }
                 }
             }
-            (Self::Min(_), Self::Min(None))
-            | (Self::Max(_), Self::Max(None))
-            | (Self::First(_), Self::First(None))
-            | (Self::Last(_), Self::Last(None)) => {}
             (mine, other) => panic!("results of a job are of its kinds: {mine:?}, {other:?}"),
         }
     }

@@ -4,6 +4,7 @@ mod batch;
 
 use crate::KIND;
 use crate::description::{Description, Names};
+use crate::fields::value_text;
 use crate::jobs::{Glance, Jobs, Pace, Part, Refusal, Shown};
 use clap::{Args, Subcommand};
 use client::Client;
@@ -230,14 +231,10 @@ fn print(shown: &Shown, output: OutputFormat) -> Result<(), Failure> {
     if output == OutputFormat::Json {
         return Ok(write_line(&json!(shown).to_string())?);
     }
-    let said = |value: &Value| match value {
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    };
     let row = |result: &Map<String, Value>| {
         let known = shown.columns.iter().filter_map(|column| Some((column, result.get(column)?)));
         let open = result.get("complete").map(|_| "open".to_owned());
-        let fields = known.map(|(name, value)| format!("{name}={}", said(value)));
+        let fields = known.map(|(name, value)| format!("{name}={}", value_text(value)));
         fields.chain(open).collect::<Vec<_>>().join("  ")
     };
     shown.results.iter().try_for_each(|result| write_line(&escape::line(row(result))))?;

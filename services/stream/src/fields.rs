@@ -69,8 +69,7 @@ impl Fields {
                 None | Some(Value::Null) => {
                     return Err(format!("record has no {name}, which it is grouped by"));
                 }
-                Some(Value::String(text)) => Value::from(text.as_str()),
-                Some(other) => Value::from(other.to_string()),
+                Some(value) => Value::from(value_text(value)),
             });
         }
         let group = Value::Array(values).to_string();
@@ -79,6 +78,11 @@ impl Fields {
             false => Err(format!("key of the record has {} bytes, limit is {GROUP_BYTES_MAX}", group.len())),
         }
     }
+}
+
+/// A string without its quotes, or any other value as JSON.
+pub(crate) fn value_text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
 impl Format {

@@ -9,6 +9,7 @@ use crate::run::{Head, Run};
 use crate::sink;
 use crate::source::{Source, first_position, position_after};
 use crate::store::Store;
+use crate::view::read_checkpoint;
 use client::Client;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -180,8 +181,7 @@ async fn first(client: &Client, plan: &Plan, what: &What, base: u64) -> Result<H
         first_position(client, &plan.source, is_batch).await?
     } else {
         let place = Place { job: what.description.name.clone(), part: what.part, layer: Layer::Batch(base) };
-        let found = client.space(crate::SPACE).get(place.head()).await?;
-        let head = found.and_then(|found| serde_json::from_slice::<Head>(&found.bytes).ok());
+        let head = read_checkpoint(&client.space(crate::SPACE), &place).await?;
         let head = head.ok_or_else(|| Trouble::Again("the batch before has gone".to_owned()))?;
         position_after(&head.position)
     };

@@ -393,8 +393,7 @@ impl Jobs {
                 Some((true, number)) => Layer::Batch(number),
                 _ => Layer::Since(base),
             };
-            let head = self.space.get(Place { job: name.clone(), part, layer }.head()).await?;
-            let head = head.and_then(|head| serde_json::from_slice::<Head>(&head.bytes).ok());
+            let head = view::read_checkpoint(&self.space, &Place { job: name.clone(), part, layer }).await?;
             let task = of_last.iter().find(|task| task.order.name.ends_with(&format!(".{part}")));
             let part = Part::of(head, task.copied());
             // Without a time there is only an order.
@@ -425,8 +424,8 @@ impl Jobs {
         let mut counts = RecordCounts::default();
         for part in 0..self.job(name).await?.description.parts {
             for layer in view::layers(view::base_of(&self.space, name, part).await?) {
-                let head = self.space.get(Place { job: name.to_owned(), part, layer }.head()).await?;
-                if let Some(head) = head.and_then(|head| serde_json::from_slice::<Head>(&head.bytes).ok()) {
+                let place = Place { job: name.to_owned(), part, layer };
+                if let Some(head) = view::read_checkpoint(&self.space, &place).await? {
                     // Every part reads the whole topic, and misses the same messages.
                     let missing = if part == 0 { head.counts.missing } else { 0 };
                     counts.merge(RecordCounts { missing, ..head.counts });
@@ -454,9 +453,9 @@ impl Jobs {
             let mut layers = Vec::new();
             for layer in view::layers(base) {
                 let place = Place { job: name.to_owned(), part, layer };
-                layers.extend(view::cells(&self.space, &place, &groups).await?.map(|(_, cells)| cells));
+                layers.extend(view::cells(&self.space, &place, &groups).await?);
             }
-            cells.extend(view::together(plan.window, layers.into_iter().flatten()));
+            cells.extend(view::together(plan.window, layers));
         }
         let has_more = cells.len() > limit;
         cells.sort_by(|((left, begin), _), ((right, other), _)| (other, left).cmp(&(begin, right)));

@@ -1,5 +1,6 @@
 //! Jobs in the console.
 
+use crate::fields::value_text;
 use crate::jobs::{Glance, Jobs, Part, Shown};
 use maud::html;
 use serde_json::Value;
@@ -12,11 +13,7 @@ const RESULTS_SHOWN: usize = 50;
 const LATE_SHOWN: usize = 20;
 
 fn shown(value: &Value) -> String {
-    match value {
-        Value::Null => String::new(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    }
+    if value.is_null() { String::new() } else { value_text(value) }
 }
 
 /// `/stream` in the console, and one job with `?job=…`.

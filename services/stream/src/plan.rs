@@ -71,7 +71,7 @@ pub(crate) enum Work {
     Program { command: Vec<String>, format: Format },
 }
 
-fn at<T>(field: &str, found: Result<T, String>) -> Result<T, String> {
+pub(crate) fn at<T>(field: &str, found: Result<T, String>) -> Result<T, String> {
     found.map_err(|why| format!("{field}: {why}"))
 }
 

@@ -282,11 +282,7 @@ fn next_mark(entries: &VecDeque<Entry>) -> Option<&Mark> {
 impl Aside {
     fn new(Read { event, fields, .. }: &Read, windows: Vec<i64>) -> Self {
         let mut record = serde_json::Value::Object(fields.0.clone()).to_string();
-        let mut end = record.len().min(ASIDE_BYTES_MAX);
-        while !record.is_char_boundary(end) {
-            end -= 1;
-        }
-        record.truncate(end);
+        record.truncate(record.floor_char_boundary(ASIDE_BYTES_MAX));
         Self { time: event.time, windows, record }
     }
 }

@@ -178,7 +178,7 @@ impl<'t> Store<'t> {
             return Ok(changes.told.clone());
         }
         let below = Place { layer: Layer::Batch(self.base.0), ..self.place.clone() };
-        if !self.has_sessions() {
+        if !matches!(self.plan.window, Window::Session { .. }) {
             return self.with_windows(&below, changes.told.clone()).await;
         }
         let groups: BTreeSet<&str> = changes.told.iter().map(|told| &*told.group).collect();
@@ -216,10 +216,8 @@ impl<'t> Store<'t> {
         group: &str,
         changes: &Changes,
     ) -> Result<Vec<Told>, Trouble> {
-        let before =
-            view::cells(&self.space, below, group).await?.map(|(_, cells)| cells).unwrap_or_default();
-        let since = view::cells(&self.space, &self.place, group).await?;
-        let mut since = since.map(|(_, cells)| cells).unwrap_or_default();
+        let before = view::cells(&self.space, below, group).await?;
+        let mut since = view::cells(&self.space, &self.place, group).await?;
         changes.gone.iter().for_each(|key| drop(since.remove(key)));
         since.extend(changes.cells.iter().filter(|(key, _)| &*key.0 == group).cloned());
         let begins: BTreeSet<i64> = before.keys().chain(since.keys()).map(|(_, start)| *start).collect();
@@ -241,10 +239,6 @@ impl<'t> Store<'t> {
             told.push(whole);
         }
         Ok(told)
-    }
-
-    fn has_sessions(&self) -> bool {
-        matches!(self.plan.window, Window::Session { .. })
     }
 
     /// Has results go where the job says, or on their way there.

@@ -35,16 +35,17 @@ pub(crate) async fn cells(
     space: &Client,
     place: &Place,
     groups: &str,
-) -> Result<Option<(Head, BTreeMap<CellKey, Cell>)>, Error> {
+) -> Result<BTreeMap<CellKey, Cell>, Error> {
     let prefix = place.cells();
     let records = space.scan(Range::prefix(format!("{prefix}{groups}"))).collect(2 * LOOK_MAX).await?;
     // Read last: all that is committed by then counts, and nothing that was read is taken for less.
-    let head = space.get(place.head()).await?;
-    let head = head.and_then(|head| serde_json::from_slice::<Head>(&head.bytes).ok());
-    Ok(head.map(|head| {
-        let cells = committed(&records, &prefix, head.number);
-        (head, cells)
-    }))
+    let head = read_checkpoint(space, place).await?;
+    Ok(head.map(|head| committed(&records, &prefix, head.number)).unwrap_or_default())
+}
+
+/// Reads a layer's checkpoint; `None` if it is missing or malformed.
+pub(crate) async fn read_checkpoint(space: &Client, place: &Place) -> Result<Option<Head>, Error> {
+    Ok(space.get(place.head()).await?.and_then(|head| serde_json::from_slice(&head.bytes).ok()))
 }
 
 /// The batch on whose result a part rests; 0 for none.

@@ -166,11 +166,6 @@ fn outcome(not_done: &'static str, error: &Error) -> &'static str {
     if error.outcome() == Outcome::Unknown { "Perhaps done" } else { not_done }
 }
 
-/// The value that `fields` name, as a file.
-pub(crate) async fn download(client: &Client, fields: &Fields) -> Result<Option<Value>, Error> {
-    client.get(fields.bytes("key").unwrap_or_default()).await
-}
-
 /// Somebody else was faster: shows what there is now, and beside it what was typed.
 async fn overtaken(
     client: &Client,

@@ -98,14 +98,8 @@ fn time_of_day(time_ms: u64) -> String {
     format!("{:02}:{:02}:{:02}.{millis:03}", seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60)
 }
 
-fn name(level: Level) -> &'static str {
-    match level {
-        Level::ERROR => "error",
-        Level::WARN => "warn",
-        Level::INFO => "info",
-        Level::DEBUG => "debug",
-        Level::TRACE => "trace",
-    }
+fn name(level: Level) -> String {
+    level.as_str().to_ascii_lowercase()
 }
 
 #[cfg(test)]

@@ -138,7 +138,7 @@ impl RunArgs {
             instance,
             _owner_file: owner_file,
             registration,
-            script: self.check.clone().map(Script::new),
+            script: self.check.clone().map(Script),
             drain: self.drain,
         })
     }

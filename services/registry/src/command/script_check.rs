@@ -10,13 +10,9 @@ use tokio::time::timeout;
 
 /// What `sh` runs.
 #[derive(Clone, Debug)]
-pub(super) struct Script(String);
+pub(super) struct Script(pub(super) String);
 
 impl Script {
-    pub(super) fn new(text: String) -> Self {
-        Self(text)
-    }
-
     /// Runs the script: exit code 0 is passing, 1 warning, and any other critical. Its output is the reason.
     pub(super) async fn check(&self, within: Duration) -> Finding {
         match timeout(within, self.run()).await {
@@ -59,10 +55,10 @@ mod tests {
             ("exit 2", Status::Critical, ""),
             ("kill -9 $$", Status::Critical, ""),
         ] {
-            let found = Script::new(script.to_owned()).check(Duration::from_secs(60)).await;
+            let found = Script(script.to_owned()).check(Duration::from_secs(60)).await;
             assert_eq!(found, Finding::new(status, output), "{script}");
         }
-        let late = Script::new("sleep 60".to_owned()).check(Duration::from_millis(10)).await;
+        let late = Script("sleep 60".to_owned()).check(Duration::from_millis(10)).await;
         assert_eq!(late.status, Status::Critical);
     }
 }
