@@ -240,19 +240,24 @@ impl Replica {
         terms: RequestOptions<'_>,
         look: impl FnOnce(&KvMachine) -> T + Send,
     ) -> Result<T, Error> {
+        let is_unlocked =
+            |machine: &KvMachine| !holders.iter().any(|(shard, of)| machine.is_prepared(*shard, *of));
+        if !self.wait_until(terms.deadline, is_unlocked).await {
+            return Err(Error::new(Code::Contended, "a transaction under way has held a key for too long"));
+        }
+        self.confirmed(terms, look).await
+    }
+
+    /// Waits until `condition` holds for the local machine; `false` at `deadline`, or if the replica stops.
+    pub(crate) async fn wait_until(&self, deadline: Instant, condition: impl Fn(&KvMachine) -> bool) -> bool {
         let mut applied = self.group.applied();
         loop {
             applied.borrow_and_update();
-            let is_held =
-                |machine: &KvMachine| holders.iter().any(|(shard, of)| machine.is_prepared(*shard, *of));
-            if !self.group.read_stale(is_held) {
-                return self.confirmed(terms, look).await;
+            if self.group.read_stale(&condition) {
+                return true;
             }
-            if !matches!(timeout_at(terms.deadline, applied.changed()).await, Ok(Ok(()))) {
-                return Err(Error::new(
-                    Code::Contended,
-                    "a transaction under way has held a key for too long",
-                ));
+            if !matches!(timeout_at(deadline, applied.changed()).await, Ok(Ok(()))) {
+                return false;
             }
         }
     }

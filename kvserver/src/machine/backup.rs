@@ -117,13 +117,8 @@ impl KvMachine {
 pub fn backup_records(
     piece: &[u8],
 ) -> Result<impl Iterator<Item = Result<BackupRecord<'_>, String>>, String> {
-    Ok(piece::records(piece)?.filter_map(told_record))
-}
-
-fn told_record(
-    record: Result<(SpaceId, StateRecord<'_>), String>,
-) -> Option<Result<BackupRecord<'_>, String>> {
-    record.and_then(|(space, record)| told(space, record)).transpose()
+    let records = piece::records(piece)?;
+    Ok(records.filter_map(|record| record.and_then(|(space, record)| told(space, record)).transpose()))
 }
 
 fn told(space: SpaceId, record: StateRecord<'_>) -> Result<Option<BackupRecord<'_>>, String> {

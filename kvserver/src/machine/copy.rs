@@ -454,7 +454,7 @@ impl Copy {
             self.reach_to(id, Some(Part::Tail));
             return true;
         }
-        let (last, done) = hand_sessions(id, shard, sessions, piece);
+        let (last, done) = hand_sessions(id, shard, (sessions, Bound::Unbounded), piece);
         self.reach_to(id, last.map(Part::Session));
         if !done || !self.hand_tail(id, shard, piece) {
             return false;
@@ -542,7 +542,7 @@ impl Copy {
             Part::Session(client) => match shard.sessions.get(client) {
                 Some(_) => {
                     let only = Bound::Included(*client);
-                    return hand_sessions_between(id, shard, (only, only), piece).1;
+                    return hand_sessions(id, shard, (only, only), piece).1;
                 }
                 None => StateRecord::SessionGone { shard: id, client: *client },
             },
@@ -628,15 +628,6 @@ fn hand_keys<'a>(
 
 /// Hands out sessions in order; the last one handed out, and whether none is left.
 fn hand_sessions(
-    id: ShardId,
-    shard: &Shard,
-    from: Bound<ClientId>,
-    piece: &mut Piece,
-) -> (Option<ClientId>, bool) {
-    hand_sessions_between(id, shard, (from, Bound::Unbounded), piece)
-}
-
-fn hand_sessions_between(
     id: ShardId,
     shard: &Shard,
     bounds: (Bound<ClientId>, Bound<ClientId>),

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::{ClusterMap, CopyToken, Epoch, GroupId, MoveCommand, MoveStep, MoveView, ShardId, ShardState};
 use raftstore::mutation::{Mutation, is_on};
-use raftstore::{Refusal, Role};
+use raftstore::{ProposeError, Refusal, Role};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -91,10 +91,11 @@ impl Source {
             }
             Question::End { copy } => {
                 self.end(copy);
-                Word::Done
+                Ok(Word::Done)
             }
             Question::State { group, shard } => self.state(group, shard),
         };
+        let (Ok(word) | Err(word)) = word;
         Ok(Bytes::from(proto::encode(&word)))
     }
 
@@ -107,29 +108,17 @@ impl Source {
         }
     }
 
-    fn state(&self, group: GroupId, shard: ShardId) -> Word {
-        let replica = match self.leading(group) {
-            Ok(replica) => replica,
-            Err(word) => return word,
-        };
-        let frozen = match replica.group.read_stale(|machine| machine.lifecycle(shard)) {
-            ShardState::Frozen { epoch, .. } => Some(epoch),
-            _ => None,
-        };
-        Word::State { frozen }
+    fn state(&self, group: GroupId, shard: ShardId) -> Result<Word, Word> {
+        let frozen = self.leading(group)?.group.read_stale(|machine| frozen_epoch(machine, shard));
+        Ok(Word::State { frozen })
     }
 
     /// Exports the shard, so that every replica can go on with the copy, and begins it.
-    async fn begin(&self, group: GroupId, shard: ShardId, epoch: Epoch) -> Word {
-        let replica = match self.leading(group) {
-            Ok(replica) => replica,
-            Err(word) => return word,
-        };
-        match take(&replica, MoveCommand { shard, epoch, step: MoveStep::Export }).await {
-            Ok(Ok(())) => {}
-            Ok(Err(refused)) => return Word::Taken(Err(refused)),
-            Err(raftstore::ProposeError::NotLeader { leader, .. }) => return Word::NotLeader(leader),
-            Err(error) => return Word::Busy(error.to_string()),
+    async fn begin(&self, group: GroupId, shard: ShardId, epoch: Epoch) -> Result<Word, Word> {
+        let replica = self.leading(group)?;
+        let answer = take(&replica, MoveCommand { shard, epoch, step: MoveStep::Export }).await?;
+        if answer.is_err() {
+            return Ok(Word::Taken(answer));
         }
         let begun = replica.group.read_stale(|machine| {
             let exported = machine.exports().into_iter().find(|(of, by, _)| (*of, *by) == (shard, epoch));
@@ -137,14 +126,14 @@ impl Source {
             machine.shard_copy_begin(shard, copy)?;
             Ok::<_, ShardCopyRefused>(Some((copy, begun(machine, shard, copy))))
         });
-        match begun {
+        Ok(match begun {
             Ok(Some((copy, word))) => {
                 self.hold(group, copy, 0);
                 word
             }
             Ok(None) => Word::Busy("too much has changed at once".to_owned()),
             Err(refused) => Word::Busy(refused.to_string()),
-        }
+        })
     }
 
     /// Goes on with a copy that another node has begun.
@@ -155,17 +144,14 @@ impl Source {
         copy: CopyToken,
         number: u64,
         held: &Held,
-    ) -> Word {
-        let replica = match self.leading(group) {
-            Ok(replica) => replica,
-            Err(word) => return word,
-        };
+    ) -> Result<Word, Word> {
+        let replica = self.leading(group)?;
         // What the other had applied when it handed out what is held is committed: this one must have applied
         // it too.
         let resumed = replica.group.read(|machine| {
             machine.shard_copy_resume(shard, copy, held).map(|()| begun(machine, shard, copy))
         });
-        match resumed.await {
+        Ok(match resumed.await {
             Ok(Ok(word)) => {
                 self.hold(group, copy, number);
                 word
@@ -173,7 +159,7 @@ impl Source {
             Ok(Err(ShardCopyRefused::NotExported { .. })) => Word::Ended,
             Ok(Err(refused)) => Word::Busy(refused.to_string()),
             Err(error) => Word::Busy(error.to_string()),
-        }
+        })
     }
 
     fn hold(&self, group: GroupId, copy: CopyToken, next: u64) {
@@ -201,22 +187,15 @@ impl Source {
         copy.handed(number)
     }
 
-    async fn freeze(&self, group: GroupId, command: MoveCommand<'_>) -> Word {
-        let replica = match self.leading(group) {
-            Ok(replica) => replica,
-            Err(word) => return word,
-        };
+    async fn freeze(&self, group: GroupId, command: MoveCommand<'_>) -> Result<Word, Word> {
+        let replica = self.leading(group)?;
         let (node, shard) = (replica.group.status().node, command.shard);
         reach(node, shard, Failpoint::BeforeFreeze).await;
         let taken = take(&replica, command).await;
         if taken == Ok(Ok(())) {
             reach(node, shard, Failpoint::Frozen).await;
         }
-        match taken {
-            Ok(answer) => Word::Taken(answer),
-            Err(raftstore::ProposeError::NotLeader { leader, .. }) => Word::NotLeader(leader),
-            Err(error) => Word::Busy(error.to_string()),
-        }
+        Ok(Word::Taken(taken?))
     }
 
     fn end(&self, token: CopyToken) {
@@ -242,11 +221,23 @@ impl Source {
 /// The answer to a destination that will follow a copy from here.
 fn begun(machine: &KvMachine, shard: ShardId, copy: CopyToken) -> Word {
     let view = machine.shards().find(|view| view.shard == shard);
-    let frozen = match machine.lifecycle(shard) {
+    Word::Begun { bytes: view.map_or(0, |view| view.usage.bytes), frozen: frozen_epoch(machine, shard), copy }
+}
+
+fn frozen_epoch(machine: &KvMachine, shard: ShardId) -> Option<Epoch> {
+    match machine.lifecycle(shard) {
         ShardState::Frozen { epoch, .. } => Some(epoch),
         _ => None,
-    };
-    Word::Begun { bytes: view.map_or(0, |view| view.usage.bytes), frozen, copy }
+    }
+}
+
+impl From<ProposeError> for Word {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::NotLeader { leader, .. } => Self::NotLeader(leader),
+            error => Self::Busy(error.to_string()),
+        }
+    }
 }
 
 /// Forgets what changed in shards since they were exported for moves that are past.

@@ -46,7 +46,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use traces::{Kind, Tracer};
 use tracing::Instrument;
 
@@ -429,21 +429,11 @@ impl Router {
     async fn arrival(&self, replica: &Replica, shards: &BTreeSet<ShardId>, deadline: Instant) {
         let Some(_place) = self.routes.waiting_place() else { return };
         let until = deadline.min(Instant::now() + ARRIVAL_WAIT);
-        let mut applied = replica.group.applied();
-        loop {
-            applied.borrow_and_update();
-            let importing = |machine: &KvMachine| {
-                shards.iter().any(|shard| matches!(machine.lifecycle(*shard), ShardState::Importing { .. }))
-            };
-            if !replica.group.read_stale(importing) {
-                return;
-            }
-            match timeout_at(until, applied.changed()).await {
-                Ok(Ok(())) => {}
-                // It is late, or the replica has ended: what the machine says is answered.
-                Ok(Err(_)) | Err(_) => return,
-            }
-        }
+        let has_arrived = |machine: &KvMachine| {
+            !shards.iter().any(|shard| matches!(machine.lifecycle(*shard), ShardState::Importing { .. }))
+        };
+        // It is late, or the replica has ended: what the machine says is answered.
+        replica.wait_until(until, has_arrived).await;
     }
 
     /// Answers a batch that another node sent here for one group. What that group does not serve its machine refuses.

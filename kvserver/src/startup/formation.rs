@@ -19,7 +19,11 @@ pub(crate) async fn form(
     group: Group<ControllerMachine>,
     members: BTreeMap<NodeId, Address>,
 ) {
-    let formed = match formed(&host, &group, &members).await {
+    let formed = match host.form(&members).await {
+        Ok(()) => group.bootstrap(&members).await,
+        Err(fatal) => Err(fatal),
+    };
+    let formed = match formed {
         Err(Fatal::Amnesia { node, by }) => {
             tracing::warn!(%node, %by, "the cluster knows this node by a disk that is lost: it joins anew");
             begin_anew(&host, &controller, group).await
@@ -29,15 +33,6 @@ pub(crate) async fn form(
     if let Err(fatal) = formed {
         host.fail(fatal);
     }
-}
-
-async fn formed(
-    host: &Host,
-    group: &Group<ControllerMachine>,
-    members: &BTreeMap<NodeId, Address>,
-) -> Result<(), Fatal> {
-    host.form(members).await?;
-    group.bootstrap(members).await
 }
 
 /// What it voted and held is lost with the disk, and this replica is none of the first any more. It has said

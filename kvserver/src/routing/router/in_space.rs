@@ -12,7 +12,7 @@ use crate::routing::spaces::{Patience, SpaceRules};
 use proto::{ClusterMap, Code, Error, Item, Operation, ShardState, SpaceId, SpaceLimits, SpaceStanding};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 /// How often a node asks how much limited spaces hold.
 const USAGE_PACE: Duration = Duration::from_secs(1);
@@ -136,15 +136,7 @@ fn refusals(
 /// refused by the machine.
 async fn heard_of(replica: &Replica, terms: RequestOptions<'_>) -> bool {
     let until = terms.deadline.min(Instant::now() + ARRIVAL_WAIT);
-    let mut applied = replica.group.applied();
-    loop {
-        applied.borrow_and_update();
-        let standing = replica.group.read_stale(|machine| machine.spaces().standing(terms.space));
-        if standing != SpaceStanding::Unheard {
-            return true;
-        }
-        if !matches!(timeout_at(until, applied.changed()).await, Ok(Ok(()))) {
-            return false;
-        }
-    }
+    replica
+        .wait_until(until, |machine| machine.spaces().standing(terms.space) != SpaceStanding::Unheard)
+        .await
 }
