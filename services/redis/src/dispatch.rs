@@ -52,12 +52,12 @@ pub(crate) fn call(view: &mut View<'_>, words: &[Bytes]) -> Done {
     let (name, arguments) = (&words[0], &words[1..]);
     if let Some(entry) = transactional(name) {
         check_arity(entry.arity, words)?;
-        check_write(view, entry, arguments)?;
+        check_write(view, entry)?;
         return (entry.run)(view, arguments);
     }
     if let Some(entry) = table::find(name).filter(|entry| !entry.name.starts_with("eval")) {
         check_arity(entry.arity, words)?;
-        check_write(view, entry, arguments)?;
+        check_write(view, entry)?;
         check_keys(entry, arguments)?;
         if entry.name.starts_with("xread") && streams::Read::of(arguments)?.block_ms.is_some() {
             let name = String::from_utf8_lossy(name);
@@ -117,13 +117,8 @@ fn check_arity(arity: i32, words: &[Bytes]) -> Result<(), Stop> {
     }
 }
 
-fn check_write(view: &View<'_>, entry: &Entry, arguments: &[Bytes]) -> Result<(), Stop> {
-    let is_write = match entry.name {
-        "xread" => false,
-        // It shares its code with `SORT`.
-        "sort_ro" => arguments[1..].iter().any(|option| is(option, "STORE")),
-        _ => entry.effect != Reads,
-    };
+fn check_write(view: &View<'_>, entry: &Entry) -> Result<(), Stop> {
+    let is_write = entry.name != "xread" && entry.effect != Reads;
     match is_write && view.script.is_read_only {
         true => refused("ERR Write commands are not allowed from read-only scripts."),
         false => Ok(()),

@@ -16,7 +16,7 @@ use crate::reply::{REPLY_BYTES_MAX, Reply};
 use crate::request::is;
 use crate::scan::{Scan, check_pattern};
 use crate::scripts::{NO_SCRIPT, is_by_sha};
-use crate::stop::{Done, Stop, refused};
+use crate::stop::{Done, Stop, refused, syntax};
 use crate::store::failed;
 use crate::table::{Effect, Entry, find, takes};
 use crate::unit::Asked;
@@ -485,6 +485,7 @@ impl Session {
             ("scan", [_, ..]) => told(walk::scan(&all_keys, &Scan::read(arguments, &[])?).await),
             ("dbsize", []) => told(walk::count(&all_keys).await.map(Reply::count)),
             ("randomkey", []) => told(walk::any(&all_keys).await),
+            ("flushdb" | "flushall", [mode]) if !is(mode, "SYNC") && !is(mode, "ASYNC") => syntax(),
             ("flushdb", []) | ("flushdb", [_]) => told(walk::remove_all(&all_keys).await.map(|()| Reply::OK)),
             ("flushall", []) | ("flushall", [_]) => {
                 for db in self.engine().store.all(&self.caller.node.host) {

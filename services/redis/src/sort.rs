@@ -59,6 +59,14 @@ fn looked_up(view: &mut View<'_>, pattern: &[u8], item: &Bytes) -> Result<Option
 }
 
 pub(crate) fn sort(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+    sort_with(view, arguments, true)
+}
+
+pub(crate) fn sort_ro(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+    sort_with(view, arguments, false)
+}
+
+fn sort_with(view: &mut View<'_>, arguments: &[Bytes], allows_store: bool) -> Done {
     let (mut by, mut get, mut into) = (None, Vec::new(), None);
     let (mut is_backwards, mut is_text, mut part) = (false, false, (0, usize::MAX));
     let mut rest = &arguments[1..];
@@ -90,7 +98,7 @@ pub(crate) fn sort(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
                 get.push(pattern);
                 rest
             }
-            [word, key, rest @ ..] if is(word, "STORE") => {
+            [word, key, rest @ ..] if allows_store && is(word, "STORE") => {
                 into = Some(key);
                 rest
             }

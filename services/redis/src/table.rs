@@ -143,7 +143,7 @@ pub(crate) static COMMANDS: &[Entry] = &[
     entry("smismember", -3, Reads, ONE, sets::smismember),
     entry("smove", 4, Writes, TWO, sets::smove),
     entry("sort", -2, Writes, ONE, sort::sort),
-    entry("sort_ro", -2, Reads, ONE, sort::sort),
+    entry("sort_ro", -2, Reads, ONE, sort::sort_ro),
     entry("spop", -2, Writes, ONE, sets::spop),
     entry("srandmember", -2, Reads, ONE, sets::srandmember),
     entry("srem", -3, Writes, ONE, sets::srem),
