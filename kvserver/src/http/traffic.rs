@@ -11,8 +11,8 @@ use std::time::Duration;
 const METHODS: [&str; 6] = ["GET", "HEAD", "PUT", "POST", "DELETE", "other"];
 
 /// The statuses that this front end answers; 0 counts all others.
-const STATUSES: [u16; 26] = [
-    200, 201, 204, 304, 400, 403, 404, 405, 408, 409, 412, 413, 415, 422, 429, 500, 503, 504, 507, 101, 202,
+const STATUSES: [u16; 27] = [
+    200, 201, 204, 304, 400, 401, 403, 404, 405, 408, 409, 412, 413, 415, 422, 429, 500, 503, 504, 507, 101, 202,
     206, 302, 303, 307, 0,
 ];
 
