@@ -154,6 +154,7 @@ mod tests {
                     "fn stdout()",
                     "ProgressDrawTarget::stderr()",
                     "use_stderr()",
+                    "stderr().as_fd()",
                 ];
                 let source = std::fs::read_to_string(&path).unwrap();
                 let source = harmless.iter().fold(source, |source, harmless| source.replace(harmless, ""));
