@@ -1,17 +1,16 @@
-//! The shard controller's words: the questions to group 0, its answers, and the map that every node follows.
+//! The controller's commands and replies, and the shard map that every node follows.
 //!
-//! Operators, nodes and the leaders of groups send [`ControllerCommand`]s, which enter the controller's log;
-//! each is answered with a [`ControllerAnswer`]. Routers, replicas and operators read a [`ClusterMap`], or
-//! the [`ShardMap`] of an epoch. Kinds of changes, replies and errors are only ever added at the end: their
-//! order is on disks.
+//! Operators, nodes and group leaders send [`ControllerCommand`]s, which enter the controller's log; each gets a
+//! [`ControllerAnswer`]. Routers, replicas and operators read a [`ClusterMap`], or the [`ShardMap`] of an epoch. Only append
+//! variants to these enums: their order is stored on disk.
 
 use crate::{Epoch, GroupId, Level, NodeId, ShardId, Space, SpaceChange, SpaceId};
 use bincode::{Decode, Encode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// What a node's disk is: drawn at random when the disk was new, so that a node whose disk was lost is told
-/// from the node that it was.
+/// The identity of a node's disk: a random number drawn at first use, which distinguishes a node that lost its disk from its
+/// former self.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Incarnation(pub u128);
 
@@ -21,28 +20,28 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// What a node says of itself when it joins.
+/// The description that a node gives when it joins.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct NodeSpec {
-    /// `host:port` of the node-to-node transport; empty for a node that has come back at an address where the
-    /// map still has another.
+    /// `host:port` of the node-to-node transport; empty if the node has returned at an address that the map still assigns to
+    /// another node.
     pub peer: String,
     /// `host:port` of the HTTP front end.
     pub http: String,
-    /// What fails together with it: a rack, a building. Empty where the operator named none.
+    /// The node's failure domain, such as a rack or a building. Empty if the operator set none.
     pub zone: String,
-    /// How much it can carry, beside the others; from 1.
+    /// The node's capacity relative to the others; at least 1.
     pub weight: u32,
-    /// What its disk is.
+    /// The identity of its disk.
     pub incarnation: Incarnation,
 }
 
-/// What a cluster is born with.
+/// The parameters with which a cluster is bootstrapped.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Birth {
-    /// How many shards there are, for ever; from 1.
+    /// The number of shards, which never changes; at least 1.
     pub shards: u32,
-    /// How many groups hold data, numbered from 1; at most one for each shard.
+    /// The number of data groups, numbered from 1; at most one per shard.
     pub groups: u32,
     /// The number of replicas of each group, from 1.
     pub replicas: u32,
@@ -53,14 +52,14 @@ pub struct Birth {
 /// Which groups to add.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum NewGroups {
-    /// So many, with the next free ids.
+    /// This many groups, with the next free ids.
     Count(u32),
-    /// These: each above every id that was ever used, for a node that was away may still hold replicas of an
-    /// old group; or a group that is leaving and shall stay after all.
+    /// These ids. Each must exceed every id ever used, because a node that was down may still hold replicas of an old group.
+    /// The id of a leaving group cancels its removal.
     Ids(BTreeSet<GroupId>),
 }
 
-/// Who is a member of a group, and on which disk, as its leader saw it.
+/// A group's members and their disks, as its leader saw them.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct MembersReport {
     /// The group.
@@ -77,27 +76,27 @@ pub struct MembersReport {
     pub leader: Option<NodeId>,
 }
 
-/// A change asked of the controller, as it stands in its log.
+/// A change to the shard map, as stored in the controller's log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ControllerCommand {
-    /// Refused with [`ControllerError::EpochMismatch`] where the map is at another epoch: two operators at
-    /// once, or a retry of what took effect. `None` takes the map as it comes.
+    /// The command fails with [`ControllerError::EpochMismatch`] if the map is at another epoch, which catches concurrent
+    /// operators and retries. `None` skips the check.
     pub expect: Option<Epoch>,
-    /// What is to change.
+    /// The change.
     pub change: ControllerChange,
 }
 
 /// The kinds of changes.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ControllerChange {
-    /// Begins the cluster. The same again changes nothing, another is refused.
+    /// Bootstraps the cluster. Repeating it changes nothing; different parameters are rejected.
     Birth(Birth),
-    /// A node is new, has come back, or has new addresses. Under another incarnation it has lost its disk:
-    /// whatever it held is void, and it is placed anew.
+    /// A node is new, has returned, or has new addresses. A different incarnation means that it lost its disk: its replicas
+    /// are void, and it is placed again.
     NodeJoin {
         /// The node.
         node: NodeId,
-        /// What it says of itself.
+        /// Its description.
         spec: NodeSpec,
     },
     /// Moves all replicas off a node.
@@ -105,39 +104,39 @@ pub enum ControllerChange {
         /// The node.
         node: NodeId,
     },
-    /// Takes a drain back.
+    /// Cancels a drain.
     NodeUndrain {
         /// The node.
         node: NodeId,
     },
-    /// Forgets a node that holds no replica.
+    /// Removes a node that holds no replica.
     NodeRemove {
         /// The node.
         node: NodeId,
     },
-    /// The driver has not heard of a node for too long.
+    /// The controller's leader has received no heartbeat from a node for too long.
     NodeDead {
         /// The node.
         node: NodeId,
-        /// Which disk of it.
+        /// The node's disk.
         incarnation: Incarnation,
-        /// The epoch of the map by which the driver judged.
+        /// The epoch of the map on which the leader based its decision.
         judged: Epoch,
     },
-    /// The driver hears of a node again.
+    /// The controller's leader receives heartbeats from a node again.
     NodeAlive {
         /// The node.
         node: NodeId,
-        /// Which disk of it.
+        /// The node's disk.
         incarnation: Incarnation,
-        /// The epoch of the map by which the driver judged.
+        /// The epoch of the map on which the leader based its decision.
         judged: Epoch,
     },
     /// Adds groups, places their replicas and balances the shards.
     GroupAdd {
-        /// Which.
+        /// The groups.
         groups: NewGroups,
-        /// Their share of shards, beside the others'; from 1.
+        /// Their share of shards, relative to the other groups; at least 1.
         weight: u32,
     },
     /// Moves all shards off a group, which then waits for [`GroupGone`](Self::GroupGone).
@@ -145,20 +144,20 @@ pub enum ControllerChange {
         /// The group.
         group: GroupId,
     },
-    /// The driver has dropped all replicas of a group that was leaving and owned nothing any more.
+    /// All replicas of a leaving group that owned no more shards have been dropped.
     GroupGone {
         /// The group.
         group: GroupId,
     },
-    /// Gives a group another share of shards.
+    /// Changes a group's share of shards.
     GroupWeight {
         /// The group.
         group: GroupId,
         /// The new weight; from 1.
         weight: u32,
     },
-    /// Moves one shard. It stays where it was put until shards are next balanced: by a group that is added,
-    /// removed or weighed anew, or by [`ShardRebalance`](Self::ShardRebalance).
+    /// Moves one shard. It stays there until the next rebalance, which happens when a group is added, removed or reweighted,
+    /// or on [`ShardRebalance`](Self::ShardRebalance).
     ShardMove {
         /// The shard.
         shard: ShardId,
@@ -167,39 +166,38 @@ pub enum ControllerChange {
     },
     /// Balances shards over groups and replicas over nodes.
     ShardRebalance,
-    /// Leaves a shard where it is. A move that has started is called off; if that comes too late, it is
-    /// undone.
+    /// Keeps a shard where it is. A started move is cancelled, or reversed if it has already finished.
     MoveCancel {
         /// The shard.
         shard: ShardId,
     },
-    /// The destination serves the shard; from the destination's leader.
+    /// The destination's leader reports that it serves the shard.
     MoveDone {
         /// The shard.
         shard: ShardId,
-        /// Where it was.
+        /// The source.
         from: GroupId,
-        /// Where it is.
+        /// The source.
         to: GroupId,
         /// The move's id.
         id: Epoch,
     },
-    /// The destination has given up and forgotten the shard; from the destination's leader.
+    /// The destination's leader reports that it has aborted the move and deleted its copy.
     MoveAborted {
         /// The shard.
         shard: ShardId,
         /// The move's id.
         id: Epoch,
-        /// For people.
+        /// The reason, for operators.
         why: String,
     },
-    /// Starts no move any more, and lets the copies of those under way rest.
+    /// Starts no new moves, and pauses the copies of running ones.
     MovesPause,
-    /// Goes on with moves.
+    /// Resumes moves.
     MovesResume,
-    /// Sets how much moves may take.
+    /// Limits the speed and number of moves.
     MovesThrottle {
-        /// What all copies together may take of one node, in bytes a second; `None` for no limit.
+        /// The total rate of all copies on one node, in bytes per second; `None` for no limit.
         copy_bytes_per_second: Option<u64>,
         /// The most moves at once; from 1.
         moves_max: u32,
@@ -209,15 +207,15 @@ pub enum ControllerChange {
         /// In milliseconds; from 1.
         ms: u64,
     },
-    /// A group's leader says who its members are.
+    /// A group's leader reports its members.
     MembersReport(MembersReport),
     /// Creates a space, with the next free id.
     SpaceAdd(Space),
-    /// Gives a space other limits or another access.
+    /// Changes a space's limits or access.
     SpaceSet {
         /// The space.
         space: SpaceId,
-        /// What is to be otherwise. What the space holds beyond new limits stays.
+        /// The change. Data beyond the new limits stays.
         change: SpaceChange,
     },
     /// Drops a space with all its keys. Its name is free at once, its id is never used again.
@@ -225,14 +223,14 @@ pub enum ControllerChange {
         /// The space.
         space: SpaceId,
     },
-    /// Begins a cluster of which no node runs an earlier build than those that read this level.
+    /// Bootstraps a cluster whose nodes all support this level.
     BirthAt {
-        /// What the cluster is born with.
+        /// The bootstrap parameters.
         birth: Birth,
-        /// Its level from the first moment on.
+        /// The initial level.
         level: Level,
     },
-    /// All nodes read this level, and none goes back to a build that does not. A lower one changes nothing.
+    /// Raises the level: all nodes support it, and none will be downgraded. A lower level changes nothing.
     Raise {
         /// The cluster's level from now on.
         level: Level,
@@ -240,20 +238,20 @@ pub enum ControllerChange {
 }
 
 impl ControllerChange {
-    /// From which level of the cluster on its nodes read it.
+    /// The lowest cluster level at which all nodes can decode this change.
     pub fn level(&self) -> Level {
         match self {
             Self::SpaceAdd(_) | Self::SpaceSet { .. } | Self::SpaceDrop { .. } => Level::SPACES,
-            // Of the two others that came later, one begins a cluster and one raises it.
+            // The two other later variants bootstrap a cluster and raise its level, so they cannot require one.
             _ => Level::FIRST,
         }
     }
 }
 
-/// What a change that was accepted answers.
+/// The reply to an accepted change.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ControllerReply {
-    /// It holds, since this change or before it.
+    /// The change is in effect, now or from an earlier command.
     Done {
         /// The epoch of the map now.
         epoch: Epoch,
@@ -283,28 +281,28 @@ impl ControllerReply {
     }
 }
 
-/// Why the controller refused, by what the caller does next. A refusal changed nothing.
+/// Why the controller rejected a command, grouped by what the caller does next. A rejected command changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
 pub enum ControllerError {
-    /// Look at the map again, then decide anew.
+    /// Read the map again and reconsider.
     #[error("the map has changed meanwhile, it is at epoch {}", .current.0)]
     EpochMismatch {
         /// The epoch of the map.
         current: Epoch,
     },
-    /// What the caller speaks of is past: forget it.
+    /// The command refers to an outdated state: drop it.
     #[error("the command is stale: {why}")]
     Stale {
         /// What has changed.
         why: String,
     },
-    /// Wait: the cluster is not born yet.
+    /// Wait: the cluster is not bootstrapped yet.
     #[error("the cluster is not born yet")]
     Unborn,
-    /// The cluster was born with something else.
+    /// The cluster was bootstrapped with other parameters.
     #[error("the cluster was born with another shape")]
     Born,
-    /// Correct the command: a number, a name or its bytes cannot be.
+    /// Correct the command: a number, a name or the encoding is invalid.
     #[error("the command is invalid: {why}")]
     Invalid {
         /// Which, and why.
@@ -352,7 +350,7 @@ pub enum ControllerError {
         /// The group.
         group: GroupId,
     },
-    /// Add nodes first: a group's replicas would have no place to go.
+    /// Add nodes first: there would be too few for a group's replicas.
     #[error("replicas need {needed} live nodes, there would be {live}")]
     NoPlace {
         /// How many nodes that are up and not draining are needed.
@@ -360,7 +358,7 @@ pub enum ControllerError {
         /// How many there would be.
         live: u32,
     },
-    /// Bring nodes back first: a group has no quorum of live voters with which its members could be changed.
+    /// Restart nodes first: a group lacks the quorum of live voters that a membership change needs.
     #[error("group has no quorum of live voters: {group}")]
     NoQuorum {
         /// The group.
@@ -392,13 +390,13 @@ pub enum ControllerError {
         /// The shard.
         shard: ShardId,
     },
-    /// Ask for another epoch: this one has not come yet.
+    /// Request another epoch: the map has not reached this one.
     #[error("the map has not come to that epoch, it is at epoch {}", .current.0)]
     EpochAhead {
         /// The epoch of the map.
         current: Epoch,
     },
-    /// Ask for another epoch: this one is forgotten.
+    /// Request another epoch: this one is no longer in the history.
     #[error("that epoch is forgotten, the oldest that is known is epoch {}", .oldest.0)]
     EpochForgotten {
         /// The oldest epoch that is known.
@@ -416,15 +414,15 @@ pub enum ControllerError {
         /// The name.
         name: String,
     },
-    /// Finish the upgrade first: nodes of an earlier build would stop at the change.
+    /// Finish the upgrade first: nodes of an earlier build would stop on this change.
     #[error("the cluster is at {level}, and this needs {needed}: {UPGRADE_FIRST}")]
     LevelTooLow {
-        /// The cluster's.
+        /// The cluster's level.
         level: Level,
-        /// That of the change.
+        /// The level that the change needs.
         needed: Level,
     },
-    /// Exchange builds first: a node reads no such level, or did not say that it does.
+    /// Upgrade the nodes first: one does not support the level, or has not reported that it does.
     #[error("the upgrade cannot be finished: {why}")]
     EarlierBuild {
         /// Which node, and why.
@@ -432,50 +430,50 @@ pub enum ControllerError {
     },
 }
 
-/// What an operator does where the cluster's level is too low for something.
+/// The advice for an operator if the cluster's level is too low.
 pub const UPGRADE_FIRST: &str = "`flotilla upgrade` tells which nodes run an earlier build, and `flotilla upgrade finish` raises the level";
 
-/// What comes back for one command.
+/// The result of one controller command.
 pub type ControllerAnswer = Result<ControllerReply, ControllerError>;
 
-/// What a node is to the controller.
+/// A node's state in the shard map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum NodeState {
     /// Holds replicas.
     Up,
-    /// Gives its replicas away.
+    /// Its replicas are moving to other nodes.
     Draining,
-    /// Was not heard of for too long; its replicas are rebuilt elsewhere.
+    /// Its heartbeats have stopped for too long; its replicas are rebuilt elsewhere.
     Dead,
 }
 
-/// What a group is to the controller.
+/// A group's state in the shard map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GroupState {
     /// Holds its share of shards.
     Serving,
-    /// Gives its shards away, then ends.
+    /// Its shards are moving to other groups; it is removed afterwards.
     Leaving,
 }
 
-/// How far the controller knows a move to be.
+/// A move's state in the shard map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum MoveState {
-    /// The destination works on it.
+    /// The destination is copying the shard.
     Running,
-    /// The controller asks the destination to give the shard up, and the destination answers that it did or
-    /// that the shard had arrived.
+    /// The controller has asked the destination to abort. The destination replies that it did, or that the shard has already
+    /// arrived.
     Cancelling,
 }
 
-/// What operators set for the whole cluster.
+/// Cluster-wide settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClusterSettings {
-    /// Whether moves rest.
+    /// Whether moves are paused.
     pub moves_paused: bool,
-    /// What all copies together may take of one node, in bytes a second; `None` for no limit.
+    /// The total rate of all copies on one node, in bytes per second; `None` for no limit.
     pub copy_bytes_per_second: Option<u64>,
-    /// The most moves at once; those that run when it is lowered go on.
+    /// The most concurrent moves. Lowering it does not stop running moves.
     pub moves_max: u32,
     /// The wanted number of replicas of a group; fewer where there are fewer nodes.
     pub replicas: u32,
@@ -483,12 +481,12 @@ pub struct ClusterSettings {
     pub dead_after_ms: u64,
 }
 
-/// Shards next to each other that are alike.
+/// A range of consecutive shards with the same owner and target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ShardRun {
     /// The first of them.
     pub first: ShardId,
-    /// How many they are; from 1.
+    /// The number of shards; at least 1.
     pub count: u32,
     /// The group that serves them.
     pub owner: GroupId,
@@ -526,9 +524,9 @@ impl ShardMap {
 pub struct NodeView {
     /// The node.
     pub node: NodeId,
-    /// What it said of itself.
+    /// The description that it gave when it joined.
     pub spec: NodeSpec,
-    /// What it is to the controller.
+    /// Its state.
     pub state: NodeState,
 }
 
@@ -537,11 +535,11 @@ pub struct NodeView {
 pub struct GroupView {
     /// The group.
     pub group: GroupId,
-    /// What it is to the controller.
+    /// Its state.
     pub state: GroupState,
-    /// Its share of shards, beside the others'.
+    /// Its share of shards, relative to the other groups.
     pub weight: u32,
-    /// The members with which it begins; a node begins it only under this incarnation.
+    /// The initial members. A node initialises the group only under this incarnation.
     pub first: BTreeMap<NodeId, Incarnation>,
     /// The nodes that should hold its replicas, each under the incarnation that it was assigned to.
     pub replicas: BTreeMap<NodeId, Incarnation>,
@@ -549,7 +547,7 @@ pub struct GroupView {
     pub voters: BTreeMap<NodeId, Incarnation>,
     /// Members without a vote, as last reported.
     pub learners: BTreeMap<NodeId, Incarnation>,
-    /// Who led it when it was last heard of. A hint: it may change without a new epoch.
+    /// The last reported leader. It is a hint, and may change without a new epoch.
     pub leader: Option<NodeId>,
     /// The node that should lead it, so that leaders are spread.
     pub preferred: Option<NodeId>,
@@ -560,33 +558,33 @@ pub struct GroupView {
 pub struct MoveView {
     /// The shard.
     pub shard: ShardId,
-    /// Where it is.
+    /// The source.
     pub from: GroupId,
-    /// Where it goes.
+    /// The destination.
     pub to: GroupId,
     /// The move's id: with the shard, it is never used again.
     pub id: Epoch,
-    /// How far it is, as the controller knows.
+    /// Its state, as far as the controller knows.
     pub state: MoveState,
 }
 
-/// A shard whose moves were given up by their destinations, and that is still to move.
+/// A shard that still has to move, although destinations have aborted its moves.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SetbackView {
     /// The shard.
     pub shard: ShardId,
-    /// How often.
+    /// The number of aborted moves.
     pub count: u32,
-    /// What the last destination said.
+    /// The reason that the last destination gave.
     pub why: String,
 }
 
-/// All that routers, replicas and operators follow.
+/// The shard map with its nodes, groups, moves and settings.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClusterMap {
-    /// Which group serves which shard. Its epoch is that of everything here but the groups' leaders.
+    /// Which group serves which shard. Its epoch covers every field here except the groups' leaders.
     pub shard_map: ShardMap,
-    /// What operators set.
+    /// The cluster-wide settings.
     pub settings: ClusterSettings,
     /// All nodes, by id.
     pub nodes: Vec<NodeView>,
@@ -596,18 +594,18 @@ pub struct ClusterMap {
     pub moves: Vec<MoveView>,
     /// The shards that failed to move, by shard.
     pub setbacks: Vec<SetbackView>,
-    /// How many groups held data when the cluster was born, numbered from 1.
+    /// The number of data groups at bootstrap, numbered from 1.
     pub groups_at_birth: u32,
 }
 
-/// A move that a change would bring about.
+/// A move that a change would cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct PlannedMove {
     /// The shard.
     pub shard: ShardId,
-    /// Where it is.
+    /// The source.
     pub from: GroupId,
-    /// Where it would go.
+    /// The destination.
     pub to: GroupId,
 }
 
@@ -615,7 +613,7 @@ pub struct PlannedMove {
 mod tests {
     use super::*;
 
-    /// Refusals name an epoch as callers say one, in `If-Match` and `--epoch`: by its number.
+    /// Errors name an epoch by its plain number, as callers write it in `If-Match` and `--epoch`.
     #[test]
     fn epochs_are_told_by_number() {
         let (current, oldest) = (Epoch(141), Epoch(141));

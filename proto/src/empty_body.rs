@@ -3,7 +3,7 @@
 /// The longest body that counts as empty, in bytes.
 pub const EMPTY_BODY_BYTES_MAX: usize = 64;
 
-/// Whether `body` says nothing: it is blank, or the `{}` or `null` that JSON clients send in place of none.
+/// Whether `body` is blank, or the `{}` or `null` that JSON clients send in place of no body.
 pub fn is_empty_body(body: &[u8]) -> bool {
     body.len() <= EMPTY_BODY_BYTES_MAX
         && match body.trim_ascii() {

@@ -4,7 +4,7 @@ use crate::{Epoch, GroupId, NodeId, ShardId, Version};
 use bincode::{Decode, Encode};
 use std::fmt;
 
-/// What went wrong, by what the caller does next.
+/// An error code. Codes differ in what the caller does next.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Code {
     /// The request itself is wrong; sending it again changes nothing.
@@ -22,9 +22,9 @@ pub enum Code {
     ValueTooLarge,
     /// The batch or body is larger than the limit.
     BatchTooLarge,
-    /// The session is unknown, though the stamp says it has written before: it expired. Open a new one.
+    /// The session has expired: it is unknown, although the stamp shows earlier writes. Open a new one.
     SessionExpired,
-    /// The sequence lies below what the client said it no longer waits for, or too far ahead.
+    /// The sequence number is below the client's own window, or too far ahead of it.
     SequenceOutOfWindow,
     /// This node does not lead the group.
     NotLeader {
@@ -45,35 +45,33 @@ pub enum Code {
     Unavailable,
     /// A disk or an invariant failed on this node; the node stops.
     Internal,
-    /// The name was given to another request before: what it came to is remembered, this one was not carried
-    /// out.
+    /// The idempotency key belongs to a different request, so this one was not executed.
     IdempotencyKeyReused,
     /// The group does not serve the shard: it never did, or not yet, or not any more.
     WrongGroup {
         /// The shard.
         shard: ShardId,
-        /// Where it goes or went, as far as the group knows.
+        /// The shard's destination, as far as the group knows.
         to: Option<GroupId>,
-        /// The latest move of the shard that the group knows of: one that knows of a later one knows better.
+        /// The shard's latest move that the group knows of. A reply with a later epoch takes precedence.
         epoch: Epoch,
     },
-    /// The group takes no new data: too little disk or memory is left to it. Reads and deletes go on; what to do stands
-    /// with the nodes' operator.
+    /// The group rejects new data because disk or memory is low. Reads and deletes continue; the operator must free space.
     InsufficientStorage,
     /// The caller may not do this.
     Forbidden,
     /// There is no such space: it was dropped, or never created.
     UnknownSpace,
-    /// A transaction under way holds the key, or others have changed again and again what this one read.
+    /// A transaction in flight holds the key, or other writers repeatedly changed what this transaction read.
     Contended,
-    /// A lease that the write demands, or attaches a key to, has ended or never was.
+    /// A lease that the write requires, or attaches a key to, has expired or never existed.
     LeaseEnded,
-    /// The caller does not say who they are, or with a token that is unknown, was revoked or has expired.
+    /// The caller sent no token, or one that is unknown, revoked or expired.
     Unauthorized,
 }
 
 impl Code {
-    /// What callers know it by.
+    /// The code's name in the API.
     pub fn name(&self) -> &'static str {
         match self {
             Self::BadRequest => "bad_request",
@@ -102,7 +100,7 @@ impl Code {
         }
     }
 
-    /// The status that HTTP has for it.
+    /// The corresponding HTTP status.
     pub fn http_status(&self) -> u16 {
         match self {
             Self::BadRequest | Self::KeyTooLarge => 400,
@@ -135,7 +133,7 @@ impl fmt::Display for Code {
 
 impl std::error::Error for Code {}
 
-/// Whether a request that failed may have taken effect all the same.
+/// Whether a failed request may have taken effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Outcome {
     /// It had no effect and will have none.
@@ -145,7 +143,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// As documents about errors say it.
+    /// The outcome's name in problem documents.
     pub fn name(self) -> &'static str {
         match self {
             Self::None => "none",
@@ -162,7 +160,7 @@ pub struct Error {
     pub code: Code,
     /// Whether it may have taken effect.
     pub outcome: Outcome,
-    /// For people: lowercase, values at the end.
+    /// A message for people: lowercase, with values at the end.
     pub message: String,
 }
 

@@ -1,5 +1,5 @@
 //! HTTP headers that nodes and our own programs agree on.
 
-/// Our own programs send it, with any value, and may then reach a node by whichever name leads there. A web page cannot:
-/// browsers keep names that begin with `sec-` to themselves.
+/// flotilla's own clients send this header, with any value, and may then use any host name for a node. A web page cannot
+/// send it, because browsers reserve headers that start with `sec-`.
 pub const PROGRAM_HEADER: &str = "sec-flotilla";

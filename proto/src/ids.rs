@@ -26,7 +26,7 @@ id!(
     GroupId(u64), "g"
 );
 id!(
-    /// A slot of the hash space, `0..S`, where S is fixed when the cluster is born; printed `s17`.
+    /// A slot of the hash space, `0..S`, where S is fixed at bootstrap; printed `s17`.
     ShardId(u32), "s"
 );
 id!(
@@ -42,7 +42,7 @@ id!(
     Revision(u64), ""
 );
 id!(
-    /// The version of the cluster's map, from 1 at its birth; it never goes back. Printed `e7`.
+    /// The version of the shard map, from 1 at bootstrap; it never decreases. Printed `e7`.
     Epoch(u64), "e"
 );
 id!(
@@ -51,8 +51,7 @@ id!(
 );
 
 id!(
-    /// A lease, by a number that is never given again. Of two leases in one shard, the later has the higher number: it
-    /// serves as a fencing token.
+    /// A lease id, which is never reused. Within a shard, later leases have higher ids, so the id serves as a fencing token.
     LeaseId(u64), ""
 );
 
@@ -62,30 +61,29 @@ impl GroupId {
 }
 
 impl SpaceId {
-    /// Where keys are unless their caller says otherwise.
+    /// The space of requests that name no other.
     pub const DEFAULT: Self = Self(0);
 
-    /// What a shard keeps for itself, in its own keys. No caller's space is ever this one: ids are counted up from 1.
+    /// The space of a shard's internal records. It never collides with a caller's space, whose ids count up from 1.
     pub const SYSTEM: Self = Self(u32::MAX);
 }
 
-/// A client's session: 128 random bits, drawn by the client itself; or the session of one request that a
-/// caller named, see [`named`](Self::named).
+/// A session id: 128 random bits chosen by the client, or derived from an idempotency key by [`named`](Self::named).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct ClientId(pub u128);
 
-/// What the ids of named sessions begin with, in their upper 48 bits: one in 2^48 random ids does, too.
+/// The upper 48 bits of session ids that derive from an idempotency key. One in 2^48 random ids has them too.
 const NAMED: u128 = 0x666c_6f74_6e6d << ClientId::NAME_BITS;
 
 impl ClientId {
     const NAME_BITS: u32 = 80;
 
-    /// The session of one request, known by the digest of its caller's name for it; its lowest 80 bits count.
+    /// The session of one request, from the lowest 80 bits of the digest of its idempotency key.
     pub fn named(digest: u128) -> Self {
         Self(NAMED | digest & ((1 << Self::NAME_BITS) - 1))
     }
 
-    /// Whether it is the session of a request that was named.
+    /// Whether this session derives from an idempotency key.
     pub fn is_named(self) -> bool {
         self.0 >> Self::NAME_BITS == NAMED >> Self::NAME_BITS
     }

@@ -1,5 +1,5 @@
-//! Leases: claims that end by themselves unless they are kept alive. A lease is in one shard; keys of any shard can be
-//! attached to it, and are removed when it ends.
+//! Leases: claims that expire unless they are renewed. A lease lives in one shard. Keys of any shard can be attached to it,
+//! and are deleted when it expires.
 
 use crate::{LeaseId, SHARDS_MAX, ShardId};
 use bincode::{Decode, Encode};
@@ -7,59 +7,59 @@ use bincode::{Decode, Encode};
 /// The longest time that a lease may be granted for: a year.
 pub const LEASE_TTL_MS_MAX: u64 = 366 * 24 * 3_600 * 1_000;
 
-/// So many bits of a lease's number say in which shard it is.
+/// The number of bits in a lease id that hold its shard.
 const SHARD_BITS: u32 = SHARDS_MAX.trailing_zeros();
 
 impl LeaseId {
-    /// The lease of that number in a shard, from 1.
+    /// The id of a shard's lease with this number, counted from 1.
     pub fn new(shard: ShardId, number: u64) -> Self {
         Self(number << SHARD_BITS | u64::from(shard.0))
     }
 
-    /// Where it is.
+    /// The shard that holds the lease.
     pub fn shard(self) -> ShardId {
         ShardId((self.0 % u64::from(SHARDS_MAX)) as u32)
     }
 }
 
-/// What an [`Operation::Lease`](crate::Operation::Lease) asks of its shard.
+/// The action of an [`Operation::Lease`](crate::Operation::Lease).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum LeaseWord {
-    /// A new lease, which ends after so long.
+    /// Grants a new lease.
     Grant {
-        /// How long, by replicated time.
+        /// The TTL, in replicated time.
         ttl_ms: u64,
     },
-    /// It has all its time again.
+    /// Renews the lease for its full TTL.
     KeepAlive(LeaseId),
-    /// How much time it has left.
+    /// Reads the remaining time.
     Look(LeaseId),
-    /// It ends at once: no write that demands it or attaches a key to it takes effect any more.
+    /// Revokes the lease. Writes that require it or attach a key to it fail from then on.
     End(LeaseId),
-    /// To a shard that has keys attached to it, once it has ended: some of them are removed.
+    /// Deletes some of the keys that this shard has attached to an ended lease.
     Release(LeaseId),
-    /// None of its keys is left anywhere.
+    /// Deletes the lease's record, once no shard has keys attached to it.
     Forget(LeaseId),
 }
 
-/// Until when a key stays that is written now, unless it is written again before.
+/// The expiry of a written key, until the next write to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum Stay {
-    /// Until somebody removes it.
+    /// The key stays until it is deleted.
     #[default]
     Forever,
-    /// As long as it would stay if it were not written.
+    /// The key keeps its current expiry.
     AsBefore,
-    /// Until this lease ends.
+    /// The key expires with this lease.
     WithLease(LeaseId),
-    /// For so many milliseconds, by replicated time.
+    /// The key expires after this many milliseconds of replicated time.
     For(u64),
 }
 
-/// What a transaction has to do with a lease, which must be alive when it takes effect.
+/// A lease that must be alive when a transaction takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Tie {
-    /// Which.
+    /// The lease.
     pub lease: LeaseId,
     /// The shard of a key that is attached to it.
     pub home: Option<ShardId>,

@@ -1,7 +1,7 @@
-//! The level of a cluster: what its logs, snapshots and messages may hold, so that the build of every node reads it.
+//! The cluster's format level: what logs, snapshots and messages may contain, so that every node's build can read them.
 //!
-//! A level is a number that rises, and never on its own: builds are exchanged one node after the other, and only once none
-//! is left that would stop at something new does the operator raise the level. Until then the way back is open.
+//! The level only rises, and only on the operator's command, once every node runs a build that supports it. Until then a
+//! downgrade is possible.
 
 use crate::{SpaceId, Spaces};
 use bincode::de::Decoder;
@@ -12,8 +12,7 @@ use bincode::{Decode, Encode};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// What a cluster's logs, snapshots and messages may hold. A build cannot read one above [`LATEST`](Self::LATEST): it stops
-/// there, as at any command that it does not know.
+/// A cluster's format level. A build stops on a level above [`LATEST`](Self::LATEST), as it does on any unknown command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode)]
 pub struct Level(pub u16);
 
@@ -51,24 +50,24 @@ impl<Context> Decode<Context> for Level {
 
 bincode::impl_borrow_decode!(Level);
 
-/// What the controller keeps beside the state of the first release.
+/// The controller's state that was added after the first release.
 ///
-/// Must be the last part of its message: where there is nothing but what the first release knows, nothing is written, and
-/// messages are those of that release. Spaces imply their level, so that clusters which had some before levels were kept
-/// are at it.
+/// It must be the last part of its message. If it holds only what the first release knows, it encodes to nothing, so the
+/// message is that of the first release. Spaces imply level 2, which covers clusters that had spaces before levels existed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Extension {
-    /// What the cluster's nodes read.
+    /// The cluster's level.
     pub level: Level,
     /// All spaces but `default`.
     pub spaces: Spaces,
 }
 
-/// The layout of an [`Extension`] whose level says more than its spaces, its first byte; those of [`Spaces`] are others.
+/// The first byte of an [`Extension`] whose level is higher than its spaces imply. It differs from the first bytes of
+/// [`Spaces`].
 const LAYOUT: u8 = 2;
 
 impl Extension {
-    /// The spaces of a cluster that is at the level which they imply.
+    /// An extension at the level that `spaces` imply.
     pub fn implied(spaces: Spaces) -> Self {
         Self { level: level_of(&spaces), spaces }
     }
@@ -114,8 +113,7 @@ mod tests {
     use super::*;
     use crate::{Access, Space};
 
-    /// A cluster of the first release writes nothing, one with spaces what it wrote before there were levels, and a raised
-    /// one says so.
+    /// A first-release cluster writes nothing, one with spaces keeps its earlier bytes, and a raised one stores its level.
     #[test]
     fn golden_extensions() {
         let space = Space { name: "a".into(), access: Access::ReadOnly, ..Space::default() };
@@ -132,7 +130,7 @@ mod tests {
         }
     }
 
-    /// A build does not go on in a cluster whose level it does not read.
+    /// A build stops in a cluster whose level it does not support.
     #[test]
     fn later_levels_are_refused() {
         for level in [0, Level::LATEST.0 + 1, u16::MAX] {

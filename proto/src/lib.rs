@@ -1,18 +1,18 @@
-//! The words that flotilla's parts say to each other.
+//! The messages, ids and codecs that flotilla's crates share.
 //!
-//! A key belongs to a [`ShardId`] (see [`shard_of`]), a shard to a [`GroupId`], a group's replicas live on
-//! nodes ([`NodeId`]). A client writes with a [`Stamp`], so that a request takes effect once however often it
-//! is sent. What it asks is an [`Operation`]; what comes back is an [`Answer`].
+//! A key belongs to a [`ShardId`] (see [`shard_of`]), a shard to a [`GroupId`], and a group's replicas live on nodes
+//! ([`NodeId`]). A client sends an [`Operation`] and gets an [`Answer`]. Each write carries a [`Stamp`], so that it takes
+//! effect once however often it is retried.
 //!
 //! ```text
 //!   front end or client ── BatchRequest ──▶ leader's node ── Command ──▶ log ──▶ machine
 //!                       ◀── BatchReply ───                ◀── Answer ──────────────┘
 //! ```
 //!
-//! What a caller asks of a node is a [`request::Request`].
+//! A caller's request to a node is a [`request::Request`].
 //!
-//! Everything here is plain data: no tokio, no sockets, no clocks. Every message that leaves a process starts
-//! with a format version, and its bytes are held fast by tests.
+//! Everything here is plain data: no tokio, no sockets, no clocks. Every message that leaves a process starts with a format
+//! version, and golden tests pin its bytes.
 
 mod access;
 mod address;

@@ -1,4 +1,4 @@
-//! The life of a shard in a group: born here or taken in, served, frozen, handed over.
+//! The states of a shard in a group: created or imported, served, frozen, and handed over.
 //!
 //! ```text
 //!            Own                        Freeze                Drop
@@ -10,17 +10,17 @@
 //!                        Abort
 //! ```
 //!
-//! Every step is a command in a group's log. It names the move by the [`Epoch`] under which the controller
-//! started it, and a step of an earlier move changes nothing: any node may propose any step again, in any
-//! order, but for the beginning of a copy that was left for another: the numbers of its pieces would begin again, and
-//! one that is late would be taken for the next. A driver proposes beginnings one after the other, and logs keep that
-//! order. Kinds of steps, states and errors are only ever added at the end: their order is on disks.
+//! Every step is a command in a group's log. It names its move by the [`Epoch`] at which the controller started it, and a
+//! step of an earlier move changes nothing. Any node may therefore propose any step again, in any order, with one exception:
+//! restarting an abandoned copy would reset its piece numbers, and a late piece could pass for the next one. A driver
+//! proposes the starts of copies one at a time, and the log keeps that order. Only append variants to these enums: their
+//! order is stored on disk.
 
 use crate::{Epoch, GroupId, ShardId};
 use bincode::{BorrowDecode, Decode, Encode};
 use std::fmt;
 
-/// One copy of a shard on its way to another group; never used again for another copy.
+/// The id of one attempt to copy a shard to another group. It is never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct CopyToken(pub u64);
 
@@ -30,50 +30,49 @@ impl fmt::Display for CopyToken {
     }
 }
 
-/// What a group holds of a shard. Only in [`Serving`](Self::Serving) it answers reads and writes of it.
+/// A shard's state in one group. The group answers reads and writes only in [`Serving`](Self::Serving).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum ShardState {
-    /// Nothing, and it never did.
+    /// The group has never held the shard.
     #[default]
     Absent,
-    /// What has come in so far of a copy.
+    /// The group holds part of a copy.
     Importing {
         /// The group that serves the shard meanwhile.
         from: GroupId,
         /// The move.
         epoch: Epoch,
-        /// The copy that is taken in.
+        /// The copy being imported.
         copy: CopyToken,
         /// The number of the piece that comes next.
         next: u64,
         /// Whether the last piece is in.
         complete: bool,
     },
-    /// The shard itself.
+    /// The group serves the shard.
     Serving {
-        /// Since when: a move, or the cluster's birth.
+        /// The epoch of the move or bootstrap that brought the shard here.
         epoch: Epoch,
-        /// The latest move that was called off here, at least `epoch`: no step of it or of an earlier one
-        /// takes effect any more.
+        /// The latest move that was cancelled here, at least `epoch`. Steps of that move and of earlier ones have no effect.
         fence: Epoch,
     },
-    /// The shard as it will arrive elsewhere: nothing of it changes.
+    /// The shard is immutable while the destination imports the rest.
     Frozen {
         /// Where it goes.
         to: GroupId,
         /// The move.
         epoch: Epoch,
-        /// Since when it was served.
+        /// The epoch since which the group had served it.
         since: Epoch,
     },
-    /// Nothing any more.
+    /// The shard has moved away and was deleted.
     Dropped {
         /// Where it went.
         to: GroupId,
         /// The move.
         epoch: Epoch,
     },
-    /// Nothing: the last move to here was called off.
+    /// The last move to this group was cancelled.
     Aborted {
         /// The move.
         epoch: Epoch,
@@ -81,7 +80,7 @@ pub enum ShardState {
 }
 
 impl ShardState {
-    /// The latest move that is known here, or the birth; 0 where nothing is.
+    /// The epoch of the latest known move or of the bootstrap; 0 if there is neither.
     pub fn epoch(&self) -> Epoch {
         match *self {
             Self::Absent => Epoch(0),
@@ -93,7 +92,7 @@ impl ShardState {
         }
     }
 
-    /// Where the shard goes or went, as far as the group knows.
+    /// The shard's destination, as far as the group knows.
     pub fn moved_to(&self) -> Option<GroupId> {
         match *self {
             Self::Frozen { to, .. } | Self::Dropped { to, .. } => Some(to),
@@ -140,24 +139,22 @@ pub struct MoveCommand<'a> {
 /// The steps of a move, each in the log of the destination or of the source.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum MoveStep<'a> {
-    /// Destination: gets ready to take the shard in. Under another copy than before it forgets what has come
-    /// in.
+    /// Destination: prepares to import the shard. A different copy id discards what it has imported.
     ImportBegin {
         /// The source.
         from: GroupId,
         /// Which copy.
         copy: CopyToken,
     },
-    /// Destination: takes in a piece of the copy.
+    /// Destination: imports a piece of the copy.
     ImportPiece {
         /// Which copy.
         copy: CopyToken,
         /// Which piece of it, from 0 without a gap.
         number: u64,
-        /// Whether it is the last one: handed out when the source was frozen for this move, with nothing
-        /// left.
+        /// Whether this is the last piece, produced after the source froze for this move.
         end: PieceEnd,
-        /// The piece as the source's machine handed it out; empty where there was nothing left.
+        /// The piece as the source's state machine produced it; empty if nothing was left.
         bytes: &'a [u8],
     },
     /// Destination: serves the shard from now on. Only after the last piece of the copy.
@@ -165,20 +162,20 @@ pub enum MoveStep<'a> {
         /// Which copy.
         copy: CopyToken,
     },
-    /// Source: answers nothing of the shard any more and lets nothing of it change.
+    /// Source: stops serving the shard and freezes its contents.
     Freeze {
         /// The destination.
         to: GroupId,
     },
-    /// Source: forgets the shard. Only once the destination is known to serve it.
+    /// Source: deletes the shard. Allowed only once the destination is known to serve it.
     Drop,
-    /// Destination: forgets what has come in, and that this move ever takes effect.
+    /// Destination: discards what it has imported, and ensures that this move never takes effect.
     Abort,
     /// Source: serves the shard again, and does not freeze it for this move any more. Only once the
     /// destination is known to have aborted.
     Thaw,
-    /// Source: every replica notes from here on what changes in the shard, so that whichever leads can go on with a copy
-    /// that another has begun. What an earlier one noted is forgotten.
+    /// Source: every replica starts to track the shard's changes, so that a new leader can continue the copy. This discards
+    /// any earlier tracking.
     Export,
 }
 
@@ -187,52 +184,51 @@ pub enum MoveStep<'a> {
 pub enum PieceEnd {
     /// Another piece.
     More,
-    /// None: it was the last one. The shard is served after [`MoveStep::Activate`].
+    /// Nothing: this is the last piece. The shard is served after [`MoveStep::Activate`].
     Last,
-    /// None: it was the last one, and the shard is served with it.
+    /// Nothing: this is the last piece, and it activates the shard.
     Activate,
 }
 
-/// Why a step was not taken, by what its driver does next. Nothing was changed, but by
-/// [`Piece`](Self::Piece).
+/// Why a move step failed, grouped by what the driver does next. Only [`Piece`](Self::Piece) changes any state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
 pub enum LifecycleError {
-    /// Forget the move: another one, or the end of this one, is known here.
+    /// Drop the move: the group knows of its end or of a later move.
     #[error("the move is past, the shard is at {epoch}")]
     Stale {
         /// The latest move that is known here.
         epoch: Epoch,
     },
-    /// Tell the controller: the move has succeeded, it can be neither begun again nor aborted.
+    /// Report to the controller: the move has succeeded, and can be neither restarted nor aborted.
     #[error("active: the shard has arrived")]
     Active,
-    /// Look again, and at the move before this one: the shard is not in a state for this step.
+    /// Read the state again, and check the previous move: the shard's state does not allow this step.
     #[error("the shard is not in the state for this step: {state}")]
     State {
-        /// What it is.
+        /// The shard's state.
         state: ShardState,
     },
-    /// Go on with this piece of this copy, or begin another copy.
+    /// Continue with this piece of this copy, or start another copy.
     #[error("piece {next} of copy {copy} comes next")]
     Copy {
-        /// The copy that is taken in.
+        /// The copy being imported.
         copy: CopyToken,
-        /// The number of the piece that comes next; one past the last where all are in.
+        /// The number of the next piece; one past the last if all have arrived.
         next: u64,
     },
-    /// Begin another copy, or abort: the piece is none. What has come in is forgotten.
+    /// Start another copy, or abort: the piece is malformed, and the imported data was discarded.
     #[error("the piece is malformed: {why}")]
     Piece {
         /// What is wrong with it.
         why: String,
     },
-    /// Correct the command: there can be no such shard.
+    /// Correct the command: the shard id is out of range.
     #[error("shard is out of range: {shard}")]
     Invalid {
         /// The shard.
         shard: ShardId,
     },
-    /// Correct the command: there cannot be so many spaces.
+    /// Correct the command: it lists too many spaces.
     #[error("spaces are too many: {count}")]
     Spaces {
         /// How many.
@@ -240,5 +236,5 @@ pub enum LifecycleError {
     },
 }
 
-/// What comes back for every [`Command`](crate::Command) but a write: the step is taken, now or before.
+/// The result of every [`Command`](crate::Command) except a write. `Ok` means that the step took effect, now or earlier.
 pub type LifecycleAnswer = Result<(), LifecycleError>;

@@ -1,4 +1,4 @@
-//! How large things may be. All configurable; all refused with a clear error.
+//! Size limits. All are configurable, and requests beyond them get a clear error.
 
 crate::settings! {
     /// Sizes in bytes.

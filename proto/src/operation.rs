@@ -1,4 +1,4 @@
-//! What can be asked of a key, and what can be answered.
+//! Operations on keys, and their replies.
 
 use crate::{
     ClientId, Epoch, Error, KnownSpaces, LeaseId, LeaseWord, Level, MoveCommand, Revision, Sequence, ShardId,
@@ -6,7 +6,7 @@ use crate::{
 };
 use bincode::{BorrowDecode, Encode};
 
-/// What must hold of a key for a write to take effect.
+/// The precondition of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, bincode::Decode)]
 pub enum Expect {
     /// No condition.
@@ -18,8 +18,8 @@ pub enum Expect {
     Present,
     /// The key must be at this version (`If-Match: "7"`).
     Version(Version),
-    /// The key must be at this version since this change of its shard (`If-Match: "7-41"`): of a key that was deleted and
-    /// created again, versions come again and revisions never.
+    /// The key must have this version and revision (`If-Match: "7-41"`). Versions repeat when a key is deleted and
+    /// recreated, but revisions never do.
     Exactly {
         /// The key's version.
         version: Version,
@@ -28,7 +28,7 @@ pub enum Expect {
     },
 }
 
-/// One thing asked of the key/value machine.
+/// An operation on the key/value state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum Operation<'a> {
     /// Reads a value.
@@ -63,56 +63,56 @@ pub enum Operation<'a> {
     },
     /// Lists keys of one group in byte order.
     Scan {
-        /// Only keys that start so.
+        /// Only keys with this prefix.
         prefix: &'a [u8],
         /// Only keys strictly after this one (`None`: from the first).
         after: Option<&'a [u8]>,
         /// Only keys at or after this one; empty for no bound.
         start: &'a [u8],
-        /// The most records to answer.
+        /// The most records to return.
         limit: u32,
-        /// The most bytes of keys and values to answer; at least one record is answered where there is one.
+        /// The most bytes of keys and values to return. At least one record is returned if any exists.
         bytes_max: u32,
     },
-    /// Takes part in a transaction. Only nodes ask this of each other.
+    /// Runs a step of a transaction. Only nodes send this.
     Transact {
         /// A key of the shard.
         key: &'a [u8],
-        /// Whether it may leave more data than there was.
+        /// Whether it can increase the stored data.
         adds_data: bool,
         /// An encoded [`Step`](crate::Step).
         step: &'a [u8],
     },
-    /// Ends a transaction. Only nodes ask this of each other.
+    /// Ends a transaction. Only nodes send this.
     Conclude {
         /// A key of the shard.
         key: &'a [u8],
-        /// Which transaction: its bits, little-endian.
+        /// The transaction's id, little-endian.
         transaction: [u8; 16],
-        /// What is said of it.
+        /// The decision or query.
         word: Word,
     },
-    /// Grants a lease, or says something of one. Only nodes ask this of each other, but for [`LeaseWord::KeepAlive`].
+    /// Runs a lease command. Only nodes send this, except [`LeaseWord::KeepAlive`].
     Lease {
         /// A key of the shard.
         key: &'a [u8],
-        /// What.
+        /// The command.
         word: LeaseWord,
     },
-    /// Does what has become due in a shard: leases end, keys go. Only nodes ask this of each other.
+    /// Expires a shard's due leases and keys. Only nodes send this.
     Expire {
         /// A key of the shard.
         key: &'a [u8],
     },
-    /// Lists the last keys of one shard that start so, the very last first.
+    /// Lists the last keys with a prefix in one shard, in descending order.
     Last {
-        /// Only keys that start so: it decides their shard, as in `{room}/`.
+        /// The prefix, which must determine the shard, as `{room}/` does.
         prefix: &'a [u8],
         /// Only keys strictly before this one.
         before: Option<&'a [u8]>,
-        /// The most records to answer.
+        /// The most records to return.
         limit: u32,
-        /// The most bytes of keys and values to answer; at least one record is answered where there is one.
+        /// The most bytes of keys and values to return. At least one record is returned if any exists.
         bytes_max: u32,
     },
 }
@@ -151,7 +151,7 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// From which level of the cluster on its nodes read it.
+    /// The lowest cluster level at which all nodes can decode this operation.
     pub fn level(&self) -> Level {
         match self {
             Self::Put { expect, .. } | Self::Append { expect, .. } | Self::Delete { expect, .. } => {
@@ -166,7 +166,7 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// Whether it may leave more data than there was.
+    /// Whether it can increase the stored data.
     pub fn adds_data(&self) -> bool {
         matches!(
             self,
@@ -177,12 +177,12 @@ impl<'a> Operation<'a> {
         )
     }
 
-    /// Whether callers may ask it too, and not only nodes of each other.
+    /// Whether clients may send it, and not only nodes.
     pub fn is_for_callers(&self) -> bool {
         !self.is_internal() || matches!(self, Self::Lease { word: LeaseWord::KeepAlive(_), .. })
     }
 
-    /// Whether it concerns what shards keep of leases and transactions.
+    /// Whether it acts on a shard's internal records of leases and transactions.
     pub fn is_internal(&self) -> bool {
         matches!(
             self,
@@ -196,14 +196,13 @@ impl<'a> Operation<'a> {
     }
 }
 
-/// A write's place in its client's session with one shard: what makes it take effect once.
+/// A write's session and sequence number in one shard, which make it take effect once.
 ///
 /// The session keeps replies from `lowest_open` up; a client counts from 1 for each shard and never reuses a
 /// sequence. Invariant: `1 <= lowest_open <= sequence`.
 ///
-/// The session of a [named](ClientId::is_named) request holds that one write. Its sequence does not count: it
-/// is a digest of the request, which tells the same name with another request apart, and equals
-/// `lowest_open`.
+/// The session of an [idempotency key](ClientId::is_named) holds just that write. Its sequence is not a counter but a digest
+/// of the request, which detects the same key with a different request, and equals `lowest_open`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, bincode::Decode)]
 pub struct Stamp {
     /// The session.
@@ -214,22 +213,22 @@ pub struct Stamp {
     pub lowest_open: Sequence,
 }
 
-/// What stands in a group's log.
+/// A command in a group's log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum Command<'a> {
     /// A write; answered with an [`Answer`].
     Write(Write<'a>),
-    /// Shards are born in this group: those that were never here are served from now on, all others are left
-    /// as they are. Answered with a [`LifecycleAnswer`](crate::LifecycleAnswer).
+    /// Assigns initial shards to this group. It starts to serve those that it never held, and leaves the others unchanged.
+    /// Answered with a [`LifecycleAnswer`](crate::LifecycleAnswer).
     Own {
-        /// Which.
+        /// The lease.
         shards: ShardSet,
-        /// The cluster's birth.
+        /// The epoch of the bootstrap.
         epoch: Epoch,
     },
     /// A step of a shard's move; answered with a [`LifecycleAnswer`](crate::LifecycleAnswer).
     Move(MoveCommand<'a>),
-    /// A write in another space than `default`; answered as any write.
+    /// A write in a space other than `default`; answered like any write.
     WriteIn {
         /// The space of the write's key.
         space: SpaceId,
@@ -246,7 +245,7 @@ pub enum Command<'a> {
 pub struct Write<'a> {
     /// The shard of the operation's key.
     pub shard: ShardId,
-    /// `None` only where a caller takes at-least-once upon itself.
+    /// `None` only if the caller accepts at-least-once semantics.
     pub stamp: Option<Stamp>,
     /// Never a read.
     pub operation: Operation<'a>,
@@ -265,10 +264,10 @@ pub struct Record<'a> {
     pub revision: Revision,
 }
 
-/// What an operation that was carried out answers.
+/// The reply to an executed operation.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum Reply<'a> {
-    /// `Get`: the value as it stands.
+    /// `Get`: the current value.
     Value {
         /// The bytes.
         value: &'a [u8],
@@ -291,46 +290,45 @@ pub enum Reply<'a> {
         /// The shard's revision after the write.
         revision: Revision,
     },
-    /// `Scan`: records in byte order of their keys. `Last`: the other way round.
+    /// `Scan`: records in ascending key order. `Last`: in descending order.
     Page {
         /// The records.
         records: Vec<Record<'a>>,
         /// Whether more keys of the range follow the last record.
         more: bool,
     },
-    /// `Scan` over all shards, of one group: its share of a page. A page is whole where each shard of the
-    /// cluster is in just one of the shares that it is merged of: while shards move, one may be in none or in
-    /// two.
+    /// `Scan` over all shards: one group's part of a page. A merged page is complete only if each shard appears in exactly
+    /// one part; during a move, a shard may appear in none or in two.
     Share {
-        /// The shards that the group serves, whose keys `records` are.
+        /// The shards that the group serves, and that `records` come from.
         shards: ShardSet,
         /// The records.
         records: Vec<Record<'a>>,
         /// Whether more keys of the range follow the last record.
         more: bool,
     },
-    /// `Transact` and `Conclude`: how the transaction stands in this shard.
+    /// `Transact` and `Conclude`: the transaction's status in this shard.
     Transaction {
-        /// How.
+        /// The status.
         standing: Standing,
         /// The shard's revision by then.
         revision: Revision,
     },
-    /// `Lease`: how a lease stands. One that has ended has no time left.
+    /// `Lease`: the state of a lease. An ended lease has no time left.
     Lease {
-        /// Which.
+        /// The lease.
         lease: LeaseId,
-        /// How long it lasts each time that it is kept alive.
+        /// Its TTL.
         ttl_ms: u64,
-        /// How long it lasts from now on.
+        /// Its remaining time.
         left_ms: u64,
     },
-    /// `Lease`, where it has keys removed, and `Expire`.
+    /// `Expire`, and `Lease` commands that delete keys.
     Released {
         /// Whether some are left.
         more: bool,
     },
 }
 
-/// What comes back for one operation.
+/// The result of one operation.
 pub type Answer<'a> = Result<Reply<'a>, Error>;

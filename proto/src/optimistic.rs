@@ -1,4 +1,5 @@
-//! Scans and sequences in an optimistic transaction: the client says what it saw, and the shards check at commit that it still holds.
+//! Scans and sequences in an optimistic transaction: the client reports what it read, and the shards check at commit that it
+//! is unchanged.
 //!
 //! A [`TransactionExtension`] follows a [`TransactionRequest`](crate::TransactionRequest) in the same message, and the answer is an
 //! [`ExtendedReply`]. Both need [`Level::RANGES`](crate::Level::RANGES); an earlier build refuses the message for its stray bytes.

@@ -1,4 +1,4 @@
-//! What a caller asks of a node, and what the node replies.
+//! A caller's request to a node, and the node's reply.
 //!
 //! ```text
 //!   client method ── Request ──▶ transport ── HTTP ──▶ kvserver::api ── Request ──▶ permissions ──▶ Service::send
@@ -42,7 +42,7 @@ pub struct Request<'a> {
     pub request_id: u128,
     /// The trace that the request is a part of.
     pub trace: Option<trace::Context>,
-    /// What the node is to do.
+    /// The operation.
     pub operation: Operation,
 }
 
@@ -216,31 +216,31 @@ replies! {
 /// An operation on a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseAsk {
-    /// A new one.
+    /// Grants a new lease.
     Grant {
-        /// How long it lasts each time that it is kept alive.
+        /// The TTL.
         ttl_ms: u64,
-        /// It is best in the shard of this key: a write of the key that rests on it costs no more than any other.
+        /// Places the lease in this key's shard, so that writing the key under the lease costs no more than any other write.
         near: Option<Bytes>,
     },
-    /// That it has all its time again.
+    /// Renews the lease for its full TTL.
     KeepAlive(LeaseId),
-    /// How much time it has left.
+    /// Reads the remaining time.
     Look(LeaseId),
-    /// That it ends at once.
+    /// Revokes the lease.
     Revoke(LeaseId),
 }
 
-/// What a write has to do with leases.
+/// The lease options of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseTerms {
-    /// It takes effect only while this one is alive.
+    /// The write takes effect only while this lease is alive.
     pub demands: Option<LeaseId>,
-    /// Until when the key stays.
+    /// The key's expiry.
     pub stay: Stay,
 }
 
-/// What was written under the next number of a sequence.
+/// The key that was written under the next number of a sequence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyNumbered {
     /// The whole key.

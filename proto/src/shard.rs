@@ -3,7 +3,7 @@
 use crate::ShardId;
 use bincode::{Decode, Encode};
 
-/// The number of shards a cluster is born with unless told otherwise.
+/// The default number of shards in a new cluster.
 pub const SHARDS_DEFAULT: u32 = 256;
 
 /// The most shards of a cluster; ids are below this. Machines depend on it, so it is part of their format.
@@ -28,7 +28,7 @@ pub fn shard_of(key: &[u8], shards: u32) -> ShardId {
     ShardId(crc32fast::hash(hashed_part(key)) % shards)
 }
 
-/// A key of each of so many shards, whether or not it exists: for what concerns a shard and no key of it.
+/// One key for each of `shards` shards, used to route requests that address a whole shard. The keys need not exist.
 pub fn keys_of_shards(shards: u32) -> Vec<Vec<u8>> {
     let mut keys = vec![Vec::new(); shards as usize];
     let mut missing = keys.len();
@@ -45,8 +45,8 @@ pub fn keys_of_shards(shards: u32) -> Vec<Vec<u8>> {
     keys
 }
 
-/// The shard of every key that starts with `prefix`, where the prefix alone decides it: where the part that
-/// is hashed ends before the prefix does.
+/// The shard of every key that starts with `prefix`, if the prefix contains the whole hashed part and so determines the
+/// shard.
 ///
 /// # Panics
 /// If `shards` is 0.

@@ -1,7 +1,6 @@
-//! Spaces: named sets of keys, each with its own limits and permissions. A key is known by its space and its bytes, so
-//! that the same bytes in two spaces are two keys. The controller keeps the list ([`Spaces`]); the groups' machines are
-//! told which ids live ([`KnownSpaces`]). `default`, where keys are unless their caller says otherwise, always lives and
-//! is in neither.
+//! Spaces: named keyspaces, each with its own limits and permissions. The same bytes in two spaces are two keys. The
+//! controller keeps the list ([`Spaces`]); the groups' state machines receive the live ids ([`KnownSpaces`]). The `default`
+//! space, used unless the caller names another, always exists and is in neither list.
 
 use crate::{Access, SpaceId};
 use bincode::de::Decoder;
@@ -20,7 +19,7 @@ pub const DEFAULT_SPACE: &str = "default";
 /// The longest name of a space, in bytes.
 pub const SPACE_NAME_BYTES_MAX: usize = 64;
 
-/// Whether a space may be called so: the name stands in paths, settings and metrics as it is.
+/// Whether `name` is a valid space name. Names appear unescaped in paths, settings and metrics.
 pub fn is_space_name(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let is_word = name.bytes().all(|byte| is_plain(byte) || b"-_.".contains(&byte));
@@ -30,18 +29,18 @@ pub fn is_space_name(name: &str) -> bool {
 /// What a space may hold; `None` for no limit of its own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct SpaceLimits {
-    /// The most keys. Writes under way at the same moment may take it beyond.
+    /// The most keys. Concurrent writes may exceed it.
     pub keys_max: Option<u64>,
-    /// The most bytes of keys and values. They may take it beyond that, too.
+    /// The most bytes of keys and values. Concurrent writes may exceed it.
     pub bytes_max: Option<u64>,
-    /// The longest value, in bytes, where that is less than the nodes take.
+    /// The longest value in bytes, if lower than the nodes' limit.
     pub value_bytes_max: Option<u64>,
 }
 
 /// A space.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Space {
-    /// Unique among the spaces that live.
+    /// Unique among the existing spaces.
     pub name: String,
     /// What it may hold.
     pub limits: SpaceLimits,
@@ -49,7 +48,7 @@ pub struct Space {
     pub access: Access,
 }
 
-/// What of a space is to be otherwise. What is `None` stays as it is.
+/// An update to a space. Fields that are `None` stay unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct SpaceChange {
     /// See [`Space::access`].
@@ -63,7 +62,7 @@ pub struct SpaceChange {
 }
 
 impl SpaceChange {
-    /// Changes `space` so.
+    /// Applies the update to `space`.
     pub fn apply(&self, space: &mut Space) {
         let limits = &mut space.limits;
         space.access = self.access.unwrap_or(space.access);
@@ -73,12 +72,12 @@ impl SpaceChange {
     }
 }
 
-/// How a space stands, as far as a list knows.
+/// The status of a space according to a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpaceStanding {
-    /// It is there.
+    /// It exists.
     Live,
-    /// It was there and never will be again.
+    /// It was dropped, permanently.
     Dropped,
     /// It may have been created since the list was made.
     Unheard,
@@ -86,13 +85,13 @@ pub enum SpaceStanding {
 
 /// The controller's list of spaces.
 ///
-/// Must be the last part of its message: where there was never a space, nothing is written, and messages are those from
-/// before there were any.
+/// Must be the last part of its message: if no space was ever created it encodes as nothing, which keeps the format from
+/// before spaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Spaces {
     /// The highest id that was ever given; ids are not used again.
     pub last: SpaceId,
-    /// Those that live, all up to `last`.
+    /// The existing spaces; no id exceeds `last`.
     pub live: BTreeMap<SpaceId, Space>,
 }
 
@@ -123,7 +122,7 @@ impl<Context> Decode<Context> for Spaces {
 bincode::impl_borrow_decode!(Spaces);
 
 impl Spaces {
-    /// How a space stands by this list.
+    /// The status of `space` according to this list.
     pub fn standing(&self, space: SpaceId) -> SpaceStanding {
         standing(space, self.last, self.live.contains_key(&space))
     }
@@ -133,29 +132,28 @@ impl Spaces {
         self.live.iter().find(|(_, space)| space.name == name).map(|(id, space)| (*id, space))
     }
 
-    /// What machines are told.
+    /// The ids that are sent to the state machines.
     pub fn known(&self) -> KnownSpaces {
         KnownSpaces { last: self.last, live: self.live.keys().copied().collect() }
     }
 }
 
-/// The spaces that a group's machine was told of.
+/// The spaces that a group's state machine knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct KnownSpaces {
     /// The highest id that was ever given, as far as is known.
     pub last: SpaceId,
-    /// Those that live, all up to `last`.
+    /// The existing spaces; no id exceeds `last`.
     pub live: BTreeSet<SpaceId>,
 }
 
 impl KnownSpaces {
-    /// How a space stands by this list.
+    /// The status of `space` according to this list.
     pub fn standing(&self, space: SpaceId) -> SpaceStanding {
         standing(space, self.last, self.live.contains(&space))
     }
 
-    /// Takes in what another list knows. The order in which lists come does not matter: a space that any of them knows
-    /// as dropped stays so.
+    /// Merges another list. Order does not matter: a space that either list knows as dropped stays dropped.
     pub fn merge(&mut self, other: &Self) {
         let is_dropped = |space: &SpaceId| {
             [&*self, other].iter().any(|known| known.standing(*space) == SpaceStanding::Dropped)
@@ -183,7 +181,7 @@ mod tests {
         KnownSpaces { last: SpaceId(last), live: live.iter().copied().map(SpaceId).collect() }
     }
 
-    /// Lists of one history come to the latest of them, in whatever order and however often they are told.
+    /// Merging the lists of one history gives the latest, regardless of order and repetition.
     #[test]
     fn lists_merge_in_any_order() {
         let history =

@@ -1,32 +1,31 @@
-//! How a transaction stands in a shard, and what shards are told of it.
+//! A transaction's status in a shard, and the messages that conclude it.
 
 use bincode::{Decode, Encode};
 
-/// What an [`Operation::Conclude`](crate::Operation::Conclude) tells its shard, or asks of it. Said again, each word changes
-/// nothing.
+/// The message that an [`Operation::Conclude`](crate::Operation::Conclude) sends to its shard. Every message is idempotent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Word {
-    /// To the shard that decides: what became of the transaction? One that it has not committed by now never will be.
+    /// Asks the deciding shard for the outcome. A transaction that it has not committed by now is aborted.
     Ask,
-    /// To one that has prepared: this.
+    /// Sends the outcome to a prepared shard.
     Finish {
-        /// Whether it was committed; otherwise it was called off.
+        /// Whether the transaction committed; otherwise it aborted.
         committed: bool,
     },
-    /// To the shard that decides: all others have heard.
+    /// Notifies the deciding shard that all other shards have the outcome.
     Forget,
 }
 
-/// How a transaction stands in a shard.
+/// A transaction's status in a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Standing {
     /// Its part waits for the decision.
     Prepared,
     /// It has taken effect.
     Committed,
-    /// It never will.
+    /// It was aborted and will never take effect.
     CalledOff,
-    /// Nothing was done: the sequence of which it wanted a number is at this one.
+    /// Nothing was done: the sequence is not at the number that the transaction expected.
     Overtaken {
         /// The last number that was taken.
         last: u64,

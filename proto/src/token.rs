@@ -1,10 +1,10 @@
-//! Where a write stands among the changes of its shard, as its writer is told: `7-41`.
+//! A write's position among the changes of its shard, as returned to the writer: `7-41`.
 
 use crate::{Revision, ShardId};
 use std::fmt;
 use std::str::FromStr;
 
-/// The answer to a write has it. A replica that has come to this revision of the shard has the write.
+/// Returned with each write. A replica that has reached this revision of the shard has applied the write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteToken {
     /// Where the key is.
@@ -13,7 +13,7 @@ pub struct WriteToken {
     pub revision: Revision,
 }
 
-/// A text is no [`WriteToken`].
+/// The text is not a valid [`WriteToken`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoToken;
 

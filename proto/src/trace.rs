@@ -1,5 +1,4 @@
-//! W3C's trace context: which trace a request belongs to, and which span of it asks. Owns how the header `traceparent` is
-//! read and written.
+//! W3C trace context: the trace and parent span of a request. Parses and formats the `traceparent` header.
 
 mod state;
 
@@ -12,7 +11,7 @@ use std::str::FromStr;
 /// The header that names the trace.
 pub const TRACEPARENT: &str = "traceparent";
 
-/// The header with what systems on the way keep with it.
+/// The header that carries vendor-specific trace data.
 pub const TRACESTATE: &str = "tracestate";
 
 /// `00-<32 digits>-<16 digits>-<2 digits>`.
@@ -29,7 +28,7 @@ pub struct TraceId(pub NonZeroU128);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpanId(pub NonZeroU64);
 
-/// What goes from one program to the next with a request. Written, it is the header `traceparent`.
+/// The context propagated with a request. Displays as the `traceparent` header.
 ///
 /// ```
 /// let header = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
@@ -42,22 +41,22 @@ pub struct SpanId(pub NonZeroU64);
 pub struct Context {
     /// The trace.
     pub trace: TraceId,
-    /// Who asks.
+    /// The calling span.
     pub span: SpanId,
-    /// Whether the trace is told to a collector.
+    /// Whether the trace is exported to a collector.
     pub is_sampled: bool,
-    /// What goes along as it came.
+    /// The `tracestate`, propagated unchanged.
     pub state: State,
 }
 
-/// A text that is no `traceparent`.
+/// The text is not a valid `traceparent`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a trace's context looks like 00-<32 digits>-<16 digits>-01, in lowercase hexadecimal")]
 pub struct NoContext;
 
 impl Context {
-    /// The context that a request's headers name, by `header`, which gives all values of a header in their order. `None`
-    /// where there is none, or several, or one that is wrong: then a trace begins anew.
+    /// Parses the context from a request's headers; `header` yields all values of one header in order. Returns `None` if
+    /// `traceparent` is missing, repeated or invalid, so a new trace starts.
     pub fn read<'h, V>(header: impl Fn(&'static str) -> V) -> Option<Self>
     where
         V: Iterator<Item = &'h [u8]>,
@@ -65,12 +64,12 @@ impl Context {
         let mut parents = header(TRACEPARENT);
         let (Some(parent), None) = (parents.next(), parents.next()) else { return None };
         let context = parse(parent)?;
-        // Of a trace that nobody is told about there is nothing to hand on.
+        // An unsampled trace has no state worth propagating.
         let state = if context.is_sampled { State::read(header(TRACESTATE)) } else { State::default() };
         Some(Self { state, ..context })
     }
 
-    /// The same with what stands in a header `tracestate`, which is dropped where it is wrong.
+    /// Sets the state from a `tracestate` header. An invalid header is dropped.
     #[must_use]
     pub fn with_state(self, tracestate: &str) -> Self {
         Self { state: State::read([tracestate.as_bytes()].into_iter()), ..self }
@@ -103,7 +102,7 @@ impl fmt::Display for SpanId {
     }
 }
 
-/// Later versions begin as this one does, and may go on after another dash. Version ff is none.
+/// Later versions start with the same fields and may continue after another dash. Version ff is invalid.
 fn parse(text: &[u8]) -> Option<Context> {
     let (text, more) = text.trim_ascii().split_at_checked(TEXT_BYTES)?;
     let is_whole = match number(&text[..2])? {
@@ -144,7 +143,7 @@ mod tests {
 
     const GOOD: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-    /// What is read is written again, but for flags that nobody knows.
+    /// Contexts round-trip, except for unknown flags.
     #[test]
     fn contexts_go_round() {
         for text in [GOOD, &GOOD.replace("-01", "-00")] {
@@ -196,7 +195,7 @@ mod tests {
         }
     }
 
-    /// One `traceparent` counts, and several are none; a state that is wrong takes only itself away.
+    /// Exactly one `traceparent` is required; an invalid state drops only the state.
     #[test]
     fn headers_are_read() {
         let read = |parents: &[&'static str], states: &[&'static str]| {
@@ -213,7 +212,7 @@ mod tests {
     }
 
     proptest! {
-        /// No bytes break the reader, and what it takes is a context that reads the same once it is written.
+        /// The parser never panics, and any context that it accepts round-trips.
         #[test]
         fn hostile_bytes_are_read_or_refused(mut text in proptest::collection::vec(any::<u8>(), 0..80), of_context: bool) {
             if of_context {

@@ -1,4 +1,4 @@
-//! Transactions: what a caller asks for, and what is asked of the shards that take part.
+//! Transactions: the client's request, and the steps sent to the participating shards.
 //!
 //! ```text
 //!              one shard          several shards: the last of them decides
@@ -8,15 +8,15 @@
 //!         ─▶   CommitTogether
 //! ```
 //!
-//! A shard that has prepared holds the keys of its part until it hears what became of the transaction. The deciding shard
-//! remembers that until the others have heard, and calls off what it is asked of and has not heard of: so any node can
-//! finish what the one that carried the transaction out has left.
+//! A prepared shard locks the keys of its part until it learns the outcome. The deciding shard stores the outcome until all
+//! others have it, and aborts any unknown transaction that it is asked about. Any node can therefore finish a transaction
+//! that its coordinator abandoned.
 
 use crate::{Expect, LeaseId, Revision, ShardId, SpaceId, Stay, Tie, Version};
 use bincode::{BorrowDecode, Decode, Encode};
 use std::fmt;
 
-/// A transaction's name: 128 random bits, drawn by the node that carries it out.
+/// A transaction's id: 128 random bits chosen by the coordinating node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct TransactionId(pub u128);
 
@@ -26,7 +26,7 @@ impl fmt::Display for TransactionId {
     }
 }
 
-/// A transaction as callers send it: where all conditions hold, `then` is carried out, else `otherwise`, at one moment.
+/// A transaction as callers send it: if all conditions hold, `then` is executed atomically, else `otherwise`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct TransactionRequest<'a> {
     /// The time left to answer, in milliseconds.
@@ -35,15 +35,15 @@ pub struct TransactionRequest<'a> {
     pub request_id: u128,
     /// Leases that must be alive: otherwise nothing is done at all.
     pub leases: Vec<LeaseId>,
-    /// What must hold.
+    /// The preconditions.
     pub conditions: Vec<Condition<'a>>,
-    /// What to do where it does.
+    /// The actions to execute if all conditions hold.
     pub then: Vec<Action<'a>>,
-    /// What to do where it does not.
+    /// The actions to execute if a condition fails.
     pub otherwise: Vec<Action<'a>>,
 }
 
-/// Where a key is.
+/// A key with its space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Place<'a> {
     /// The name of the key's space; none for that of the request.
@@ -52,12 +52,12 @@ pub struct Place<'a> {
     pub key: &'a [u8],
 }
 
-/// What must hold of a key.
+/// A condition on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Condition<'a> {
     /// The key.
     pub place: Place<'a>,
-    /// What.
+    /// The check.
     pub test: Test<'a>,
 }
 
@@ -70,23 +70,23 @@ pub enum Test<'a> {
     Holds(&'a [u8]),
 }
 
-/// One thing that a transaction does.
+/// One action of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum Action<'a> {
     /// Reads a value, as it was before the transaction.
     Get(Place<'a>),
-    /// Replaces a value, or creates it, and says until when the key stays.
+    /// Creates or replaces a value and sets the key's expiry.
     Put(Place<'a>, &'a [u8], Stay),
     /// Removes a key, where it exists.
     Delete(Place<'a>),
 }
 
-/// What a transaction came to.
+/// The result of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct TransactionReply<'a> {
     /// Whether all conditions held.
     pub held: bool,
-    /// For each action that was carried out, in their order, what it read.
+    /// The value that each executed action read, in order.
     pub results: Vec<Option<Found<'a>>>,
 }
 
@@ -101,18 +101,18 @@ pub struct Found<'a> {
     pub revision: Revision,
 }
 
-/// A key that must be as is said for a transaction to take effect, and must stay so until it has.
+/// A precondition on a key that must hold until the transaction takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Guard<'a> {
     /// The key's space.
     pub space: SpaceId,
     /// The key.
     pub key: &'a [u8],
-    /// How it must be.
+    /// The required state.
     pub expect: Expect,
 }
 
-/// What a transaction makes of a key.
+/// A transaction's write to one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Effect<'a> {
     /// The key's space.
@@ -121,16 +121,16 @@ pub struct Effect<'a> {
     pub key: &'a [u8],
     /// Its value from then on; `None` where it is removed.
     pub value: Option<&'a [u8]>,
-    /// Until when it stays.
+    /// The key's expiry.
     pub stay: Stay,
 }
 
-/// What a transaction has to do with one shard. No key is among the effects twice.
+/// A transaction's preconditions and writes in one shard. No key is written twice.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Part<'a> {
-    /// What must hold.
+    /// The preconditions.
     pub guards: Vec<Guard<'a>>,
-    /// What changes.
+    /// The writes.
     pub effects: Vec<Effect<'a>>,
     /// Leases of this shard.
     pub ties: Vec<Tie>,
@@ -143,7 +143,7 @@ pub struct Part<'a> {
 pub struct Tally<'a> {
     /// The sequence's space.
     pub space: SpaceId,
-    /// What its keys begin with.
+    /// The prefix of its keys.
     pub prefix: &'a [u8],
     /// The last number that was taken before; 0 for none.
     pub last: u64,
@@ -154,26 +154,26 @@ pub struct Tally<'a> {
 /// What an [`Operation::Transact`](crate::Operation::Transact) asks of its shard.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum Step<'a> {
-    /// Carries its part out where all guards hold. The transaction has taken effect with this.
+    /// Applies the part if all guards hold. This is the transaction's commit point.
     Commit {
-        /// Which.
+        /// The transaction's id.
         transaction: TransactionId,
         /// This shard's part.
         part: Part<'a>,
         /// The other shards that take part: all of them have prepared.
         others: Vec<ShardId>,
     },
-    /// Holds the keys of its part, where all guards hold.
+    /// Locks the keys of the part if all guards hold.
     Prepare {
-        /// Which.
+        /// The transaction's id.
         transaction: TransactionId,
         /// This shard's part.
         part: Part<'a>,
         /// The shard that decides.
         decider: ShardId,
     },
-    /// Carries out the parts of several shards where all guards hold in all of them. Where the group does not serve all of
-    /// them, nothing is done, and the transaction is [called off](crate::Standing::CalledOff).
+    /// Applies the parts of several shards if all their guards hold. If the group does not serve all these shards, nothing
+    /// is done and the transaction is [aborted](crate::Standing::CalledOff).
     CommitTogether {
         /// This shard's part.
         part: Part<'a>,
@@ -192,7 +192,7 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// The parts of other shards that are carried out with it.
+    /// The parts of other shards that are applied with it.
     pub fn parts_elsewhere(&self) -> &[(ShardId, Part<'a>)] {
         match self {
             Self::Commit { .. } | Self::Prepare { .. } => &[],

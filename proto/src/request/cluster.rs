@@ -2,19 +2,19 @@
 
 use crate::{GroupId, Limits, NodeId, SHARDS_MAX, ShardId, bare_address, shard_of};
 
-/// More nodes or groups than this are refused.
+/// The most nodes or groups that a description may list.
 const MEMBERS_MAX: usize = 1 << 14;
 
-/// Which nodes there are, what each group consists of, and which group holds which shard.
+/// A cluster's nodes, groups and shard assignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     /// The cluster's name.
     pub name: String,
-    /// The version of the map that the node told; 0 where it told none. Of two maps the later one is right.
+    /// The epoch of the node's shard map; 0 if it reported none. The higher epoch wins.
     pub epoch: u64,
-    /// The number of shards, fixed when the cluster was born.
+    /// The number of shards, fixed at bootstrap.
     pub shards: u32,
-    /// What it accepts, by the word of the node that described it. Larger keys, values and batches are not sent.
+    /// The size limits of the node that described the cluster. The client does not send larger keys, values or batches.
     pub limits: Limits,
     /// Its nodes, by id.
     pub nodes: Vec<Node>,
@@ -40,7 +40,7 @@ pub struct Group {
     pub id: GroupId,
     /// The leader, as far as the answering node knows.
     pub leader: Option<NodeId>,
-    /// The term in which that was known.
+    /// The term of that leader.
     pub term: u64,
     /// The nodes that hold a replica.
     pub replicas: Vec<NodeId>,

@@ -1,5 +1,5 @@
-//! Items and their answers as owned values: the mirror of the borrowed [`crate::Operation`] and [`crate::Reply`]. Clones share their
-//! bytes.
+//! Operations and their results as owned values, mirroring the borrowed [`crate::Operation`] and [`crate::Reply`]. Clones
+//! share their bytes.
 
 use crate::{
     Consistency, Epoch, Error, Expect, LeaseId, LeaseWord, NodeId, Revision, Standing, TransactionId,
@@ -8,19 +8,19 @@ use crate::{
 use bytes::Bytes;
 use std::fmt;
 
-/// The items of a caller without sessions. The node stamps each write under a session of its own and retries it under that stamp
-/// until the deadline, so it takes effect at most once.
+/// The operations of a caller without a session. The node stamps each write with its own session and retries it under that
+/// stamp until the deadline, so it takes effect at most once.
 #[derive(Clone, Debug)]
 pub struct Items {
-    /// Independent of each other, executed in any order, answered one by one. Never empty; a scan stands alone.
+    /// Independent operations, executed in any order, each with its own result. Never empty; a scan must be the only one.
     pub operations: Vec<Operation>,
-    /// For the reads among them.
+    /// The consistency of the reads.
     pub consistency: Consistency,
     /// The writes that stale reads must see. A replica that lacks them for too long answers `too_stale`.
     pub after: Vec<WriteToken>,
     /// Makes the same request take effect once, however often the caller sends it.
     pub idempotency_key: Option<IdempotencyKey>,
-    /// The most bytes of values to answer in all; reads beyond it are answered `batch_too_large`.
+    /// The most value bytes in the whole reply; further reads fail with `batch_too_large`.
     pub answer_bytes_max: usize,
 }
 
@@ -38,7 +38,7 @@ impl Items {
     }
 }
 
-/// One thing asked of the key/value machine.
+/// One operation on the key/value state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Reads a value.
@@ -73,18 +73,18 @@ pub enum Operation {
     },
     /// Lists keys of the whole cluster in byte order.
     Scan {
-        /// Only keys that start so.
+        /// Only keys with this prefix.
         prefix: Bytes,
         /// Only keys strictly after this one.
         after: Option<Bytes>,
         /// Only keys at or after this one; empty for no bound.
         start: Bytes,
-        /// The most records to answer.
+        /// The most records to return.
         limit: u32,
-        /// The most bytes of keys and values to answer; at least one record is answered where there is one.
+        /// The most key and value bytes to return; at least one record is returned if any exists.
         bytes_max: u32,
     },
-    /// Takes part in a transaction. Only nodes ask this of each other.
+    /// Executes a transaction step. Sent only between nodes.
     Transact {
         /// A key of the shard.
         key: Bytes,
@@ -93,23 +93,23 @@ pub enum Operation {
         /// An encoded [`crate::Step`].
         step: Bytes,
     },
-    /// Ends a transaction. Only nodes ask this of each other.
+    /// Concludes a transaction. Sent only between nodes.
     Conclude {
         /// A key of the shard.
         key: Bytes,
         /// Which transaction.
         transaction: TransactionId,
-        /// What is said of it.
+        /// The message about the transaction.
         word: Word,
     },
-    /// Grants a lease, or says something of one. Only nodes ask this of each other.
+    /// Grants a lease or acts on an existing one. Sent only between nodes.
     Lease {
         /// A key of the shard.
         key: Bytes,
-        /// What.
+        /// The lease command.
         word: LeaseWord,
     },
-    /// Does what has become due in a shard. Only nodes ask this of each other.
+    /// Processes the expirations that are due in a shard. Sent only between nodes.
     Expire {
         /// A key of the shard.
         key: Bytes,
@@ -161,10 +161,10 @@ pub struct Record {
     pub revision: Revision,
 }
 
-/// What an operation that was carried out answers; see [`crate::Reply`].
+/// The reply to an executed operation; see [`crate::Reply`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// `Get`: the value as it stands.
+    /// `Get`: the current value.
     Value {
         /// The bytes.
         value: Bytes,
@@ -194,30 +194,30 @@ pub enum Reply {
         /// Whether more keys of the range follow the last record.
         more: bool,
     },
-    /// `Transact` and `Conclude`: how the transaction stands in the shard.
+    /// `Transact` and `Conclude`: the transaction's status in the shard.
     Transaction {
-        /// How.
+        /// The status.
         standing: Standing,
         /// The shard's revision by then.
         revision: Revision,
     },
-    /// `Lease`: how a lease stands.
+    /// `Lease`: the lease's status.
     Lease(LeaseView),
-    /// `Lease`, where it has keys removed, and `Expire`.
+    /// `Lease`, if it removes keys, and `Expire`.
     Released {
         /// Whether some are left.
         more: bool,
     },
 }
 
-/// How a lease stands. One that has ended has no time left.
+/// The status of a lease. An expired or revoked lease has no time left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseView {
-    /// Which.
+    /// The lease's id.
     pub lease: LeaseId,
-    /// How long it lasts each time that it is kept alive.
+    /// The TTL that each renewal grants.
     pub ttl_ms: u64,
-    /// How long it lasts from now on.
+    /// The remaining TTL.
     pub left_ms: u64,
 }
 
@@ -242,8 +242,7 @@ impl Reply {
                 Self::Lease(LeaseView { lease: *lease, ttl_ms: *ttl_ms, left_ms: *left_ms })
             }
             crate::Reply::Released { more } => Self::Released { more: *more },
-            // A share passes for no page where it is made one of: whoever merges shares knows whether they
-            // are all.
+            // A partial scan result converts like a page: the code that merges them checks that none is missing.
             crate::Reply::Page { records, more } | crate::Reply::Share { records, more, .. } => {
                 let records = records.iter().map(|record| Record {
                     key: message.slice_ref(record.key),
@@ -257,10 +256,10 @@ impl Reply {
     }
 }
 
-/// What comes back for one operation.
+/// The result of one operation.
 pub type Answer = Result<Reply, Error>;
 
-/// What comes back for [`Items`].
+/// The results of an [`Items`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answers {
     /// One for each operation, in their order.
@@ -271,19 +270,19 @@ pub struct Answers {
     pub node: NodeId,
 }
 
-/// What comes back for an encoded batch.
+/// The reply to an encoded batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BatchAnswer {
     /// An encoded [`crate::BatchReply`].
     pub reply: Bytes,
     /// The version of the map that this node knows; none where it knows none yet.
     pub epoch: Option<Epoch>,
-    /// How many of the operations on single keys were sent on to another node, which leads their groups: a sender
-    /// with a fresh view of the cluster would have gone there.
+    /// The number of single-key operations forwarded to their groups' leaders, which a sender with a current map would have
+    /// contacted directly.
     pub forwarded: usize,
 }
 
-/// A caller's own name for a request: 1 to 128 visible ASCII characters.
+/// A caller-chosen request id: 1 to 128 visible ASCII characters.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct IdempotencyKey(Box<str>);
 

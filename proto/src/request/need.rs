@@ -1,4 +1,4 @@
-//! The permissions that a request needs, whoever sends it. The node compares them with the caller's token.
+//! The permissions that a request needs. The node checks them against the caller's token.
 
 use crate::{LeaseId, LeaseWord, Operation, Right, Stay};
 use bytes::Bytes;
@@ -54,7 +54,7 @@ pub enum LeaseClaim {
 }
 
 impl<'a> Need<'a> {
-    /// What one item needs in `space`, where a key that it writes stays as `stay` says.
+    /// The permission that one operation needs in `space`; `stay` is the expiry of a key that it writes.
     pub fn of_item(space: &'a str, item: &Operation<'a>, stay: Stay) -> Self {
         let access = |key| KeyAccess::key(space, key);
         match *item {

@@ -7,7 +7,7 @@ use crate::{
 };
 use bytes::Bytes;
 
-/// Where a key is. Its space is named by callers, where it is not that of the call, and known by its id inside.
+/// A key with its space. Callers name the space if it differs from the request's; nodes use its id internally.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyPlace<S = Option<String>> {
     /// The space.
@@ -16,7 +16,7 @@ pub struct KeyPlace<S = Option<String>> {
     pub key: Bytes,
 }
 
-/// What must hold of a key.
+/// A condition on a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyTest {
     /// It exists or not, or is at a version.
@@ -25,27 +25,27 @@ pub enum KeyTest {
     Holds(Bytes),
 }
 
-/// One thing that a transaction does.
+/// One action of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyAction<S = Option<String>> {
     /// Reads a value, as it was before the transaction.
     Get(KeyPlace<S>),
-    /// Replaces a value, or creates it, and says until when the key stays.
+    /// Creates or replaces a value and sets the key's expiry.
     Put(KeyPlace<S>, Bytes, Stay),
     /// Removes a key, where it exists.
     Delete(KeyPlace<S>),
 }
 
-/// Where all conditions hold the node executes `then`, else `otherwise`, atomically.
+/// If all conditions hold, the node atomically executes `then`, else `otherwise`.
 #[derive(Clone, Debug, Default)]
 pub struct Transaction {
     /// Leases that must be alive for anything to be done.
     pub leases: Vec<LeaseId>,
-    /// What must hold.
+    /// The conditions.
     pub conditions: Vec<(KeyPlace, KeyTest)>,
-    /// What to do where it does. No key is changed twice.
+    /// The actions to execute if all conditions hold. No key is changed twice.
     pub then: Vec<KeyAction>,
-    /// What to do where it does not. No key is changed twice.
+    /// The actions to execute if a condition fails. No key is changed twice.
     pub otherwise: Vec<KeyAction>,
     /// The scans and sequences that it relies on. With these it has no reads and no `otherwise`.
     pub reliance: Option<Box<TransactionReliance>>,
@@ -88,16 +88,16 @@ pub struct NumberClaim<S = Option<String>> {
     pub taken: u64,
 }
 
-/// What a transaction came to.
+/// The result of a transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transacted {
     /// Whether all conditions held.
     pub held: bool,
-    /// For each action that was carried out, in their order, what it read.
+    /// The value that each executed action read, in order.
     pub results: Vec<Option<KeyFound>>,
 }
 
-/// What was read of a key.
+/// The value read from a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyFound {
     /// The bytes.
@@ -109,7 +109,7 @@ pub struct KeyFound {
 }
 
 impl Transacted {
-    /// What a client is answered.
+    /// Encodes the reply to the client.
     pub fn message(&self) -> Vec<u8> {
         let results = self.results.iter().map(|read| read.as_ref().map(KeyFound::wire)).collect();
         encode(&TransactionReply { held: self.held, results })
@@ -181,7 +181,7 @@ impl Transaction {
         Ok((transaction, request.deadline_ms, request.request_id))
     }
 
-    /// The keys and prefixes that it names.
+    /// The keys and prefixes that the transaction touches.
     pub fn places(&self) -> impl Iterator<Item = &KeyPlace> {
         let conditions = self.conditions.iter().map(|(place, _)| place);
         let actions = self.then.iter().chain(&self.otherwise).map(KeyAction::place);

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 pub enum Watched {
     /// This key.
     Key(Bytes),
-    /// All keys that begin so.
+    /// All keys with this prefix.
     Prefix(Bytes),
 }
 
@@ -25,7 +25,8 @@ pub struct WatchRequest {
     pub values: bool,
     /// The token of an earlier watch of the same keys; `None` for the changes from now on.
     pub token: Option<Bytes>,
-    /// Makes it a long poll, which waits so long for a change. The request's deadline then bounds only the start of the watch.
+    /// If set, the request is a long poll that waits this long for a change. The request's deadline then bounds only the
+    /// start of the watch.
     pub wait: Option<Duration>,
 }
 
@@ -40,7 +41,7 @@ pub struct Changes {
     pub token: String,
 }
 
-/// A change of a key. All who watch it share it.
+/// A change to a key, shared by all its watchers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyChange {
     /// The key's shard.
@@ -51,35 +52,35 @@ pub struct KeyChange {
     pub key: Bytes,
     /// Whether it was removed.
     pub deleted: bool,
-    /// The version that it has got; `None` where it was removed, and where a later change has replaced it since.
+    /// The key's new version; `None` if it was deleted or a later change has replaced it.
     pub version: Option<Version>,
-    /// The value that goes with `version`, where values are told.
+    /// The value at `version`, if values were requested.
     pub value: Option<Bytes>,
 }
 
-/// What a watch tells.
+/// A notification from a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Told {
     /// Changes, at least one: those of each shard in order, without a gap.
     Changes(Vec<Arc<KeyChange>>),
     /// Nothing has changed up to the new token.
     Progress,
-    /// Some changes are forgotten. The watch goes on from the new token: what the keys are at then or later makes up for it.
+    /// Some changes were compacted away. The watch continues from the new token; read the keys again to recover.
     Compacted,
 }
 
 /// Says whether a watch has been in touch with up-to-date replicas of all its shards since an instant.
 pub type FreshnessCheck = Box<dyn Fn(Instant) -> bool + Send + Sync>;
 
-/// A watch under way; it ends when it is dropped.
+/// An active watch. Dropping it ends the watch.
 pub trait Watch: Send {
-    /// What comes next. May be dropped at any time: nothing is lost.
+    /// Waits for the next notification. Cancel safe.
     ///
     /// # Errors
-    /// Why the watch may not go on.
+    /// The reason why the watch cannot continue.
     fn next(&mut self) -> Pin<Box<dyn Future<Output = Result<Told, Error>> + Send + '_>>;
 
-    /// Where it stands: another watch of the same keys goes on from here, at any node.
+    /// The current position, from which a watch of the same keys can resume on any node.
     fn token(&self) -> String;
 
     /// What decides whether a long poll may send a keep-alive; without it none is sent.

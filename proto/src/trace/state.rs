@@ -1,4 +1,4 @@
-//! What the systems on a request's way keep with its trace: W3C's `tracestate`, which is handed on as it came.
+//! W3C `tracestate`: vendor-specific trace data, propagated unchanged.
 //!
 //! A list that breaks a rule of the recommendation is dropped as a whole, and the trace goes on without it.
 
@@ -8,7 +8,7 @@ use std::sync::Arc;
 /// More members than these make a list invalid.
 const MEMBERS_MAX: usize = 32;
 
-/// As much is handed on, in bytes, commas among them. The recommendation asks for no more.
+/// The most bytes propagated, including commas. The recommendation requires no more.
 const BYTES_MAX: usize = 512;
 
 /// Members longer than this are the first to go where a list is too long, in bytes.
@@ -18,12 +18,12 @@ const LONG_BYTES: usize = 128;
 const KEY_BYTES_MAX: usize = 256;
 const VALUE_BYTES_MAX: usize = 256;
 
-/// See the module. Clones share the text.
+/// A validated `tracestate` list. Clones share the text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State(Option<Arc<str>>);
 
 impl State {
-    /// What the headers say, in their order; nothing where any of it is wrong.
+    /// Joins the headers in order. The result is empty if any member is invalid.
     pub fn read<'h>(headers: impl Iterator<Item = &'h [u8]>) -> Self {
         let mut members: Vec<&[u8]> = Vec::new();
         for member in headers.flat_map(|header| header.split(|byte| *byte == b',')) {
@@ -44,7 +44,7 @@ impl State {
         Self(String::from_utf8(text).ok().filter(|text| !text.is_empty()).map(Arc::from))
     }
 
-    /// As a header says it; empty where there is nothing to say.
+    /// The header value; empty if there are no members.
     pub fn as_str(&self) -> &str {
         self.0.as_deref().unwrap_or_default()
     }
@@ -64,7 +64,7 @@ fn is_member(member: &[u8]) -> bool {
     is_key(key) && (1..=VALUE_BYTES_MAX).contains(&value.len()) && value.iter().all(is_fit)
 }
 
-/// As the second level of the recommendation has keys, among which are all of the first.
+/// Validates a key by level 2 of the recommendation, a superset of level 1.
 fn is_key(key: &[u8]) -> bool {
     let begins = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let is_fit = |byte: &u8| begins(byte) || b"_-*/@".contains(byte);
@@ -79,7 +79,7 @@ mod tests {
         State::read(headers.iter().map(|header| header.as_bytes())).to_string()
     }
 
-    /// Lists are handed on as they came, over several headers too, without what says nothing.
+    /// Lists are propagated unchanged, also across several headers, without empty members.
     #[test]
     fn lists_are_handed_on() {
         assert_eq!(
@@ -92,7 +92,7 @@ mod tests {
         assert_eq!(read(&["", " ,\t"]), "");
     }
 
-    /// One member that breaks a rule takes the others along.
+    /// One invalid member drops the whole list.
     #[test]
     fn what_breaks_a_rule_is_dropped() {
         let (key, value) = ("k".repeat(257), "v".repeat(257));
