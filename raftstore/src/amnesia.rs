@@ -1,5 +1,5 @@
-//! What keeps a node that has forgotten something from voting as if it had not: its disk was lost, was put back from an
-//! older copy, or has dropped the replica that gave the votes.
+//! Prevents a node that has lost state from voting as if it still had it: its disk was lost, was restored from an older
+//! copy, or has dropped the replica that cast the votes.
 
 mod cell;
 pub(crate) mod continuity;

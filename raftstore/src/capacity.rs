@@ -1,4 +1,4 @@
-//! Room for data: what a node does when it runs short of disk or memory, and how it keeps a replica's log within bounds.
+//! Capacity management: what a node does when it runs short of disk or memory, and how it bounds a replica's log.
 
 pub(crate) mod flow_control;
 pub(crate) mod intake;

@@ -21,7 +21,7 @@ use proto::Incarnation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Why bytes are not what they should be.
+/// Why bytes could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("malformed {what}: {why}")]
 pub(crate) struct Malformed {
@@ -157,8 +157,8 @@ pub(crate) fn put_entry(into: &mut Vec<u8>, entry: &Entry) {
     into[length_at..length_at + 4].copy_from_slice(&length.to_le_bytes());
 }
 
-/// The entry's bytes are its own: entries stay in memory long after what they were read from, which would be held
-/// whole by a slice of it.
+/// Copies the entry's bytes: entries outlive the buffer they were read from, and a slice would keep that whole buffer in
+/// memory.
 pub(crate) fn take_entry(from: &mut Bytes) -> Taken<Entry> {
     let log_id = take_log_id(from)?;
     let kind = take_u8(from, "entry")?;

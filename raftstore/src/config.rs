@@ -76,14 +76,14 @@ impl RaftConfig {
         Ok(())
     }
 
-    /// The time within which a leader that is there has shown itself.
+    /// The time within which a live leader is heard from.
     pub(crate) fn election_timeout_max(&self) -> Duration {
         Duration::from_millis(self.election_timeout_ms_max)
     }
 
-    /// The same as openraft wants it. What is fixed here was decided once for all groups:
-    /// snapshots and purges are driven by bytes (see [`crate::consensus::compaction`]), a restarted leader never takes
-    /// up its old leadership without an election, and a candidate asks before it raises the term.
+    /// Converts to openraft's configuration. Fixed for all groups: snapshots and purges are driven by bytes (see
+    /// [`crate::consensus::compaction`]), a restarted leader never resumes leadership without an election, and candidates
+    /// use pre-vote.
     pub(crate) fn openraft(&self) -> Result<Arc<openraft::Config>, Fatal> {
         let config = openraft::Config {
             cluster_name: "flotilla".into(),

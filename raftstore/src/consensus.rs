@@ -1,5 +1,5 @@
-//! What stands between openraft and a group's machine: commands are gathered into entries and applied, reads are
-//! confirmed, the log is compacted, and clocks tick.
+//! The layer between openraft and a group's state machine: batches and applies commands, confirms reads, compacts the log
+//! and drives timers.
 
 mod batching;
 mod commands;
@@ -15,16 +15,16 @@ pub(crate) mod ticker;
 use openraft::async_runtime::WatchReceiver;
 use state_machine::Raft;
 
-/// Resolves once a replica has stopped: with the reason where it stopped by itself.
+/// Resolves once a replica has stopped, with the reason if it stopped by itself.
 pub(crate) async fn stop_reason(raft: &Raft) -> Option<String> {
-    // Who waits on `metrics` wakes at every tick. The server's change with its role alone, and end with the core,
-    // after the reason was noted.
+    // Waiting on `metrics` wakes at every tick. The server metrics change only with the role, and close with the core, after
+    // the reason is recorded.
     let mut role = raft.server_metrics();
     while role.changed().await.is_ok() {}
     match &raft.metrics().borrow_watched().running_state {
         Err(openraft::errors::Fatal::Stopped) => None,
         Err(fatal) => Some(fatal.to_string()),
-        // It says how it ends, unless it panics.
+        // The core records how it ended, unless it panicked.
         Ok(()) => Some("the task of its core was lost".to_owned()),
     }
 }

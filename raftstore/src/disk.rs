@@ -1,11 +1,11 @@
 //! A node's disk as the log and the snapshots see it: named tables of (number → bytes), a few small cells, and
 //! the mark of the last record known to be durable.
 //!
-//! There are two: [`SledDisk`], one small sled database a table, and [`SimulatedDisk`], which keeps synced and
-//! unsynced bytes apart so that a test can lose the latter. Everything above relies on three promises and on
-//! nothing else: what [`Table::sync`] has returned for survives a crash; of what was not synced, a prefix
-//! survives, its last value perhaps damaged; cells and removals are durable when their calls return, or, on a
-//! simulated disk, take effect in their order.
+//! There are two implementations: [`SledDisk`], with one small sled database per table, and [`SimulatedDisk`], which
+//! separates synced from unsynced bytes so that a test can lose the latter. The layers above rely on exactly three
+//! guarantees: writes covered by a completed [`Table::sync`] survive a crash; of unsynced writes a prefix survives, its last
+//! value perhaps damaged; cells and removals are durable when their calls return, or, on a simulated disk, take effect in
+//! order.
 //!
 //! Calls here block, except in [`SimulatedDisk`]. They belong on the threads that [`Disk::drive`] and
 //! [`Disk::offload`] provide, never on a worker of the runtime.
@@ -29,14 +29,13 @@ use tokio::sync::oneshot;
 /// The longest value of a table. Larger ones would leave the database's own file on [`SledDisk`], see there.
 pub const VALUE_BYTES_MAX: usize = 96 << 10;
 
-/// Why the disk did not do what it was asked. None of these is worth a retry: after a failed write or sync,
-/// what the file holds is unknown.
+/// Why a disk operation failed. None is worth a retry: after a failed write or sync, the file's contents are unknown.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum DiskError {
     /// Another process, or another handle in this one, has the directory open.
     #[error("data directory is in use by another process: {0}")]
     InUse(String),
-    /// The operating system refused.
+    /// The operating system returned an error.
     #[error("{during}: {error}")]
     Io {
         /// What was being done, and to what.
@@ -76,32 +75,32 @@ impl DiskError {
         Self::Damaged { what: what.into(), why: why.into() }
     }
 
-    /// Whether there was no room, on the device or in its user's quota.
+    /// Whether the device or the user's quota is full.
     pub fn is_full(&self) -> bool {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
         matches!(self, Self::Io { error, .. } if matches!(error.kind(), StorageFull | QuotaExceeded))
     }
 }
 
-/// The room on a disk, in bytes.
+/// The space on a disk, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Space {
-    /// What could be written now.
+    /// Bytes that could be written now.
     pub free: u64,
-    /// What the device holds in all.
+    /// The device's total capacity.
     pub total: u64,
     /// What the [ballast](Disk::set_ballast) takes.
     pub ballast: u64,
 }
 
 impl Space {
-    /// What could be written if the ballast were given up.
+    /// Bytes that could be written if the ballast were released.
     pub fn room(&self) -> u64 {
         self.free.saturating_add(self.ballast)
     }
 }
 
-/// What a table is made for.
+/// How often a table is expected to be synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Syncs {
     /// To be synced after every few values, as a log is. No number is put twice.
@@ -118,31 +117,31 @@ pub trait Table: fmt::Debug + Send + Sync + 'static {
     /// [`DiskError::TooLarge`] without effect; otherwise the table must not be used further.
     fn put(&self, key: u64, value: &[u8]) -> Result<(), DiskError>;
 
-    /// Values in order of their numbers, from `from` on, about `bytes_max` of them (at least one, where there
-    /// is one). Nothing says that nothing follows.
+    /// Returns about `bytes_max` of values in key order, starting at `from` (at least one, if any exists). A short result
+    /// does not mean that no more follow.
     ///
     /// # Errors
-    /// Where the disk fails or finds damage.
+    /// If the disk fails or finds damage.
     fn scan(&self, from: u64, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, DiskError>;
 
     /// Makes all values put so far durable. The future may block its thread.
     fn sync(&self) -> BoxFuture<'_, Result<(), DiskError>>;
 
-    /// Whether there is something that a later sync need not wait for, if [`catch_up`](Self::catch_up) does it before.
+    /// Whether [`catch_up`](Self::catch_up) has work that a later sync would otherwise wait for.
     fn is_behind(&self) -> bool {
         false
     }
 
-    /// Does that, while other threads put and sync. Blocks.
+    /// Does that work while other threads put and sync. Blocks.
     ///
     /// # Errors
-    /// Where the disk fails; the table must not be used further.
+    /// If the disk fails; the table must not be used further.
     fn catch_up(&self) -> Result<(), DiskError> {
         Ok(())
     }
 }
 
-/// The first values, as many as [`Table::scan`] returns for so many bytes.
+/// The first values, as many as [`Table::scan`] returns for `bytes_max`.
 fn up_to<V: AsRef<[u8]>>(
     bytes_max: usize,
     values: impl Iterator<Item = (u64, V)>,
@@ -157,82 +156,80 @@ fn up_to<V: AsRef<[u8]>>(
 /// A node's disk: named tables of (number → bytes), a few small cells, and the mark of the last record known to
 /// be durable. Calls block, except on a simulated disk.
 pub trait Disk: fmt::Debug + Send + Sync + 'static {
-    /// A new, empty table; it is on disk for certain once it was synced. What it is made for changes what its use
-    /// costs, and nothing else.
+    /// Creates an empty table, which is durable once synced. `syncs` affects only performance.
     ///
     /// # Errors
-    /// [`DiskError::Exists`], or where the disk fails.
+    /// [`DiskError::Exists`], or if the disk fails.
     fn create(&self, table: &str, syncs: Syncs) -> Result<Arc<dyn Table>, DiskError>;
 
     /// A table that exists. Handles that are open at the same time share it; it closes with the last of them.
     ///
     /// # Errors
-    /// [`DiskError::Missing`], [`DiskError::Damaged`], or where the disk fails.
+    /// [`DiskError::Missing`], [`DiskError::Damaged`], or if the disk fails.
     fn open(&self, table: &str) -> Result<Arc<dyn Table>, DiskError>;
 
     /// Removes a table and gives its space back. Readers that have it open may go on.
     ///
     /// # Errors
-    /// Where the disk fails. That there is no such table is no error.
+    /// If the disk fails. That there is no such table is no error.
     fn remove(&self, table: &str) -> Result<(), DiskError>;
 
-    /// Removes for good what creations and removals that were cut short have left. To be called before the
-    /// first table is created, and not before the disk is known to be this node's.
+    /// Deletes what interrupted creations and removals have left. Call it before the first table is created, and only once
+    /// the disk is known to be this node's.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     fn remove_leftovers(&self) -> Result<(), DiskError>;
 
-    /// Lets go of a table from anywhere, also from a worker of the runtime: closing it may block, and the
-    /// caller does not wait for that.
+    /// Releases a table from any thread, including a runtime worker: closing may block, and the caller does not wait for it.
     fn release(&self, table: Arc<dyn Table>);
 
     /// The names of all tables, in order; not of leftovers.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     fn tables(&self) -> Result<Vec<String>, DiskError>;
 
     /// A small value outside all tables.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     fn read_cell(&self, name: &str) -> Result<Option<Bytes>, DiskError>;
 
     /// Replaces such a value, atomically; durable on return.
     ///
     /// # Errors
-    /// Where the disk fails; the old value may then still stand.
+    /// If the disk fails; the old value may then remain.
     fn write_cell(&self, name: &str, value: &[u8]) -> Result<(), DiskError>;
 
-    /// The mark, as it was last found whole; `None` where none was ever written.
+    /// The last intact mark; `None` if none was ever written.
     ///
     /// # Errors
-    /// [`DiskError::Damaged`] where there is a mark but no whole copy of it.
+    /// [`DiskError::Damaged`] if there is a mark but no whole copy of it.
     fn read_mark(&self) -> Result<Option<u64>, DiskError>;
 
-    /// Sets the mark, cheaply: after a crash of the machine an older one may stand instead, never a newer.
+    /// Sets the mark without syncing: after a machine crash an older mark may be read instead, never a newer one.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     fn write_mark(&self, mark: u64) -> Result<(), DiskError>;
 
     /// Makes the mark durable.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     fn sync_mark(&self) -> Result<(), DiskError>;
 
     /// The bytes that everything here takes on disk, but for the ballast.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     fn bytes(&self) -> Result<u64, DiskError>;
 
-    /// The room that there is; `None` where the disk has no end.
+    /// The disk's space; `None` if it is unbounded.
     ///
     /// # Errors
-    /// Where the disk cannot say.
+    /// If the space cannot be measured.
     fn space(&self) -> Result<Option<Space>, DiskError> {
         Ok(None)
     }
@@ -242,11 +239,11 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Makes the ballast take about so many bytes: room that no other program can take, given up when this node needs
-    /// it. Returns what it takes then: less where there is no room for more, or where the disk cannot set any aside.
+    /// Resizes the ballast to about `bytes`: space that no other program can take, released when this node needs it. Returns
+    /// its new size, which is less if space is short or the disk cannot preallocate.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     fn set_ballast(&self, _bytes: u64) -> Result<u64, DiskError> {
         Ok(0)
     }
@@ -255,11 +252,11 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// as a task of the runtime. Called within a runtime.
     ///
     /// # Errors
-    /// Where no thread can be had.
+    /// If no thread can be spawned.
     fn drive(&self, name: &str, task: BoxFuture<'static, ()>) -> Result<(), DiskError>;
 
-    /// Runs a piece of work in which calls to this disk may block, and waits for it. On a real disk the work
-    /// goes on when the waiting is given up.
+    /// Runs work in which calls to this disk may block, and waits for it. On a real disk the work continues if the caller is
+    /// cancelled.
     fn offload(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()>;
 }
 
@@ -291,7 +288,7 @@ impl OpenTable {
         Self { disk, table: Some(table) }
     }
 
-    /// Lets go of the table here and now, where that may block.
+    /// Releases the table on the current thread, which may block.
     pub(crate) fn close(mut self) {
         drop(self.table.take());
     }

@@ -4,15 +4,15 @@ use crate::disk::DiskError;
 use proto::{GroupId, NodeId};
 use std::io;
 
-/// Why a proposal was not answered.
+/// Why a proposal failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Not this node's to do: ask the leader. The proposal had no effect and will have none.
+    /// This node is not the leader: retry there. The proposal had no effect and will have none.
     #[error("not the leader of {group}, leader is {}", leader_name(*leader))]
     NotLeader {
         /// The group.
         group: GroupId,
-        /// Who leads it, where known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// The proposer's queue is full. The proposal had no effect and will have none.
@@ -23,15 +23,15 @@ pub enum ProposeError {
     TooLarge {
         /// The command's length.
         bytes: usize,
-        /// The longest that is taken.
+        /// The limit.
         bytes_max: usize,
     },
-    /// This node, or most of the group's, takes no new data. It had no effect and will have none.
+    /// This node, or most of the group's nodes, rejects new data. The proposal had no effect and will have none.
     #[error("{group} takes no new data: {why}")]
     NoRoom {
         /// The group.
         group: GroupId,
-        /// What there is too little of, and where.
+        /// Which resource is short, and on which node.
         why: String,
     },
     /// Leadership changed, or the node stopped, while the proposal was in the log: it may have taken effect, or
@@ -48,12 +48,12 @@ pub enum ProposeError {
 /// Why a read could not be confirmed; reads have no effect, so all may be sent again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// Ask the leader.
+    /// This node is not the leader: retry there.
     #[error("not the leader of {group}, leader is {}", leader_name(*leader))]
     NotLeader {
         /// The group.
         group: GroupId,
-        /// Who leads it, where known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// A quorum did not confirm the leader in time.
@@ -67,26 +67,26 @@ pub enum ReadError {
     Stopped(GroupId),
 }
 
-/// Why a change of members or of the leader was not made. All but [`Unknown`](Self::Unknown) promise that it had no
-/// effect and will have none.
+/// Why a membership change or leadership transfer failed. All but [`Unknown`](Self::Unknown) guarantee that it had no effect
+/// and will have none.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {
-    /// Ask the leader.
+    /// This node is not the leader: retry there.
     #[error("not the leader of {group}, leader is {}", leader_name(*leader))]
     NotLeader {
         /// The group.
         group: GroupId,
-        /// Who leads it, where known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Another change of members is under way: ask again once it has ended.
+    /// Another membership change is in progress: retry once it has ended.
     #[error("members of {0} are changing already")]
     UnderWay(GroupId),
-    /// A majority of the voters, of now or of after the change, was not heard from: the change could not end, and
-    /// nothing could be written meanwhile.
+    /// A majority of the current or the new voters is unreachable: the change could not complete, and would block writes
+    /// meanwhile.
     #[error("no majority of the voters of {0} was heard from")]
     NoQuorum(GroupId),
-    /// The node does not answer, or has no replica of the group: ask again once it has.
+    /// The node does not respond, or has no replica of the group: retry once it has.
     #[error("{node} is not ready for {group}: {why}")]
     NotReady {
         /// The group.
@@ -96,7 +96,7 @@ pub enum MemberError {
         /// The reason.
         why: String,
     },
-    /// The learner is too far behind to be given a vote: ask again later.
+    /// The learner is too far behind to be promoted: retry later.
     #[error("{node} has not caught up with {group}")]
     NotCaughtUp {
         /// The group.
@@ -115,7 +115,7 @@ pub enum MemberError {
     /// The group would be left without a voter.
     #[error("{0} would be left without a voter")]
     NoVoter(GroupId),
-    /// The change makes no sense.
+    /// The change is invalid.
     #[error("members of {group} cannot change so: {why}")]
     Refused {
         /// The group.
@@ -123,8 +123,8 @@ pub enum MemberError {
         /// The reason.
         why: String,
     },
-    /// The time ran out, the group stopped, or leadership was lost half-way: the change may have been made, or may
-    /// still be; it is never left half. Asking the leader for it again is no error.
+    /// The change timed out, the group stopped, or leadership was lost half-way: it may have taken effect, or may still; it
+    /// is never left half done. It is safe to request it from the leader again.
     #[error("outcome of the change to {group} is unknown: {why}")]
     Unknown {
         /// The group.
@@ -138,38 +138,37 @@ fn leader_name(leader: Option<NodeId>) -> String {
     leader.map_or_else(|| "unknown".to_owned(), |leader| leader.to_string())
 }
 
-/// Why a node or one of its groups cannot start or go on. The node stops.
+/// Why a node or one of its groups cannot start or continue. The node stops.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Fatal {
     /// The configuration contradicts itself.
     #[error("configuration: {0}")]
     Config(String),
-    /// The disk, or what stands on it.
+    /// The disk failed or its contents are unusable.
     #[error("storage: {0}")]
     Storage(String),
-    /// The disk is full: a write failed for want of room. What was acknowledged is there, and the node can be started
-    /// again, which has it go on from the room that it had set aside.
+    /// A write failed because the disk is full. Acknowledged data is intact, and the node can be restarted; it then uses its
+    /// reserved space.
     #[error("storage: {0}")]
     Full(String),
-    /// This node's disk is new, yet the cluster has met this node before: the votes that it gave and the
-    /// entries that it acknowledged are lost with the old disk, and voting anew could lose what the cluster
-    /// has acknowledged.
+    /// This node's disk is new, but the cluster knows the node by an older one. The votes it cast and the entries it
+    /// acknowledged were lost with that disk, and voting again could lose writes that the cluster has acknowledged.
     #[error(
         "data directory of {node} is new, but {by} has known {node} by an older one: bring that one back"
     )]
     Amnesia {
         /// This node.
         node: NodeId,
-        /// The member that remembers.
+        /// The member that knows the older disk.
         by: NodeId,
     },
-    /// The data directory was put back from an older copy, and this node found out after it had taken part in its
-    /// groups. When it starts again it keeps silent.
+    /// The data directory was restored from an older copy, and this node detected that after participating in its groups.
+    /// After a restart its replicas stay silent.
     #[error("{why}")]
     Outdated {
         /// This node.
         node: NodeId,
-        /// Who knew it how much further on.
+        /// Which node knew which later position of the disk.
         why: String,
     },
     /// The network address cannot be listened on.
@@ -180,7 +179,7 @@ pub enum Fatal {
         /// The network's reason, which names the address.
         why: String,
     },
-    /// The group's own machinery stopped.
+    /// The group's Raft core stopped.
     #[error("{group} stopped: {why}")]
     Group {
         /// The group.
@@ -224,8 +223,8 @@ impl From<StorageError> for Fatal {
     }
 }
 
-/// Why the storage cannot start, or has stopped. Once it has, every waiting and every later call gets the first
-/// such error; nothing is retried on the same files.
+/// Why the storage cannot start, or has stopped. After that, every pending and later call gets the first such error; nothing
+/// is retried on the same files.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StorageError {
     /// The disk failed, is in use, or is damaged below the log.
@@ -234,9 +233,9 @@ pub enum StorageError {
     /// The data directory belongs to another node or cluster.
     #[error("data directory belongs to {found}, not to {wanted}; each node has one of its own (--data)")]
     Foreign {
-        /// Whose it is.
+        /// The actual owner.
         found: String,
-        /// Whose it should be.
+        /// The expected owner.
         wanted: String,
     },
     /// The data directory was written by a newer build.
@@ -273,7 +272,7 @@ pub enum StorageError {
         /// What is wrong with it.
         why: String,
     },
-    /// A snapshot was not written, or no further, for it would have taken the room that the log needs to go on.
+    /// A snapshot was not started, or was aborted, because it would have used the space that the log needs.
     #[error("disk has no room for a snapshot: {0}")]
     NoRoom(String),
     /// The caller broke the contract; nothing was written.
@@ -285,7 +284,7 @@ pub enum StorageError {
 }
 
 impl StorageError {
-    /// Whether there was no room on the disk.
+    /// Whether the disk was out of space.
     pub fn is_full(&self) -> bool {
         match self {
             Self::Disk(error) => error.is_full(),

@@ -1,19 +1,19 @@
-//! Why a node must stop, once it must: noted by the first part that finds out, read by the host's user.
+//! The reason why a node must stop: set by the first component that detects it, read by the host's user.
 
 use crate::error::Fatal;
 use tokio::sync::watch;
 
-/// See the [module](self). Clones are one.
+/// See the [module](self). Clones share their state.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure(watch::Sender<Option<Fatal>>);
 
 impl Failure {
-    /// Nothing has failed yet.
+    /// Creates a signal with no failure.
     pub(crate) fn none() -> Self {
         Self(watch::Sender::new(None))
     }
 
-    /// The node must stop; the first reason stays.
+    /// Reports that the node must stop; the first reason is kept.
     pub(crate) fn note(&self, fatal: Fatal) {
         let is_first = self.0.send_if_modified(|reason| {
             let is_first = reason.is_none();

@@ -1,5 +1,5 @@
-//! One Raft group as the rest of flotilla sees it: propose, read, look, change its members. Each of these has a file
-//! here, and so has what the group's other replicas ask of this one, [`peer`].
+//! One Raft group as the rest of flotilla sees it: proposals, reads, status and membership changes. Each has a file here;
+//! [`peer`] handles requests from the group's other replicas.
 
 mod admission;
 mod bootstrap;
@@ -38,16 +38,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
-/// How a replica comes into its group, where the disk holds nothing of it yet.
+/// How a replica joins its group if the disk holds nothing of it yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// By being given the group's first members, itself among them.
+    /// As one of the group's initial members.
     FirstMember,
-    /// By being added to a group that others have.
+    /// By being added to an existing group.
     Learner,
 }
 
-/// The whole of a group's replica on this node, shared by its handles.
+/// The state of a group's replica on this node, shared by its handles.
 pub(crate) struct Inner {
     pub(crate) id: GroupId,
     pub(crate) node: NodeId,
@@ -60,17 +60,17 @@ pub(crate) struct Inner {
     pub(crate) proposer: Proposer,
     pub(crate) reads: ReadIndexer,
     pub(crate) transport: Arc<Transport>,
-    /// Whether the machine holds all that it may have shown before this start; once it does, for good.
+    /// Whether the machine holds everything it may have served before this start; once true, it stays true.
     pub(crate) recovered: AtomicBool,
     pub(crate) replica: ReplicaId,
     pub(crate) standing: Standing,
-    /// Whether its peers find it. It is silent until other nodes have vouched for the disk (see
-    /// [`crate::amnesia::continuity`]), and a first member until it has written down the first members, for it would
-    /// not remember after a crash what it answered before.
+    /// Whether peers can reach this replica. It is silent until other nodes have confirmed the disk (see
+    /// [`crate::amnesia::continuity`]); an initial member also until it has persisted the initial membership, because after
+    /// a crash it would not remember its earlier replies.
     pub(crate) established: AtomicBool,
     pub(crate) continuity: Arc<Continuity>,
     pub(crate) formation: Arc<RwLock<Formation>>,
-    /// Held while a caller changes the members from here.
+    /// Held while a membership change runs from this replica.
     pub(crate) changes: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -80,7 +80,7 @@ pub struct Group<M: Machine + ?Sized> {
     machine: PhantomData<fn(&M)>,
 }
 
-/// The same, whatever its machine: what is done with it here is compiled once, not for each machine.
+/// A group with its machine type erased, so that code using it is compiled once, not per machine.
 pub(crate) type AnyGroup = Group<dyn Machine>;
 
 impl<M: Machine + ?Sized> Clone for Group<M> {
@@ -100,18 +100,18 @@ impl<M: Machine + ?Sized> Group<M> {
         self.inner.id
     }
 
-    /// Whether the machine holds all that it may have shown before this start; once it does, for good.
+    /// Whether the machine holds everything it may have served before this start; once true, it stays true.
     pub fn has_recovered(&self) -> bool {
         self.inner.recovered.load(Ordering::Acquire)
     }
 
-    /// The group's time, as this replica would say it should it lead: see [`Moment`](crate::Moment).
+    /// The group's time that this replica would propose as leader: see [`Moment`](crate::Moment).
     pub fn time_ms(&self) -> u64 {
         self.inner.shared.time_ms()
     }
 
-    /// Has the log say what time it is, where something in the machine ends with time and the last command is `lag_max` old. The
-    /// group's time goes on from its last command where a replica that has just started comes to lead.
+    /// Records the current time in the log, if the machine holds something that expires and the last command is `lag_max`
+    /// old. When a freshly started replica becomes leader, the group's time resumes from its last command.
     ///
     /// # Errors
     /// As [`propose`](Self::propose).
@@ -122,7 +122,7 @@ impl<M: Machine + ?Sized> Group<M> {
         }
     }
 
-    /// Who leads, as far as this replica knows.
+    /// The leader, as far as this replica knows.
     pub fn leader(&self) -> Option<NodeId> {
         let metrics = self.inner.raft.server_metrics();
         metrics.borrow_watched().current_leader.map(NodeId)
@@ -133,19 +133,19 @@ impl<M: Machine + ?Sized> Group<M> {
         self.leader() == Some(self.inner.node)
     }
 
-    /// Where a member is reached.
+    /// A member's address.
     pub fn address_of(&self, node: NodeId) -> Option<Address> {
         let metrics = self.inner.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.membership().get_node(&node.0).map(|member| member.address.clone())
     }
 
-    /// Which replica this is, once it takes part in its group.
+    /// This replica's id, once it participates in its group.
     pub(crate) fn replica_id(&self) -> Option<ReplicaId> {
         self.inner.established.load(Ordering::Acquire).then_some(self.inner.replica)
     }
 
-    /// The members with a vote, and where they are reached.
+    /// The voters and their peer addresses.
     pub(crate) fn voters(&self) -> Vec<(NodeId, String)> {
         let metrics = self.inner.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -154,8 +154,8 @@ impl<M: Machine + ?Sized> Group<M> {
         membership.voter_ids().map(|voter| (NodeId(voter), address(voter).unwrap_or_default())).collect()
     }
 
-    /// Proposes a command and waits for the machine's answer, as long as that takes: a caller in a hurry drops
-    /// the future, and the outcome is then unknown.
+    /// Proposes a command and waits for the machine's reply, without a timeout. If the caller drops the future, the outcome
+    /// is unknown.
     ///
     /// # Errors
     /// [`ProposeError`] says whether the command may have taken effect.
@@ -163,9 +163,8 @@ impl<M: Machine + ?Sized> Group<M> {
         self.inner.proposer.propose(command).await
     }
 
-    /// Proposes several commands at once, as [`propose`](Self::propose) each: an entry carries as many of them as it
-    /// can. Gives each one's answer, with its place among them, as they come, and tells `noted` how long those took that
-    /// came together.
+    /// Proposes several commands, each as by [`propose`](Self::propose), batching as many as fit in an entry. Yields each
+    /// reply with its command's index as it arrives, and calls `noted` with the timings of each batch.
     pub fn propose_all<'a>(
         &'a self,
         commands: impl IntoIterator<Item = Bytes>,
@@ -174,7 +173,7 @@ impl<M: Machine + ?Sized> Group<M> {
         self.inner.proposer.propose_all(commands, noted)
     }
 
-    /// Follows the index of the last entry that the machine has applied.
+    /// Watches the index of the last applied entry.
     pub fn applied(&self) -> tokio::sync::watch::Receiver<u64> {
         self.inner.shared.applied()
     }
@@ -182,7 +181,7 @@ impl<M: Machine + ?Sized> Group<M> {
     /// Waits until a leader is known and returns it.
     ///
     /// # Errors
-    /// [`ReadError::NoQuorum`] where there is none within `deadline`.
+    /// [`ReadError::NoQuorum`] if there is none within `deadline`.
     pub async fn wait_for_leader(&self, deadline: Duration) -> Result<NodeId, ReadError> {
         let mut metrics = self.inner.raft.server_metrics();
         let known = async {
@@ -198,19 +197,18 @@ impl<M: Machine + ?Sized> Group<M> {
         tokio::time::timeout(deadline, known).await.unwrap_or(Err(ReadError::NoQuorum(self.inner.id)))
     }
 
-    /// Stops the replica. Proposals under way end with an unknown outcome. It stops also where the caller gives up
-    /// before it has.
+    /// Stops the replica, even if the caller is cancelled meanwhile. Proposals in flight end with an unknown outcome.
     pub(crate) async fn shutdown(&self) {
         let raft = self.inner.raft.clone();
-        // In a task of its own: where the first one to wait for openraft's core gives up, openraft panics
-        // in the next caller.
+        // Use a separate task: if the first caller waiting for openraft's core is cancelled, openraft panics in the next
+        // one.
         let stopped = tokio::spawn(async move { raft.shutdown().await });
         if let Err(error) = stopped.await.flatten() {
             tracing::warn!(group = %self.inner.id, %error, "group did not stop cleanly");
         }
     }
 
-    /// Resolves once the replica has stopped: with the reason where it stopped by itself.
+    /// Resolves once the replica has stopped, with the reason if it stopped by itself.
     pub(crate) async fn failed(&self) -> Option<String> {
         stop_reason(&self.inner.raft).await
     }

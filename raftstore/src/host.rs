@@ -1,7 +1,7 @@
 //! Many groups in one process: one log, one transport, one set of peers.
 //!
-//! Owns the order of starting (disk, transport, groups) and of stopping (leaderships away, groups, transport,
-//! disk). Whatever fails in any of them fails the host, for good: a node stops rather than guesses.
+//! Owns the startup order (disk, transport, groups) and the shutdown order (leadership transfer, groups, transport, disk). A
+//! failure in any of them fails the host for good: a node stops rather than guesses.
 
 mod dispatcher;
 mod formation;
@@ -32,20 +32,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::AbortHandle;
 
-/// Who a node is, where it listens, and how its parts behave.
+/// A node's identity, listen address and component settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostConfig {
-    /// The cluster's name: nodes of other clusters are turned away, and so are their disks.
+    /// The cluster's name; nodes and disks of other clusters are rejected.
     pub cluster: String,
     /// This node.
     pub node: NodeId,
     /// Where to listen for other nodes, `host:port`.
     pub listen: String,
-    /// How groups behave.
+    /// Raft settings for all groups.
     pub raft: RaftConfig,
-    /// How the log and the snapshots are kept.
+    /// Log and snapshot settings.
     pub storage: StorageConfig,
-    /// How nodes talk.
+    /// Settings for connections between nodes.
     pub transport: TransportConfig,
 }
 
@@ -61,16 +61,16 @@ pub struct Host {
     dispatcher: Arc<Dispatcher>,
     generations: tokio::sync::Mutex<ReplicaGenerations>,
     continuity: Arc<Continuity>,
-    /// What goes on beside the groups, until the host stops.
+    /// Background tasks that run until the host stops.
     tasks: [AbortHandle; 3],
     failure: Failure,
 }
 
 impl Host {
-    /// Opens the disk, recovers what stands on it, and listens for other nodes.
+    /// Opens the disk, recovers its contents, and listens for other nodes.
     ///
     /// # Errors
-    /// [`Fatal`] where the configuration, the disk or the address is unfit.
+    /// [`Fatal`] if the configuration, the disk or the address is unusable.
     pub fn start(
         config: HostConfig,
         disk: Arc<dyn Disk>,
@@ -129,7 +129,7 @@ impl Host {
         Ok(host)
     }
 
-    /// Has the reserve know how much data there is, and other nodes whether new data is taken here.
+    /// Feeds the groups' data sizes to the reserve, and reports this node's shortages to peers.
     fn watch_room(&self) {
         let replicas = Arc::downgrade(&self.replicas);
         let listed = replicas.clone();
@@ -159,8 +159,8 @@ impl Host {
         self.clock.now_ms()
     }
 
-    /// What this node's disk is: drawn when it was new, so that a node whose disk was lost is told from the node that
-    /// it was.
+    /// This node's disk incarnation: drawn at random when the disk was new, to distinguish a node that lost its disk from
+    /// its former self.
     pub fn incarnation(&self) -> Incarnation {
         self.dispatcher.formation().incarnation
     }
@@ -170,7 +170,7 @@ impl Host {
         self.server.local_address()
     }
 
-    /// Sets who answers other nodes' requests; once.
+    /// Sets the handler for other nodes' requests; call it once.
     ///
     /// # Panics
     /// When called again.
@@ -178,14 +178,13 @@ impl Host {
         assert!(self.dispatcher.set_services(services), "a host's services are set once");
     }
 
-    /// The groups of which this node's disk holds something, in order.
+    /// The groups that have state on this node's disk, in order.
     pub fn stored_groups(&self) -> Vec<GroupId> {
         self.storage.groups()
     }
 
-    /// Says where other nodes reach this one. It tells them itself whenever it connects, so that they find it again
-    /// where it came back at another address. A process that only borrows the node's number for a while does not call
-    /// this.
+    /// Sets the address at which other nodes reach this one. It is sent on every connection, so that peers find the node
+    /// again after its address changes. A process that only borrows the node's id temporarily does not call this.
     ///
     /// # Panics
     /// If the address is longer than 255 bytes.
@@ -193,8 +192,8 @@ impl Host {
         self.transport.advertise(own);
     }
 
-    /// Says that a node is at `address` now. It is tried there first and then wherever it was said to be before;
-    /// another node that answers there is not taken for it.
+    /// Records that a node is at `address` now. That address is tried first, then its earlier ones; a different node that
+    /// answers there is not mistaken for it.
     pub fn locate(&self, node: NodeId, address: &str) {
         self.transport.locate(node, address);
     }
@@ -202,15 +201,15 @@ impl Host {
     /// Asks which node of this cluster is at `address`.
     ///
     /// # Errors
-    /// [`GreetError`]; [`crate::Unwelcome::NumberInUse`] where it goes by this node's own number.
+    /// [`GreetError`]; [`crate::Unwelcome::NumberInUse`] if that node has this node's own id.
     pub async fn who_is(&self, address: &str) -> Result<NodeId, GreetError> {
         self.transport.who_is(address).await
     }
 
-    /// Sends a request to a service of another node; at `address`, or wherever else it was said to be.
+    /// Sends a request to a service of another node, at `address` or at any other address known for it.
     ///
     /// # Errors
-    /// [`CallError`] says whether the request may have been carried out.
+    /// [`CallError`] says whether the request may have been executed.
     pub async fn call(
         &self,
         to: NodeId,
@@ -222,8 +221,8 @@ impl Host {
         self.transport.call(to, address, service, body, deadline).await
     }
 
-    /// Waits until other nodes have said that this node's disk is as far as they know it: before that, a group of which
-    /// the disk holds nothing may have had a replica here that is forgotten.
+    /// Waits until other nodes have confirmed that this node's disk is up to date. Before that, a group with no state on the
+    /// disk may have had a replica here that was lost.
     pub async fn vouched(&self) {
         self.continuity.vouched().await;
     }
@@ -233,24 +232,24 @@ impl Host {
         self.continuity.is_vouched()
     }
 
-    /// Resolves once another node is known to have known this node's disk further on than it is: its data directory was
-    /// put back from an older copy. Its replicas keep silent, for good; see [`begin_anew`](crate::begin_anew).
+    /// Resolves once another node reports a later position of this node's disk: the data directory was restored from an
+    /// older copy. Its replicas stay silent for good; see [`begin_anew`](crate::begin_anew).
     pub async fn disproved(&self) {
         self.continuity.disproved().await;
     }
 
-    /// The node that knew this node's disk further on than it is, and where that was reached: it knows a
-    /// cluster that the disk may have forgotten.
+    /// The node that reported a later position of this node's disk, and its address: it knows a cluster that the disk may
+    /// have lost track of.
     pub fn disproved_by(&self) -> Option<(NodeId, String)> {
         self.continuity.disproved_by()
     }
 
-    /// Why this node's replicas keep silent, for people; `None` where they do not, or wait for their groups alone.
+    /// A readable reason why this node's replicas are silent; `None` if they are not, or wait only for their own groups.
     pub fn doubt(&self) -> Option<String> {
         self.continuity.doubt()
     }
 
-    /// Says that the node must stop, and why; the first reason stays.
+    /// Reports that the node must stop, and why; the first reason is kept.
     pub fn fail(&self, fatal: Fatal) {
         self.failure.note(fatal);
     }
@@ -260,49 +259,46 @@ impl Host {
         self.failure.noted().await
     }
 
-    /// What the log and the snapshots did and hold.
+    /// Statistics of the log and the snapshots.
     pub fn storage_stats(&self) -> StorageStats {
         self.storage.stats()
     }
 
-    /// Runs work that may block, and waits for it: on a thread that may, or, where the disk is simulated, here and now.
+    /// Runs work that may block, and waits for it: on a blocking thread, or inline if the disk is simulated.
     pub fn offload(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         self.disk.offload(work)
     }
 
-    /// The bytes that this node's log and snapshots take on disk. Lists a few dozen files: for people, not for
-    /// each request.
+    /// The bytes that this node's log and snapshots take on disk. Lists a few dozen files, so use it for status output, not
+    /// for each request.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] where the disk cannot say.
+    /// [`Fatal::Storage`] if the size cannot be measured.
     pub fn disk_bytes(&self) -> Result<u64, Fatal> {
         self.disk.bytes().map_err(Fatal::from)
     }
 
-    /// Whether this node takes new data, and who else may say that it must not.
+    /// The admission state that decides whether this node accepts new data; other components can report shortages to it.
     pub fn intake(&self) -> &Arc<Intake> {
         self.storage.reserve().intake()
     }
 
-    /// The room on this node's disk, as it was last measured; `None` where the disk has no end, or nothing is set aside
-    /// on it.
+    /// The last measurement of this node's disk space; `None` if the disk is unbounded or has no reserve.
     pub fn disk_room(&self) -> Option<DiskRoom> {
         *self.storage.reserve().room().borrow()
     }
 
-    /// Whether the node must stop because its disk was full. It can be started again at once: the room that it had set
-    /// aside is free for that.
+    /// Whether the node must stop because its disk was full. It can be restarted at once, using its released reserve.
     pub fn has_run_full(&self) -> bool {
         self.storage.failure().borrow().as_ref().is_some_and(StorageError::is_full)
     }
 
-    /// What went over the wire.
+    /// Network traffic statistics.
     pub fn transport_stats(&self) -> TransportStats {
         self.transport.stats()
     }
 
-    /// Hands away this node's leaderships, so that writes go on elsewhere at once; as far as that succeeds
-    /// within `deadline`.
+    /// Transfers this node's leaderships to other nodes so that writes continue at once; best effort within `deadline`.
     pub async fn hand_over(&self, deadline: Duration) {
         let groups = self.replicas.all();
         join_all(groups.iter().map(|group| group.hand_over(deadline))).await;
@@ -312,7 +308,7 @@ impl Host {
     /// unknown outcome.
     ///
     /// # Errors
-    /// [`Fatal`] where the log could not be closed cleanly. It is recovered at the next start all the same.
+    /// [`Fatal`] if the log could not be closed cleanly. It is recovered at the next start all the same.
     pub async fn shutdown(&self) -> Result<(), Fatal> {
         let groups = self.replicas.all();
         join_all(groups.iter().map(|group| group.shutdown())).await;
@@ -321,7 +317,7 @@ impl Host {
         self.server.shutdown().await;
         self.transport.shutdown().await;
         if let Err(fatal) = self.dispatcher.witness.save().await {
-            tracing::debug!(node = %self.config.node, %fatal, "what was heard of others' disks is not saved");
+            tracing::debug!(node = %self.config.node, %fatal, "could not save the disk positions of peers");
         }
         self.storage.close().await.map_err(Fatal::from)
     }

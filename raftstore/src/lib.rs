@@ -1,37 +1,37 @@
-//! Replicated machines on disk: give it a deterministic machine, and it keeps copies of it in step on several
-//! nodes, through crashes of all of them.
+//! Durable replicated state machines: given a deterministic machine, this crate keeps copies of it consistent on several
+//! nodes, even if all of them crash.
 //!
-//! # The words
+//! # Terms
 //!
-//! A [`Machine`] takes commands and gives answers. A [`Group`] is one machine replicated by Raft; each member of
-//! it is a *replica* on a *node*. A [`Host`] is all that one node's replicas share: one log writer and its
-//! [`Disk`], one transport over a [`Network`], one [`Clock`]. Nothing of openraft or sled is visible outside.
+//! A [`Machine`] executes commands and returns replies. A [`Group`] is one machine replicated by Raft; each of its members
+//! is a *replica* on a *node*. A [`Host`] holds what one node's replicas share: one log writer and its [`Disk`], one
+//! transport over a [`Network`], one [`Clock`]. Neither openraft nor sled is visible outside.
 //!
 //! # How a command travels
 //!
 //! ```text
-//!  propose ─▶ proposer: gathers what waits ─▶ openraft ─┬─▶ log writer: one record, one sync for all groups
+//!  propose ─▶ proposer: batches the queue ─▶ openraft ─┬─▶ log writer: one record, one sync for all groups
 //!                                                       └─▶ transport ─▶ the same on the followers
-//!                                   a quorum has synced ─▶ machine.apply ─▶ answers, to each proposer its own
+//!                                   a quorum has synced ─▶ machine.apply ─▶ a reply to each proposer
 //!
 //!  read ─▶ read index: one confirmation of leadership for all reads that wait ─▶ applied so far? ─▶ machine
 //!
-//!  enough bytes applied ─▶ machine.copy_next, piece by piece, while it works ─▶ snapshot ─▶ log purged behind it
+//!  enough bytes applied ─▶ machine.copy_next, in chunks, while it runs ─▶ snapshot ─▶ log purged behind it
 //! ```
 //!
-//! # What is promised
+//! # Guarantees
 //!
-//! - [`Group::propose`] returns an answer only once a quorum of disks holds the command. An error says whether the
-//!   command may have taken effect: "unknown" means that it may, everything else that it did not and will not.
-//! - [`Group::read`] sees every command answered before it was called, by the leader or, through
-//!   [`Group::read_following`], by any replica; neither trusts a clock.
-//! - A node whose disk fails, or holds something else than was written, stops with the reason ([`Host::failed`]).
-//! - A node whose disk fills up goes on reading, deleting and agreeing, and takes no new data ([`Group::admit`]) until
-//!   there is room again.
-//! - Members change while the group works ([`Group::add_learner`], [`Group::promote`], [`Group::remove`]), one at a
-//!   time, and are never left half changed.
-//! - A replica that was lost, with its node's disk or by being dropped, never speaks again, nor does another in
-//!   its name: its node votes and acknowledges only with a new replica, once that was added ([`Host::form`],
+//! - [`Group::propose`] returns a reply only once a quorum of disks holds the command. An error says whether the command may
+//!   have taken effect: "unknown" means that it may, everything else that it did not and will not.
+//! - [`Group::read`] sees every command acknowledged before it was called, on the leader or, through
+//!   [`Group::read_following`], on any replica; neither trusts a clock.
+//! - A node whose disk fails or is corrupt stops and reports why ([`Host::failed`]).
+//! - A node whose disk fills up keeps serving reads, deletes and consensus, and rejects new data ([`Group::admit`]) until
+//!   there is space again.
+//! - Membership changes run while the group serves requests ([`Group::add_learner`], [`Group::promote`], [`Group::remove`]),
+//!   one at a time, and are never left half done.
+//! - A replica that was lost, with its node's disk or by being dropped, never participates again, nor does another in its
+//!   name: its node votes and acknowledges only with a new replica, once that was added ([`Host::form`],
 //!   [`Host::open_learner`]).
 //!
 //! # An example
@@ -93,18 +93,18 @@
 //! consensus/   between openraft and the machine: entries are made and applied, reads confirmed, the log compacted
 //! amnesia/     what keeps a node whose disk has forgotten something from voting as if it had not
 //! storage/     log/ and snapshot/ of all groups, one writer for both
-//! capacity/    running short of disk or memory: what is set aside, who takes no new data, how far a log may grow
+//! capacity/    running short of disk or memory: the reserve, write admission, flow control
 //! transport/   frames between nodes, on lanes
 //! disk/ network/ runtime/   what a simulation replaces: files, connections, time and randomness
 //! ```
 //!
-//! Each uses those below it and none above.
+//! Each layer uses only those below it.
 //!
 //! # What is missing
 //!
-//! Lease reads, TLS on the transport, and heartbeats of many groups in one message: today each group sends its own,
-//! and those that are due together share a write. A group that lost most of its voters for good stays without a
-//! leader: no other node can decide in their stead.
+//! Lease reads, TLS on the transport, and coalesced heartbeats: each group sends its own, and those that are due together
+//! share a write. A group that has lost most of its voters for good stays without a leader: no other node can decide for
+//! them.
 
 mod amnesia;
 mod capacity;

@@ -1,5 +1,5 @@
-//! Locks that outlive a panic of their holder: every critical section of this crate leaves its data whole, or the storage
-//! and the group that it belongs to stop by other means.
+//! Locking that ignores poisoning: every critical section of this crate leaves its data consistent, or its storage and group
+//! stop by other means.
 
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 

@@ -1,32 +1,31 @@
-//! Faults put into the product on purpose, each a guarantee that it then lacks: whether the simulator notices is
-//! a test of the simulator.
+//! Deliberate bugs, each of which removes one guarantee, to test that the simulator detects them.
 //!
-//! Nothing without the feature `mutations`: [`is_on`] is then a constant. With it, [`turn_on`] chooses one for the
-//! whole process before anything else runs. The feature is the simulator's alone; the binary that people run
-//! refuses to be built with it in release (see [`COMPILED`]).
+//! Without the feature `mutations`, [`is_on`] is a constant. With it, [`turn_on`] selects one for the whole process before
+//! anything else runs. Only the simulator uses the feature; the production binary refuses a release build with it (see
+//! [`COMPILED`]).
 
 use crate::disk::{DiskError, Table};
 use std::fmt;
 use std::sync::Arc;
 
-/// Whether mutations were built in. Whatever is released asserts at compile time that they were not.
+/// Whether mutations were compiled in. Released binaries assert at compile time that they were not.
 pub const COMPILED: bool = cfg!(feature = "mutations");
 
-/// A guarantee that is left out.
+/// A deliberate bug that removes one guarantee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Mutation {
-    /// The log writer says that a record is durable while it is still being synced.
+    /// The log writer reports a record as durable while it is still being synced.
     AcknowledgeBeforeSync = 1,
     /// The log writer never syncs.
     SkipSync,
-    /// A write that was carried out before is carried out again.
+    /// A write that was already executed is executed again.
     SkipSessionTable,
     /// A node that believes it leads answers reads without asking a quorum, from what it has applied.
     ReadWithoutReadIndex,
-    /// A leader counts one of its followers' votes for an entry when it asks for it.
+    /// A leader counts one follower's acknowledgement of an entry as soon as it sends the entry.
     CommitOneVoteTooFew,
-    /// A shard is served at its new group without what changed since the piece before the last.
+    /// A shard is served at its new group without the changes since the second-to-last chunk.
     ActivateBeforeLastTail,
     /// A shard's former group goes on answering reads of it until it is dropped.
     ServeReadsAfterFreeze,
@@ -34,15 +33,15 @@ pub enum Mutation {
     ForgetSessionsInMove,
     /// A machine is restored from the first pass of a copy, without what changed behind it.
     RestoreSnapshotWithoutTail,
-    /// A frozen shard's source judges how the move has ended by a map that is older than the move.
+    /// A frozen shard's source decides the move's outcome from a map that is older than the move.
     IgnoreEpoch,
-    /// A leader takes an answer to entries for one to whatever it sent since without any.
+    /// A leader treats a reply to entries as a reply to the empty requests that it sent later.
     BelieveOldAnswers,
     /// Transactions lock keys for which writers wait, and rely on what should have expired.
     StarveWriters,
     /// A read that must see a client's writes does not wait for its transactions.
     ReadBesideTransactions,
-    /// A group's log says what time it is only where something else is written.
+    /// A group's log records the time only when something else is written.
     LoseTimeInRestarts,
     /// A replica that its node is dropping becomes a member, and its group goes on counting on it.
     CountOnDroppedReplicas,
@@ -109,7 +108,7 @@ pub const fn is_on(_: Mutation) -> bool {
     false
 }
 
-/// Syncs a table of the log, for as long as the log writer waits for that.
+/// Syncs a table of the log for the log writer, unless a mutation skips or defers the sync.
 pub(crate) async fn sync(table: &Arc<dyn Table>) -> Result<(), DiskError> {
     if is_on(Mutation::SkipSync) {
         return Ok(());
@@ -131,7 +130,7 @@ mod enabled {
     /// The number of the one that is on; 0 for none.
     static ON: AtomicU8 = AtomicU8::new(0);
 
-    /// Has the whole process lack a guarantee from here on.
+    /// Enables a mutation for the whole process from now on.
     pub fn turn_on(mutation: Mutation) {
         ON.store(mutation as u8, Ordering::Relaxed);
     }
@@ -141,8 +140,8 @@ mod enabled {
         ON.load(Ordering::Relaxed) == mutation as u8
     }
 
-    /// Whether `node`, where it leads, takes the vote of `peer` for an entry for granted: of one peer alone, so
-    /// that a quorum lacks just one vote.
+    /// Whether `node`, as leader, assumes that `peer` has acknowledged an entry. True for one peer only, so that a quorum
+    /// lacks exactly one vote.
     pub(crate) fn grants(node: NodeId, peer: NodeId) -> bool {
         is_on(Mutation::CommitOneVoteTooFew) && peer.0 == if node.0 == 1 { 2 } else { 1 }
     }

@@ -1,8 +1,7 @@
-//! Byte streams between nodes: TCP in the world, memory in a simulation.
+//! Byte streams between nodes: TCP in production, memory in a simulation.
 //!
-//! Owns nothing but the two traits and their implementations' names. Whatever is carried (frames, lanes,
-//! calls) is [`crate::transport`]'s matter. TLS will wrap the streams that an implementation hands out; nothing
-//! above notices.
+//! Owns only the two traits and the names of their implementations. [`crate::transport`] defines what they carry (frames,
+//! lanes, calls). TLS will wrap the streams that an implementation returns, transparently to the layers above.
 
 mod names;
 mod pipe;
@@ -24,11 +23,11 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for S {}
 
 /// Makes and accepts connections. Implementations put no deadline on what they do: the caller does.
 pub trait Network: fmt::Debug + Send + Sync + 'static {
-    /// Every address that `address` (`host:port`) stands for, to be given to [`connect`](Self::connect), the likeliest
-    /// first. Itself, where names mean nothing.
+    /// Resolves `address` (`host:port`) into addresses for [`connect`](Self::connect), the likeliest first. Returns it
+    /// unchanged on a network without name resolution.
     ///
     /// # Errors
-    /// Where it is a name that is not found; it may be tried again.
+    /// If the name is not found; the caller may retry.
     fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<String>>> {
         Box::pin(std::future::ready(Ok(vec![address.to_owned()])))
     }
@@ -36,22 +35,22 @@ pub trait Network: fmt::Debug + Send + Sync + 'static {
     /// Connects to `address` (`host:port`).
     ///
     /// # Errors
-    /// Whatever keeps the connection from being made; it may be tried again.
+    /// If the connection cannot be made; the caller may retry.
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>>;
 
     /// Listens on `address` (`host:port`; port 0 takes a free one).
     ///
     /// # Errors
-    /// Among others where the address is in use, with the address in the message.
+    /// Among others if the address is in use, with the address in the message.
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
 }
 
-/// An address that is listened on, until it is dropped.
+/// A listening socket, closed when dropped.
 pub trait Listener: Send + 'static {
     /// The next connection, with the peer's name for logs. Dropping the future loses no connection.
     ///
     /// # Errors
-    /// Where this one connection failed or the process ran out of descriptors; accepting may go on.
+    /// If this one connection failed or the process ran out of descriptors; accepting may go on.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, String)>>;
 
     /// Where this listens, with the port that was taken for port 0.

@@ -14,24 +14,24 @@ use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 use tokio::sync::broadcast;
 
-/// A group's replica on this node, as far as the host drives it: of any machine.
+/// A group's replica as the host drives it, independent of its machine type.
 pub(crate) trait Hosted: Send + Sync {
     fn group(&self) -> GroupId;
     fn replica(&self) -> Arc<dyn Replica>;
-    /// Which replica this is, once it takes part in its group.
+    /// This replica's id, once it participates in its group.
     fn replica_id(&self) -> Option<ReplicaId>;
-    /// The members with a vote, as this replica knows them, and where they are reached.
+    /// The voters known to this replica, and their peer addresses.
     fn voters(&self) -> Vec<(NodeId, String)>;
-    /// The members that a quorum has agreed on, as this replica knows them, encoded.
+    /// Encodes the committed membership known to this replica.
     fn tell_members(&self) -> Bytes;
     fn read_index(&self) -> BoxFuture<'static, Bytes>;
     /// About how many bytes a copy of the machine would take, once it has recovered.
     fn data_bytes(&self) -> Option<u64>;
     fn members(&self) -> BTreeMap<NodeId, Address>;
-    /// Has another lead, where this node leads and takes no new data.
+    /// Transfers leadership if this node leads and rejects new data.
     fn yield_leadership(&self) -> BoxFuture<'_, ()>;
     fn hand_over(&self, deadline: Duration) -> BoxFuture<'_, ()>;
-    /// Sends to a node again at once, where this replica leads and has paused for want of an answer.
+    /// Resumes replication to a node at once, if this replica leads and is backing off from it.
     fn retry(&self, node: NodeId) -> BoxFuture<'_, ()>;
     fn shutdown(&self) -> BoxFuture<'_, ()>;
 }
@@ -39,7 +39,7 @@ pub(crate) trait Hosted: Send + Sync {
 #[derive(Default)]
 struct Running {
     by_group: BTreeMap<GroupId, Arc<dyn Hosted>>,
-    /// The same, by what frames for them are addressed to.
+    /// The same replicas, by the mailbox id that their frames are addressed to.
     by_mailbox: BTreeMap<GroupId, Arc<dyn Hosted>>,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Replicas {
     claimed: Mutex<BTreeSet<GroupId>>,
 }
 
-/// The right to open or to drop a group's replica on this node, which one task has at a time. Ends when it is dropped.
+/// The exclusive right to open or drop a group's replica on this node; released on drop.
 pub struct ReplicaClaim {
     replicas: Arc<Replicas>,
     group: GroupId,
@@ -99,26 +99,26 @@ impl Replicas {
         self.read().by_group.values().cloned().collect()
     }
 
-    /// Lists a replica that runs, so that its peers find it at `mailbox`.
+    /// Registers a running replica, so that its peers find it at `mailbox`.
     pub(crate) fn list(&self, replica: Arc<dyn Hosted>, mailbox: GroupId) {
         let mut running = self.write();
         running.by_mailbox.insert(mailbox, replica.clone());
         running.by_group.insert(replica.group(), replica);
     }
 
-    /// Takes a replica off the list.
+    /// Unregisters a replica.
     pub(crate) fn strike(&self, group: GroupId) {
         let mut running = self.write();
         running.by_group.remove(&group);
         running.by_mailbox.retain(|_, replica| replica.group() != group);
     }
 
-    /// Takes all replicas off the list.
+    /// Unregisters all replicas.
     pub(crate) fn clear(&self) {
         *self.write() = Running::default();
     }
 
-    /// Has leaders here send again at once to nodes that are `heard` from. Ends with the transport.
+    /// Makes local leaders resume replication at once to nodes that are `heard` from. Ends with the transport.
     pub(crate) async fn retry(self: Arc<Self>, mut heard: broadcast::Receiver<NodeId>) {
         loop {
             match heard.recv().await {
@@ -127,7 +127,7 @@ impl Replicas {
                         replica.retry(node).await;
                     }
                 }
-                // Leaders send again to the nodes that were missed here when their own pause ends.
+                // Leaders retry the nodes missed here when their own backoff ends.
                 Err(broadcast::error::RecvError::Lagged(_)) => {}
                 Err(broadcast::error::RecvError::Closed) => return,
             }

@@ -1,6 +1,6 @@
-//! openraft's asynchronous runtime, tokio's, with the things that a simulation replaces: randomness, the wall
-//! clock, and the one channel that makes use of randomness (see `watch`); and with two that it lacks: a word
-//! when a task of it panics (see `supervisor`), and a clock that can be told to stand still (see `moment`).
+//! openraft's async runtime: tokio's, with the parts that a simulation replaces (randomness, the wall clock, and the one
+//! channel that uses randomness; see `watch`) and two additions: notification of task panics (see `supervisor`), and a clock
+//! that can be frozen (see `frozen_clock`).
 //!
 //! Timers are tokio's alone, so a paused or simulated tokio clock moves every timeout here with it. Random
 //! numbers (election timeouts, jitter) come from [`random`], which [`seed`] makes repeatable for a thread.
@@ -77,8 +77,7 @@ fn system_random() -> rand::rngs::ThreadRng {
     rand::rng()
 }
 
-/// A wall clock, for what must mean something to people: where a group's replicated time begins. Never for
-/// timeouts.
+/// A wall clock, for times that people read, such as the start of a group's replicated time. Never for timeouts.
 pub trait Clock: fmt::Debug + Send + Sync + 'static {
     /// Milliseconds since the Unix epoch; may jump either way.
     fn now_ms(&self) -> u64;

@@ -50,12 +50,11 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    /// Opens what is on `disk`, or begins anew where there is nothing, and starts the log writer. Called within
-    /// a runtime.
+    /// Recovers the state on `disk`, or initializes an empty disk, and starts the log writer. Called within a runtime.
     ///
     /// # Errors
-    /// [`StorageError`] where the disk belongs to another node or cluster, was written by a newer build, is
-    /// damaged, or lost something that was acknowledged. Nothing was written or removed then.
+    /// [`StorageError`] if the disk belongs to another node or cluster, was written by a newer build, is damaged, or lost
+    /// something that was acknowledged. Nothing was written or removed then.
     pub(crate) async fn open(
         disk: Arc<dyn Disk>,
         identity: Identity,
@@ -99,17 +98,17 @@ impl Storage {
         SnapshotStore::new(Arc::clone(&self.handle), self.handle.shared.group(group))
     }
 
-    /// The groups that have something here.
+    /// The groups that have state here.
     pub(crate) fn groups(&self) -> Vec<GroupId> {
         let groups = self.handle.shared.all_groups();
         groups.iter().filter(|group| !group.state().is_empty()).map(|group| group.id).collect()
     }
 
-    /// Forgets a group's log, vote and snapshot, durably: its replica has left this node for good, and the
-    /// group's handles are not used any more. A snapshot that is still being made comes to nothing.
+    /// Durably erases a group's log, vote and snapshot: its replica has left this node for good, and the group's handles are
+    /// no longer used. A snapshot still being built is discarded.
     ///
     /// # Errors
-    /// Where the storage has stopped.
+    /// If the storage has stopped.
     pub(crate) async fn forget(&self, group: GroupId) -> Result<(), StorageError> {
         self.log(group).forget().await
     }
@@ -119,23 +118,23 @@ impl Storage {
         self.handle.shared.failure.subscribe()
     }
 
-    /// Says who knows how much data each group's machine holds; once.
+    /// Sets the callback that returns each group's data size; call it once.
     pub(crate) fn ask_machines(&self, data_bytes: impl Fn(GroupId) -> Option<u64> + Send + Sync + 'static) {
         let is_first = self.handle.shared.ask_machines(data_bytes);
         assert!(is_first, "the host sets once where the storage asks for the machines' data");
     }
 
-    /// The room that is kept on the disk.
+    /// The disk space reserve.
     pub(crate) fn reserve(&self) -> &Arc<Reserve> {
         &self.handle.shared.reserve
     }
 
-    /// Whether the log writer has ended, and let go of the disk.
+    /// Whether the log writer has ended and released the disk.
     pub(crate) fn ended(&self) -> watch::Receiver<bool> {
         self.handle.shared.ended.subscribe()
     }
 
-    /// What was done so far.
+    /// The storage's counters so far.
     pub(crate) fn stats(&self) -> StorageStats {
         self.handle.shared.counters.read()
     }
@@ -145,10 +144,10 @@ impl Storage {
         self.handle.shared.counters.sequence.load(Ordering::Relaxed)
     }
 
-    /// Writes what still waits, then closes the disk. Every later call is refused.
+    /// Writes what is still queued, then closes the disk. Every later call is rejected.
     ///
     /// # Errors
-    /// The first error of this storage, where there is one.
+    /// The first error of this storage, if there is one.
     pub(crate) async fn close(&self) -> Result<(), StorageError> {
         let shared = &self.handle.shared;
         shared.queue.close();

@@ -1,4 +1,4 @@
-//! How nodes talk: frames over a few connections a peer, shared by all groups.
+//! The transport between nodes: frames over a few connections per peer, shared by all groups.
 //!
 //! ```text
 //!   openraft ─▶ Client (group, peer) ─▶ Queue ─┬─▶ entries   ─▶┐
@@ -7,14 +7,13 @@
 //!   front end ─▶ Transport::call ──────────────┴─▶ request   ─▶┘                      └──────▶ Inbound::call
 //! ```
 //!
-//! A **lane** is a connection for one kind of traffic, so that a snapshot never delays an entry and an entry never
-//! delays a heartbeat. A **call** is asked once and answered once; a **stream** is a run of appends answered in
-//! order; a **transfer** is a snapshot. Each has an id that the process never uses again, and none outlives the
-//! connection that carried any of it: so no answer can be taken for another's. Whatever waits in a lane when the
-//! writer is free leaves in one write.
+//! A **lane** is a connection for one kind of traffic, so that a snapshot never delays an entry and an entry never delays a
+//! heartbeat. A **call** is one request with one reply; a **stream** is a sequence of appends answered in order; a
+//! **transfer** is a snapshot. Each has an id that the process never reuses, and none outlives the connection that carried
+//! any of it, so replies cannot be mixed up. Everything queued in a lane when the writer is free is sent in one write.
 //!
-//! Bounds: bytes of appends under way to a peer ([`TransportConfig::window_bytes`]), bytes and calls that wait
-//! ([`TransportConfig::queue_bytes_max`], [`TransportConfig::calls_max`]), the size of every frame, and what a
+//! Bounded are: bytes of appends in flight to a peer ([`TransportConfig::window_bytes`]), queued bytes and calls
+//! ([`TransportConfig::queue_bytes_max`], [`TransportConfig::calls_max`]), the size of every frame, and the work that a
 //! connection may have in progress at the receiver. All waits have deadlines.
 //!
 //! Not here yet: TLS, which the [`Network`] will wrap around its streams.
@@ -89,7 +88,7 @@ pub(crate) struct Transport {
 
 #[derive(Default)]
 struct Peers {
-    /// By id alone: while a node moves, groups may know it at different addresses, and share its lanes all the same.
+    /// Keyed by id alone: while a node moves, groups may know it at different addresses and still share its lanes.
     known: BTreeMap<NodeId, Arc<Peer>>,
     closed: bool,
 }
@@ -124,14 +123,14 @@ impl Transport {
     /// Listens on `listen` for other nodes and passes what they send to `inbound`.
     ///
     /// # Errors
-    /// Where the address cannot be listened on.
+    /// If the address cannot be listened on.
     pub(crate) async fn serve(&self, listen: &str, inbound: Arc<dyn Inbound>) -> io::Result<Server> {
         let listener = self.local.network.listen(listen).await?;
         Ok(Server::start(self.local.clone(), listener, inbound))
     }
 
-    /// The clients that openraft makes for `group`; `floor` ends the streams of followers that its log has
-    /// outgrown, `lease` says whether they are told what was committed, and `D` is its snapshot data.
+    /// The factory for openraft's clients of `group`. `floor` closes the streams of followers that its log has left behind,
+    /// `lease` decides whether they are sent the commit index, and `D` is its snapshot data.
     pub(crate) fn factory<D: Pieces>(
         self: &Arc<Self>,
         group: GroupId,
@@ -148,10 +147,10 @@ impl Transport {
         Client { local, peer, group, heartbeats: false, floor, lease, snapshots: PhantomData }
     }
 
-    /// Asks `target` at `address` for one of its services, for at most `deadline`.
+    /// Calls a service of `target` at `address`, waiting at most `deadline`.
     ///
     /// # Errors
-    /// [`CallError`] says whether it may have been carried out.
+    /// [`CallError`] says whether it may have been executed.
     pub(crate) async fn call(
         &self,
         target: NodeId,
@@ -164,7 +163,7 @@ impl Transport {
         call::call(&queue, &self.local.config, service, &body, deadline).await
     }
 
-    /// Says where others reach this node, which tells them at each connection that it makes from now on.
+    /// Sets this node's own address, which it sends on every connection that it makes from now on.
     ///
     /// # Panics
     /// If the address is longer than 255 bytes.
@@ -173,19 +172,19 @@ impl Transport {
         self.local.addresses.advertise(own);
     }
 
-    /// Says that `node` is at `address` now; the next connection to it is tried there first.
+    /// Records that `node` is at `address` now; the next connection to it tries that first.
     pub(crate) fn locate(&self, node: NodeId, address: &str) {
         self.local.addresses.locate(node, address);
     }
 
-    /// Where `node` is looked for next; empty where no address of it is known.
+    /// The address of `node` to try next; empty if none is known.
     pub(crate) fn address(&self, node: NodeId) -> String {
         self.local.addresses.likeliest(node)
     }
 
-    /// Every other node that this one has heard of, in order.
+    /// Every other node known to this one, in order.
     pub(crate) fn nodes(&self) -> Vec<NodeId> {
-        // A group may have said where this node itself is.
+        // A group may have recorded this node's own address.
         self.local.addresses.nodes().into_iter().filter(|node| *node != self.local.node).collect()
     }
 
@@ -198,7 +197,7 @@ impl Transport {
         Ok(dial::dial(&self.local, address, &hello).await?.peer)
     }
 
-    /// The nodes that connections are made with, in either direction, from now on.
+    /// Subscribes to the nodes with which a connection is made from now on, in either direction.
     pub(crate) fn heard(&self) -> broadcast::Receiver<NodeId> {
         self.local.reach.heard()
     }
@@ -208,8 +207,7 @@ impl Transport {
         self.local.counters.read()
     }
 
-    /// Ends all lanes; what waits fails, and so does whatever is asked afterwards. The server is stopped by
-    /// itself.
+    /// Closes all lanes; queued and later requests fail. The server is stopped separately.
     pub(crate) async fn shutdown(&self) {
         let peers = {
             let mut peers = lock(&self.peers);

@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// Where a member is reached.
+/// A member's network addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Address {
     /// `host:port` of the node-to-node transport.
@@ -25,16 +25,16 @@ impl fmt::Display for Address {
     }
 }
 
-/// A node as a member of a group: where it is reached, and which of its disks holds the replica.
+/// A node as a member of a group: its addresses, and which of its disks holds the replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Member {
-    /// Where it is reached.
+    /// Its addresses.
     pub address: Address,
-    /// What its disk is; see [`crate::Host::incarnation`].
+    /// Its disk's incarnation; see [`crate::Host::incarnation`].
     pub incarnation: Incarnation,
 }
 
-/// Which replica of a group on a node: none is ever the same as one whose votes and entries are forgotten.
+/// Identifies a group's replica on a node; never equal to the id of one whose votes and entries were lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ReplicaId {
     /// The disk that holds it.
@@ -44,8 +44,8 @@ pub(crate) struct ReplicaId {
 }
 
 impl ReplicaId {
-    /// What frames of `group` for this replica, and for no other, are addressed to. Two replicas of one group on
-    /// one disk never share one; any other two do so by a chance of one in 2^64.
+    /// The address of frames of `group` for exactly this replica. Two replicas of one group on one disk never share one; any
+    /// other two do with a probability of one in 2^64.
     pub(crate) fn mailbox(self, group: GroupId) -> GroupId {
         let Incarnation(disk) = self.incarnation;
         let words = [(disk >> 64) as u64, disk as u64, group.0, self.generation];
@@ -67,7 +67,7 @@ fn scramble(word: u64) -> u64 {
     word ^ (word >> 31)
 }
 
-/// What a membership says of a member, so that it travels in the log.
+/// A member's entry in a membership, which is stored in the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ReplicaDescriptor {
     pub(crate) address: Address,
@@ -80,7 +80,7 @@ impl fmt::Display for ReplicaDescriptor {
     }
 }
 
-/// A node as openraft has it, which makes copies of it time and again.
+/// openraft's node type; shared, because openraft clones it often.
 pub(crate) type Node = Arc<ReplicaDescriptor>;
 
 /// An entry's data: replicated time and the commands that were gathered into it, encoded once by the proposer
@@ -94,12 +94,12 @@ impl fmt::Display for Data {
     }
 }
 
-/// The answers to one entry's commands.
+/// The replies to one entry's commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Answers {
     /// In the commands' order.
     pub(crate) answers: Vec<Bytes>,
-    /// When the entry was committed and the machine began with it; none where nobody waits for the answers.
+    /// When the entry was committed and the machine began applying it; `None` if no proposer waits for the replies.
     pub(crate) committed: Option<Instant>,
 }
 
@@ -130,8 +130,8 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-/// What openraft calls with the outcome of a proposal, on the task that applied it: no channel and no task
-/// stands between a machine's answers and those who wait for them. Dropped uncalled when the group stops.
+/// openraft calls this with a proposal's outcome, on the task that applied it, so no channel or task stands between a
+/// machine's replies and their waiters. Dropped uncalled when the group stops.
 pub(crate) struct Callback<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> Callback<T> {

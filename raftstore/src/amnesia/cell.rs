@@ -1,11 +1,11 @@
-//! Small things that a node's disk remembers under a name, each written whole or not at all.
+//! Small named metadata records on a node's disk, each written atomically.
 //!
 //! ```text
 //! version u8 · CRC-32 of what follows u32 · content
 //! ```
 //!
-//! Owns what stands around the content; what that means is its owner's. Must never give out content that is damaged or
-//! of another version.
+//! Owns the framing; the cell's owner interprets the content. Must never return content that is damaged or of another
+//! version.
 
 use crate::codec::{Malformed, take_u8, take_u32};
 use crate::disk::{Disk, offload};
@@ -20,10 +20,10 @@ pub(crate) struct Cell {
 }
 
 impl Cell {
-    /// The cell as the disk has it, where it has it, and what `decode` makes of it.
+    /// Reads the cell from disk, if it exists, and decodes it.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] where the disk fails or the cell is damaged.
+    /// [`Fatal::Storage`] if the disk fails or the cell is damaged.
     pub(crate) async fn load<T>(
         &self,
         disk: &Arc<dyn Disk>,
@@ -36,10 +36,10 @@ impl Cell {
         cell.map(decode).transpose().map_err(damaged)
     }
 
-    /// Makes a sealed `cell` what the disk has.
+    /// Writes a sealed `cell` to disk.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] where the disk fails.
+    /// [`Fatal::Storage`] if the disk fails.
     pub(crate) async fn save(&self, disk: &Arc<dyn Disk>, cell: Bytes) -> Result<(), Fatal> {
         let (name, writing) = (self.name, disk.clone());
         Ok(offload(disk, async move { writing.write_cell(name, &cell) }).await??)
@@ -56,7 +56,7 @@ impl Cell {
     /// The content of a cell.
     ///
     /// # Errors
-    /// [`Malformed`] where it is damaged or of another version.
+    /// [`Malformed`] if it is damaged or of another version.
     pub(crate) fn unseal(&self, mut cell: Bytes) -> Result<Bytes, Malformed> {
         let what = self.name;
         if take_u8(&mut cell, what)? != self.version {

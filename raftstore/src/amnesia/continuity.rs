@@ -1,27 +1,27 @@
-//! Whether this node's disk still holds all that it ever told, as the other nodes remember.
+//! Checks with the other nodes that this node's disk still holds everything it has ever reported.
 //!
-//! A data directory that was put back from an older copy has forgotten votes and entries that others count on, and
-//! nothing on it says so. The others do: each is told how far the disk has come (see [`crate::amnesia::position`]),
-//! remembers the furthest (see [`crate::amnesia::witness`]), and answers with what it knew before. So no replica votes,
-//! stands for election or acknowledges anything before
+//! A data directory restored from an older copy has lost votes and entries that other nodes rely on, and cannot detect that
+//! itself. Its peers can: each receives the disk's position (see [`crate::amnesia::position`]), records the highest (see
+//! [`crate::amnesia::witness`]), and replies with the one it knew before. So no replica votes, campaigns or acknowledges
+//! anything before
 //!
-//! 1. **all other voters of its group have answered** where the disk stood when it was found; or a majority has, itself
-//!    counted, and the rest had [`PATIENCE`] to do so;
-//! 2. the disk has counted the start, and **the same nodes know of it**: a copy that was made before is behind from
-//!    then on, whatever becomes of this process.
+//! 1. **all other voters of its group have confirmed** the disk's position at startup; or a majority has, itself included,
+//!    and the rest had [`PATIENCE`] to do so;
+//! 2. the disk has counted this start, and **the same nodes know of it**: any earlier copy is behind from then on, whatever
+//!    happens to this process.
 //!
-//! Until then it is as silent as after a crash, and so it stays on a disk that is found to be behind. Every node answers
-//! from the first moment on, whatever it waits for itself, so nodes that start together do not wait for each other.
-//! While a node runs it says now and then how far its log has come, for copies that are made meanwhile.
+//! Until then the replica is as silent as after a crash, and it stays silent if the disk turns out to be behind. Every node
+//! answers these requests from startup, even while it waits itself, so nodes that start together do not deadlock. A running
+//! node reports its log position periodically, to detect copies made while it runs.
 //!
-//! **A replica that is alone in its group** has no other node to ask, and speaks at once. The disk may be a
-//! copy from when that was so. Then the group has others by now, and these address the replica: whichever
-//! does is asked about the disk before the replica listens to it.
+//! **A replica that is alone in its group** has no peer to ask, and is active at once. The disk may be a copy from a time
+//! when that was so. In that case the group has other members by now, and they contact the replica: each is asked about the
+//! disk before the replica accepts its messages.
 //!
-//! Where a replica has spoken on a disk that is behind, the node stops, and the disk remembers why: see
+//! If a replica was already active on a disk that is behind, the node stops and records the reason on disk: see
 //! [`crate::amnesia::disk_rollback`].
 //!
-//! Must never take a disk for an older copy because of a crash: nothing is told that is not durable.
+//! Must never mistake a crash for a rollback: only durable positions are reported.
 
 use crate::amnesia::disk_rollback::DiskRollback;
 use crate::amnesia::position::{Position, answer, answered, load_starts, save_starts, tell, told};
@@ -45,7 +45,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-/// How long nodes that do not answer are waited for where a majority has: those that start together are all heard.
+/// How long to wait for the remaining nodes once a majority has replied, so that all nodes that start together can reply.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// How long one answer may take, and the pause before a node that gave none is asked again.
@@ -55,29 +55,28 @@ const ASK_PACE: Duration = Duration::from_millis(200);
 /// The pause before a start is counted again on a disk that was full.
 const FULL_PACE: Duration = Duration::from_secs(1);
 
-/// How often others are told of new records.
+/// How often new log records are reported to peers.
 const TELL_PACE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The start that others are told of: the last one that was counted before this one is.
+    /// The start count reported to peers: the previous one until this start is counted.
     starts: u64,
     is_counted: bool,
-    /// Whether a replica has asked to be heard. A node without replicas, which only looks for a cluster to join, tells
-    /// no other node where its disk stands.
+    /// Whether a replica has asked for confirmation. A node without replicas, which only looks for a cluster to join, does
+    /// not report its disk position.
     is_wanted: bool,
-    /// The voters whose word replicas here wait for, and how many replicas do.
+    /// The voters whose confirmation local replicas wait for, and how many replicas wait for each.
     awaited: BTreeMap<NodeId, usize>,
-    /// Of which start each of the others was told last.
+    /// The start count last reported to each peer.
     told: BTreeMap<NodeId, u64>,
-    /// Nodes that a lone replica here was addressed by and that are to be asked about the disk, by where they
-    /// are reached.
+    /// Nodes that contacted a lone local replica and must be asked about the disk, with their addresses.
     strangers: BTreeMap<NodeId, String>,
     /// Whether those that have not answered yet are waited for.
     is_patient: bool,
-    /// Whether a replica here may have told others something since this process began.
+    /// Whether a local replica may have sent messages to peers since this process started.
     takes_part: bool,
-    /// Whether a replica here may speak, even one that is alone in its group.
+    /// Whether any local replica may be active, even one that is alone in its group.
     speaks: bool,
     forgotten: Option<DiskRollback>,
 }
@@ -87,7 +86,7 @@ impl State {
         self.told.get(&node) == Some(&self.starts)
     }
 
-    /// Whether enough of `voters` know where the disk stands, `own` node counted.
+    /// Whether enough of `voters` know the disk's position, counting the `own` node.
     fn is_enough(&self, voters: &BTreeSet<NodeId>, own: NodeId) -> bool {
         let knows = |node: &&NodeId| **node == own || self.has_told(**node);
         let known = voters.iter().filter(knows).count();
@@ -95,7 +94,7 @@ impl State {
     }
 }
 
-/// Voters whose word a replica waits for. They are asked as long as it does, and not beyond: they may be gone for good.
+/// Voters whose confirmation a replica waits for. They are polled only while it waits: they may be gone for good.
 struct Awaited<'a> {
     state: &'a watch::Sender<State>,
     voters: BTreeSet<NodeId>,
@@ -132,7 +131,7 @@ pub(crate) struct Continuity {
     incarnation: Incarnation,
     disk: Arc<dyn Disk>,
     storage: Storage,
-    /// Where the disk stood when this process began: no node was told of more before.
+    /// The disk's position when this process started: nothing higher was reported before.
     found: Position,
     transport: Arc<Transport>,
     state: watch::Sender<State>,
@@ -169,14 +168,14 @@ impl Continuity {
         }))
     }
 
-    /// Waits until a replica may speak whose group has these voters, in each of its configurations.
+    /// Waits until a replica may become active, given the voters of each of its group's configurations.
     pub(crate) async fn vouched_by(&self, voters: &[BTreeSet<NodeId>]) {
         let is_alone = voters.iter().flatten().all(|voter| *voter == self.node);
         let _awaited = Awaited::new(&self.state, voters.iter().flatten().copied().collect());
         self.until(is_alone, |state| voters.iter().all(|voters| state.is_enough(voters, self.node))).await;
     }
 
-    /// Waits until a replica may speak of whose group this disk holds nothing: a copy may be older than that.
+    /// Waits until a replica with no state on this disk may become active: the disk may be a copy that predates the replica.
     pub(crate) async fn vouched(&self) {
         let is_alone = self.transport.nodes().is_empty();
         self.until(is_alone, |state| self.is_enough_known(state)).await;
@@ -198,8 +197,7 @@ impl Continuity {
         }
     }
 
-    /// Whether `node` has vouched for this disk since the process began. Where it has not, it is asked, `at`
-    /// its address.
+    /// Whether `node` has confirmed this disk since the process started. If not, schedules a request to the address `at`.
     pub(crate) fn is_vouched_by(&self, node: NodeId, at: &str) -> bool {
         let mut is_vouched = false;
         self.state.send_if_modified(|state| {
@@ -210,13 +208,13 @@ impl Continuity {
         is_vouched
     }
 
-    /// Why replicas here keep silent, for people; `None` where they do not, or wait for their groups alone.
+    /// A readable reason why local replicas are silent; `None` if they are not, or wait only for their own groups.
     pub(crate) fn doubt(&self) -> Option<String> {
         let state = self.state.borrow();
         if let Some(forgotten) = &state.forgotten {
             return Some(forgotten.to_string());
         }
-        // Without a replica this node asks no other about its disk, and nothing keeps silent.
+        // A node without replicas requests no confirmation, and nothing is blocked.
         if !state.is_wanted || state.speaks || self.is_enough_known(&state) {
             return None;
         }
@@ -225,7 +223,7 @@ impl Continuity {
         Some(format!("waits for {} to say whether the data directory is up to date", silent.join(" or ")))
     }
 
-    /// Resolves once this disk is known to be behind what it told.
+    /// Resolves once this disk is known to be behind a position it reported.
     pub(crate) async fn disproved(&self) {
         let mut state = self.state.subscribe();
         if state.wait_for(|state| state.forgotten.is_some()).await.is_err() {
@@ -233,12 +231,12 @@ impl Continuity {
         }
     }
 
-    /// The node that knew this disk further on than it is, and where it was reached.
+    /// The node that knew a higher position of this disk, and its address.
     pub(crate) fn disproved_by(&self) -> Option<(NodeId, String)> {
         self.state.borrow().forgotten.as_ref().map(|forgotten| (forgotten.by, forgotten.at.clone()))
     }
 
-    /// Waits for `enough`, counts the start, and waits for those that were enough to know of that.
+    /// Waits for `enough`, counts the start, and waits until enough nodes know the new count.
     async fn until(&self, is_alone: bool, enough: impl Fn(&State) -> bool) {
         self.state.send_if_modified(|state| !std::mem::replace(&mut state.is_wanted, true));
         let mut state = self.state.subscribe();
@@ -271,7 +269,7 @@ impl Continuity {
             state.starts + 1
         };
         loop {
-            // Counted also where the caller gives up meanwhile: on a slow disk no caller would ever wait long enough.
+            // Completes even if the caller is cancelled: on a slow disk no caller would ever wait long enough.
             let (disk, state) = (self.disk.clone(), self.state.clone());
             let saving = tokio::spawn(async move {
                 save_starts(&disk, starts).await?;
@@ -284,12 +282,12 @@ impl Continuity {
                 self.failure.note(fatal);
                 pending::<()>().await;
             }
-            // The room that was set aside is being freed.
+            // The reserved space is being freed.
             sleep(FULL_PACE).await;
         }
     }
 
-    /// Tells the others where the disk stands, for as long as the node runs.
+    /// Reports the disk's position to peers for as long as the node runs.
     pub(crate) async fn run(self: Arc<Self>, replicas: Arc<Replicas>) {
         let mut state = self.state.subscribe();
         if state.wait_for(|state| state.is_wanted).await.is_err() {
@@ -304,7 +302,7 @@ impl Continuity {
             let (is_patient, takes_part, now) = {
                 let state = state.borrow_and_update();
                 if starts != Some(state.starts) {
-                    // A start is news for every node.
+                    // Every node must learn of a new start.
                     starts = Some(state.starts);
                     turns.values_mut().for_each(|turn| turn.next = None);
                 }
@@ -324,7 +322,7 @@ impl Continuity {
                 biased;
                 Some((node, told, answer)) = asking.next() => {
                     let turn = turns.entry(node).or_default();
-                    // A start that was counted since it was asked is news for it, and not to be kept from it.
+                    // A start counted since the request was sent must be reported without delay.
                     let is_stale = starts != Some(told.starts);
                     turn.answered(told, answer.is_some(), is_stale, Instant::now());
                     let latest = turn.latest;
@@ -336,7 +334,7 @@ impl Continuity {
                         self.give_up(forgotten).await;
                     }
                 }
-                // A node that is reached again may not have heard what it was told, or have forgotten it.
+                // A reconnected node may have missed or lost the last report.
                 Ok(node) = reached.recv() => {
                     if let Some(turn) = turns.get_mut(&node) {
                         (turn.told, turn.next) = (None, None);
@@ -350,8 +348,8 @@ impl Continuity {
         }
     }
 
-    /// The nodes that count on this disk, by their addresses where these are known; and at first all other nodes,
-    /// for the disk may have forgotten which ones do.
+    /// The nodes that rely on this disk, with their addresses if known. Initially all other nodes, because the disk may have
+    /// lost track of which ones do.
     fn listeners(&self, replicas: &Replicas) -> BTreeMap<NodeId, String> {
         let mut listeners = BTreeMap::new();
         let is_settled = {
@@ -370,7 +368,7 @@ impl Continuity {
         listeners
     }
 
-    /// Says to a node where the disk stands; where it knew it to stand before, if it answers.
+    /// Reports the disk's position to a node; returns the position it knew before, if it replies.
     async fn ask(
         self: Arc<Self>,
         node: NodeId,
@@ -381,11 +379,9 @@ impl Continuity {
         let answer = self.transport.call(node, &address, services::POSITION, question, ANSWER_TIME).await;
         let known = match answer {
             Ok(answer) => answered(answer)
-                .inspect_err(
-                    |error| tracing::warn!(%node, %error, "what it knows of this disk makes no sense"),
-                )
+                .inspect_err(|error| tracing::warn!(%node, %error, "peer sent a malformed disk position"))
                 .ok(),
-            // A build that remembers no disks.
+            // The peer's build does not track disk positions.
             Err(CallError::Refused(Refusal::Unsupported(_))) => Some(Position::default()),
             Err(error) => {
                 tracing::debug!(%node, %error, "it has not said yet how far it knows this disk to have come");
@@ -395,8 +391,8 @@ impl Continuity {
         (node, position, known)
     }
 
-    /// Takes in how far `by` knew this disk to be, which knew of `latest` at most if it is the same disk.
-    /// Returns what the disk has forgotten where a replica has spoken before that was found out.
+    /// Checks the position that `by` knew, which is at most `latest` if this is the same disk. Returns the rollback if a
+    /// replica was active before it was detected.
     fn heard(&self, by: NodeId, told: Position, latest: Position, known: Position) -> Option<DiskRollback> {
         if !latest.is_behind(known) {
             self.state.send_if_modified(|state| state.told.insert(by, told.starts) != Some(told.starts));
@@ -417,7 +413,7 @@ impl Continuity {
         has_spoken.then_some(forgotten)
     }
 
-    /// Has the disk remember what it has forgotten, and the node stop.
+    /// Records the rollback on disk and stops the node.
     async fn give_up(&self, forgotten: DiskRollback) {
         if let Err(fatal) = forgotten.save(&self.disk, self.incarnation).await {
             tracing::warn!(node = %self.node, %fatal, "the next start has to find out again that the disk is behind");
@@ -426,31 +422,31 @@ impl Continuity {
     }
 }
 
-/// Where the telling of one node stands.
+/// The state of position reports to one peer.
 #[derive(Debug, Default)]
 struct Turn {
     is_asked: bool,
     told: Option<Position>,
-    /// When it is its turn again; at once where there is none.
+    /// When the next report is due; `None` means at once.
     next: Option<Instant>,
     has_answered: bool,
-    /// What it was told last, whether it heard that or not.
+    /// The position last sent, whether or not it arrived.
     tried: Option<Position>,
-    /// The furthest position that it can have known before it is told now, if it means this disk.
+    /// The highest position of this disk that the peer can have known before the current report.
     latest: Position,
 }
 
 impl Turn {
-    /// The node is being told of `position`, by a process that found the disk at `found`.
+    /// Records that `position` is being sent by a process that started at `found`.
     fn asks(&mut self, position: Position, found: Position) {
         self.is_asked = true;
-        // What was written since the start proves nothing before the first answer: a replica that is alone in
-        // its group writes without one. After it, this process is the one that the node knows.
+        // Writes since startup prove nothing before the first reply: a replica alone in its group writes without one. After
+        // that reply, this process is the one the peer knows.
         self.latest = if self.has_answered { position } else { self.tried.unwrap_or(found) };
         self.tried = Some(position);
     }
 
-    /// The node was told of a position, or gave no answer.
+    /// Records that a report was acknowledged or got no reply.
     fn answered(&mut self, told: Position, is_answer: bool, is_stale: bool, now: Instant) {
         self.is_asked = false;
         if is_answer {
@@ -468,7 +464,7 @@ impl Turn {
     }
 }
 
-/// What `witness` answers to a node that says where its disk stands.
+/// Handles a peer's report of its disk position, using `witness`.
 pub(crate) async fn serve(witness: &Witness, from: NodeId, question: Bytes) -> Result<Bytes, Refusal> {
     let (incarnation, position) = told(question).map_err(|error| Refusal::Unsupported(error.to_string()))?;
     let known = witness.hear(from, incarnation, position).await;
@@ -516,7 +512,7 @@ mod tests {
         assert!(state(&[2, 3], false).is_enough(&voters(&[2, 3, 4]), OWN));
     }
 
-    /// Who was told of an earlier start does not know of this one.
+    /// A report of an earlier start does not confirm this one.
     #[test]
     fn an_earlier_start_does_not_count() {
         let mut state = state(&[2, 3], false);
@@ -526,7 +522,7 @@ mod tests {
         assert!(state.is_enough(&voters(&[1, 2, 3]), OWN));
     }
 
-    /// A node is told what is new, once, and in its turn.
+    /// A peer receives each new position once, when its report is due.
     #[tokio::test(start_paused = true)]
     async fn each_has_its_turn() {
         let (now, here) = (Instant::now(), Position { starts: 1, record: 1 });
@@ -539,7 +535,7 @@ mod tests {
         assert!(!Turn { is_asked: true, ..turn }.is_due(later, now + TELL_PACE));
     }
 
-    /// A node whose answer was on its way while the start was counted is told of that at once.
+    /// A peer whose reply was in flight while the start was counted gets the new count at once.
     #[tokio::test(start_paused = true)]
     async fn a_new_start_does_not_wait() {
         let (now, before) = (Instant::now(), Position { starts: 1, record: 1 });
@@ -553,8 +549,8 @@ mod tests {
         assert!(!turn.is_due(before, now) && turn.is_due(before, now + ASK_PACE));
     }
 
-    /// A copy that has written more than it has forgotten is still told from the disk, by the first answer;
-    /// and what the node may have heard from this very process is never held against the disk.
+    /// The first reply detects a copy even if it has written more than it lost; positions that this process reported never
+    /// count as a rollback.
     #[test]
     fn what_was_written_since_proves_nothing() {
         let (found, known) = (Position { starts: 1, record: 9 }, Position { starts: 1, record: 20 });

@@ -1,8 +1,8 @@
-//! What another node knew of this disk and the disk does not: it was put back from an older copy.
+//! Evidence that this disk was restored from an older copy: another node knew a higher position.
 //!
-//! The disk remembers that itself where a replica here took part before it was found out. Such a replica may
-//! have written more since than was forgotten, and the disk's own numbers prove nothing then. What is
-//! remembered holds for the disk that it names: one that has begun anew is another.
+//! The rollback is recorded on disk if a local replica was active before it was detected. That replica may since have
+//! written more than was lost, so the disk's own counters prove nothing. The record applies only to the incarnation it
+//! names: a reset disk is a different one.
 //!
 //! ```text
 //! cell "forgotten", version 1   incarnation u128 · by u64 · position that was known · position here
@@ -25,7 +25,7 @@ const CELL: Cell = Cell { name: "forgotten", version: 1 };
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DiskRollback {
     pub(crate) by: NodeId,
-    /// Where that node was reached; empty where that was not known.
+    /// That node's address; empty if unknown.
     pub(crate) at: String,
     pub(crate) known: Position,
     pub(crate) here: Position,
@@ -42,13 +42,13 @@ impl fmt::Display for DiskRollback {
 }
 
 impl DiskRollback {
-    /// What the disk of `incarnation` remembers to have forgotten.
+    /// Loads the rollback recorded for `incarnation`, if any.
     pub(crate) async fn load(disk: &Arc<dyn Disk>, incarnation: Incarnation) -> Result<Option<Self>, Fatal> {
         let remembered = CELL.load(disk, Self::decode).await?;
         Ok(remembered.filter(|(of, _)| *of == incarnation).map(|(_, forgotten)| forgotten))
     }
 
-    /// Has the disk of `incarnation` remember it.
+    /// Records the rollback for `incarnation`.
     pub(crate) async fn save(&self, disk: &Arc<dyn Disk>, incarnation: Incarnation) -> Result<(), Fatal> {
         CELL.save(disk, self.encode(incarnation)).await
     }
@@ -104,7 +104,7 @@ mod tests {
         }
     }
 
-    /// What a disk has forgotten it remembers for as long as it is that disk.
+    /// A recorded rollback applies only to the incarnation that recorded it.
     #[tokio::test]
     async fn another_disk_has_forgotten_nothing() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());

@@ -1,14 +1,14 @@
-//! How a cluster comes into being, and why a node that lost its disk does not vote as if nothing had happened.
+//! Cluster bootstrap, and how it prevents a node that lost its disk from voting as before.
 //!
-//! At its first start a node draws an *incarnation*: what its disk is, for as long as the disk lives. The first
-//! members learn each other's before any of them votes: the one with the lowest id asks all the others and writes
-//! down what it heard, and every other takes that over, from it or from one that has it already. So there is one
-//! list, the first membership of every group is made of it, and a node that has it is *formed*.
+//! At its first start a node draws a random *incarnation*, which identifies its disk for the disk's lifetime. The initial
+//! members learn each other's before any of them votes: the one with the lowest id collects and persists them, and the
+//! others copy the list from it or from a node that already has it. So there is one list, every group's initial membership
+//! is built from it, and a node that has it is *formed*.
 //!
-//! A first member gives its groups their members, and so begins to vote, only once it has formed. A node whose disk
-//! was lost comes back under a new incarnation, finds the old one in the list of any node that has formed, and knows
-//! that it is no first member any more: its votes and acknowledged entries went with the disk. Its former replicas
-//! are gone for good; it may join their groups with new ones (see the membership module).
+//! An initial member initializes its groups, and so starts voting, only once it has formed. A node that lost its disk
+//! returns under a new incarnation, finds the old one in the list of any formed node, and knows that it is no longer an
+//! initial member: its votes and acknowledged entries were lost with the disk. Its former replicas are gone for good; it may
+//! join their groups with new ones (see the membership module).
 //!
 //! ```text
 //! cell "formation", version 2   acquaintance
@@ -31,18 +31,17 @@ use std::sync::Arc;
 
 const CELL: Cell = Cell { name: "formation", version: 2 };
 
-/// What a node's disk says of itself and of the cluster's beginning, and what it tells other first members.
+/// A disk's incarnation and the cluster's initial members, as persisted and as sent to other initial members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Formation {
     /// Drawn once, when the disk was new.
     pub(crate) incarnation: Incarnation,
-    /// The first members' incarnations, once they are settled; never changed after that, and the same on every
-    /// node that has them.
+    /// The initial members' incarnations, once settled; never changed after that, and the same on every node that has them.
     pub(crate) members: Option<BTreeMap<NodeId, Incarnation>>,
 }
 
 impl Formation {
-    /// Reads the disk's word, or begins a new incarnation on a disk that has none.
+    /// Loads the record, or creates a new incarnation on a disk that has none.
     pub(crate) async fn load(disk: &Arc<dyn Disk>) -> Result<Self, Fatal> {
         if let Some(formation) = CELL.load(disk, Self::decode).await? {
             return Ok(formation);
@@ -52,12 +51,12 @@ impl Formation {
         Ok(formation)
     }
 
-    /// Makes this the disk's word.
+    /// Persists the record.
     pub(crate) async fn save(&self, disk: &Arc<dyn Disk>) -> Result<(), Fatal> {
         CELL.save(disk, self.encode()).await
     }
 
-    /// The same, of a disk that is another one from now on.
+    /// The same record with a new incarnation.
     pub(crate) fn renewed(self) -> Self {
         Self { incarnation: draw(), ..self }
     }
@@ -70,7 +69,7 @@ impl Formation {
         Self::heard(CELL.unseal(cell)?)
     }
 
-    /// The answer to another first member's question.
+    /// Encodes the reply to another initial member's request.
     pub(crate) fn tell(&self) -> Bytes {
         let mut bytes = BytesMut::new();
         bytes.put_u128_le(self.incarnation.0);
@@ -84,7 +83,7 @@ impl Formation {
         bytes.freeze()
     }
 
-    /// Reads such an answer.
+    /// Decodes such a reply.
     pub(crate) fn heard(mut answer: Bytes) -> Result<Self, Malformed> {
         let what = "formation";
         let incarnation = Incarnation(take_u128(&mut answer, what)?);
@@ -102,11 +101,11 @@ impl Formation {
     }
 }
 
-/// Whether the node of `disk` has met the other first members of its cluster. Before that it has given no vote and
-/// holds nothing, and may as well become a node of another.
+/// Whether the node of `disk` has completed bootstrap with its cluster's other initial members. Until then it has cast no
+/// vote and holds no data, so it may still join another cluster.
 ///
 /// # Errors
-/// [`Fatal::Storage`] where the disk fails or its cell is damaged.
+/// [`Fatal::Storage`] if the disk fails or its cell is damaged.
 pub async fn has_formed(disk: &Arc<dyn Disk>) -> Result<bool, Fatal> {
     let formation = CELL.load(disk, Formation::decode).await?;
     Ok(formation.is_some_and(|formation| formation.members.is_some()))

@@ -1,8 +1,8 @@
-//! How far a disk has come: what tells it from an older copy of itself.
+//! A disk's position, which distinguishes it from an older copy of itself.
 //!
-//! A disk counts the starts in which it took part in its groups, and its log numbers the records. Both only rise,
-//! whatever a crash leaves, and a node tells neither to others before it is durable. So a disk that stands behind what
-//! it has told is not the disk that told it: it was put back from a copy, and what came after that is forgotten.
+//! A disk counts the starts in which it participated in its groups, and its log numbers the records. Both only increase,
+//! even across crashes, and a node reports neither before it is durable. So a disk that is behind a position it reported was
+//! restored from a copy, and has lost everything written after that copy.
 //!
 //! ```text
 //! cell "position", version 1   starts u64
@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 const CELL: Cell = Cell { name: "position", version: 1 };
 
-/// The version of questions and answers.
+/// The format version of requests and replies.
 const VERSION: u8 = 1;
 
 /// See the [module](self).
@@ -41,12 +41,12 @@ impl fmt::Display for Position {
 }
 
 impl Position {
-    /// Whether a disk that is here has forgotten something, if it was `known` to be there.
+    /// Whether a disk at this position has lost data, given that it was `known` to be at that one.
     pub(crate) fn is_behind(self, known: Self) -> bool {
         self.starts < known.starts || self.record < known.record
     }
 
-    /// The further of both, one by one.
+    /// The maximum of each field.
     pub(crate) fn or(self, other: Self) -> Self {
         Self { starts: self.starts.max(other.starts), record: self.record.max(other.record) }
     }
@@ -71,12 +71,12 @@ pub(crate) async fn load_starts(disk: &Arc<dyn Disk>) -> Result<u64, Fatal> {
     Ok(CELL.load(disk, decode).await?.unwrap_or_default())
 }
 
-/// Has the disk remember how many starts it has counted.
+/// Persists the start count.
 pub(crate) async fn save_starts(disk: &Arc<dyn Disk>, starts: u64) -> Result<(), Fatal> {
     CELL.save(disk, CELL.seal(&starts.to_le_bytes())).await
 }
 
-/// What a node says of its own disk to another.
+/// Encodes a node's report of its own disk position.
 pub(crate) fn tell(incarnation: Incarnation, position: Position) -> Bytes {
     let mut bytes = BytesMut::with_capacity(1 + 16 + 16);
     bytes.put_u8(VERSION);
@@ -85,7 +85,7 @@ pub(crate) fn tell(incarnation: Incarnation, position: Position) -> Bytes {
     bytes.freeze()
 }
 
-/// Reads what another node says of its disk.
+/// Decodes a peer's report of its disk position.
 pub(crate) fn told(mut question: Bytes) -> Result<(Incarnation, Position), Malformed> {
     let what = "position";
     check_version(&mut question, what)?;
@@ -94,7 +94,7 @@ pub(crate) fn told(mut question: Bytes) -> Result<(Incarnation, Position), Malfo
     expect_end(&question, what, (incarnation, position))
 }
 
-/// The answer: where the disk was known to be before.
+/// Encodes the reply: the previously known position.
 pub(crate) fn answer(known: Position) -> Bytes {
     let mut bytes = BytesMut::with_capacity(1 + 16);
     bytes.put_u8(VERSION);
@@ -102,7 +102,7 @@ pub(crate) fn answer(known: Position) -> Bytes {
     bytes.freeze()
 }
 
-/// Reads such an answer.
+/// Decodes such a reply.
 pub(crate) fn answered(mut answer: Bytes) -> Result<Position, Malformed> {
     let what = "known position";
     check_version(&mut answer, what)?;

@@ -1,18 +1,18 @@
-//! How a disk that was put back from an older copy becomes a new one.
+//! Resets a disk that was restored from an older copy.
 //!
-//! Its groups cannot count on what it holds of them: neither its votes nor its entries are all there. It takes another
-//! incarnation first, so that after a crash half-way no group takes the rest for its former replica either.
+//! Its groups cannot rely on its contents: both votes and entries may be missing. The disk gets a new incarnation first, so
+//! that even after a crash half-way no group mistakes the remains for its former replica.
 
 use crate::amnesia::formation::Formation;
 use crate::disk::{Disk, DiskError, offload};
 use crate::error::Fatal;
 use std::sync::Arc;
 
-/// Makes a disk that no host uses another one, and empties it of logs and snapshots; whose it is and what it knows of
-/// the cluster's beginning stays. To be called again where it was cut short, before a host starts on the disk.
+/// Gives a disk that no host is using a new incarnation and erases its logs and snapshots; keeps its owner and the cluster's
+/// initial members. If interrupted, call it again before a host starts on the disk.
 ///
 /// # Errors
-/// [`Fatal::Storage`] where the disk fails.
+/// [`Fatal::Storage`] if the disk fails.
 pub async fn begin_anew(disk: &Arc<dyn Disk>) -> Result<(), Fatal> {
     Formation::load(disk).await?.renewed().save(disk).await?;
     let of = disk.clone();

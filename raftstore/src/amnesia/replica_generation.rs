@@ -1,8 +1,8 @@
-//! How many replicas of each group this disk has dropped, durably. That number is the next replica's generation, and
-//! tells it from its predecessors, whose votes and entries the node has forgotten.
+//! Durably counts how many replicas of each group this disk has dropped. The count is the next replica's generation, and
+//! distinguishes it from its predecessors, whose votes and entries the node has erased.
 //!
-//! A replica that is dropped is counted before anything of it is forgotten. From that moment no peer reaches what
-//! is left of it, whatever a crash leaves; what the crash left is forgotten before the group is opened again.
+//! A dropped replica is counted before any of its data is erased. From then on no peer can reach its remains, even after a
+//! crash; leftovers are erased before the group is opened again.
 //!
 //! ```text
 //! cell "lives", version 1   groups u32 ·
@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 const CELL: Cell = Cell { name: "lives", version: 1 };
 
-/// Of a group that this disk has dropped before.
+/// The generation of a group that this disk has dropped before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Generation {
     /// The number of replicas that were dropped.
@@ -34,7 +34,7 @@ pub(crate) struct Generation {
 pub(crate) struct ReplicaGenerations(BTreeMap<GroupId, Generation>);
 
 impl ReplicaGenerations {
-    /// Reads the disk's word; a disk that has none has dropped nothing.
+    /// Loads the generations; a disk without the cell has dropped nothing.
     pub(crate) async fn load(disk: &Arc<dyn Disk>) -> Result<Self, Fatal> {
         Ok(CELL.load(disk, Self::decode).await?.unwrap_or_default())
     }
@@ -44,8 +44,8 @@ impl ReplicaGenerations {
         self.0.get(&group).copied().unwrap_or(Generation { number: 0, forgotten: true })
     }
 
-    /// Notes how far a group has come. A caller that gives up waiting cannot know what the disk holds; so the
-    /// memory is ahead of the disk, never behind.
+    /// Sets and persists a group's generation. A cancelled caller cannot know what the disk holds, so memory is ahead of the
+    /// disk, never behind.
     pub(crate) async fn set(
         &mut self,
         disk: &Arc<dyn Disk>,

@@ -1,9 +1,9 @@
-//! What this node remembers of others' disks: how far each had come when it last said so.
+//! Records the last reported position of each peer's disk.
 //!
-//! A node that was told how far a disk has come may count on what it holds, so it remembers that for as long as it may
-//! matter. A start is on this disk before the other is answered, and the other takes part in nothing before that. The
-//! records of a start are noted in memory, and on disk now and then and when this node stops: where its power goes, a
-//! copy that is younger than [`SAVE_INTERVAL`] may pass for the disk itself.
+//! A node that received a disk's position may rely on that disk's contents, so it keeps the position for as long as it may
+//! matter. A peer's start is durable here before the peer gets a reply, and the peer participates in nothing before that.
+//! Record numbers are kept in memory, and persisted periodically and at shutdown: after a power loss here, a copy younger
+//! than [`SAVE_INTERVAL`] may go undetected.
 //!
 //! ```text
 //! cell "witness", version 1   disks u32 ·
@@ -24,7 +24,7 @@ use std::time::Duration;
 
 const CELL: Cell = Cell { name: "witness", version: 1 };
 
-/// How often what was heard of others' records is written down, where there is news.
+/// How often peers' record numbers are persisted, if they changed.
 const SAVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The disks of one node that are remembered: its present one, and some that were lost and may be found again.
@@ -33,7 +33,7 @@ const DISKS_MAX: usize = 4;
 /// The most nodes that are remembered: far more than any cluster has.
 const NODES_MAX: usize = 4_096;
 
-/// Counts of what was heard: of starts, and of disks that were not known; and of everything, records included.
+/// Counts of received updates: of starts and unknown disks; and of all updates, records included.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct News {
     starts: u64,
@@ -44,7 +44,7 @@ struct News {
 struct Known {
     disks: BTreeMap<NodeId, Vec<(Incarnation, Position)>>,
     heard: News,
-    /// What of it this disk holds.
+    /// The counts that are persisted.
     saved: News,
 }
 
@@ -53,7 +53,8 @@ struct Known {
 pub(crate) struct Witness {
     disk: Arc<dyn Disk>,
     known: Mutex<Known>,
-    /// Held while the cell is written: no older one comes last, and nodes that start together share a write.
+    /// Held while the cell is written, so that an older version never lands last and nodes that start together share a
+    /// write.
     writing: tokio::sync::Mutex<()>,
 }
 
@@ -65,8 +66,8 @@ impl Witness {
         Ok(Self { disk: disk.clone(), known: Mutex::new(known), writing: tokio::sync::Mutex::default() })
     }
 
-    /// Notes where `node` says that its disk stands; returns where it was known to be before. What makes that a start
-    /// later is durable by then.
+    /// Records the disk position that `node` reports; returns the previously known one. A higher start count is durable on
+    /// return.
     pub(crate) async fn hear(
         &self,
         node: NodeId,
@@ -74,27 +75,27 @@ impl Witness {
         position: Position,
     ) -> Result<Position, Fatal> {
         let before = lock(&self.known).note(node, incarnation, position);
-        // Also what an earlier caller noted that has given up since.
+        // Also covers updates of earlier callers that were cancelled.
         self.write(|heard, saved| heard.starts == saved.starts).await?;
         Ok(before)
     }
 
-    /// Writes down what was heard since that was done last.
+    /// Persists the updates received since the last save.
     pub(crate) async fn save(&self) -> Result<(), Fatal> {
         self.write(|heard, saved| heard == saved).await
     }
 
-    /// Does so now and then, for as long as the node runs.
+    /// Saves periodically for as long as the node runs.
     pub(crate) async fn keep_saved(self: Arc<Self>) {
         loop {
             tokio::time::sleep(SAVE_INTERVAL).await;
             if let Err(fatal) = self.save().await {
-                tracing::warn!(%fatal, "what was heard of others' disks is not saved");
+                tracing::warn!(%fatal, "could not save the disk positions of peers");
             }
         }
     }
 
-    /// Writes the cell, unless the disk holds enough of what was heard by then.
+    /// Writes the cell, unless enough of the updates are persisted by then.
     async fn write(&self, is_enough: impl Fn(News, News) -> bool) -> Result<(), Fatal> {
         let is_saved = |known: &Known| is_enough(known.heard, known.saved);
         if is_saved(&lock(&self.known)) {
@@ -117,7 +118,7 @@ impl Witness {
 impl Known {
     fn note(&mut self, node: NodeId, incarnation: Incarnation, position: Position) -> Position {
         if self.disks.len() >= NODES_MAX && !self.disks.contains_key(&node) {
-            tracing::debug!(%node, "more nodes than are remembered have said how far their disks have come");
+            tracing::debug!(%node, "too many nodes report disk positions, ignoring this one");
             return Position::default();
         }
         let disks = self.disks.entry(node).or_default();
@@ -214,7 +215,7 @@ mod tests {
         assert_eq!(again.hear(NODE, present, at(2, 9)).await.unwrap(), at(2, 9));
     }
 
-    /// What others say is kept within bounds, and a disk is written only where there is news.
+    /// Recorded positions are bounded, and the disk is written only after a change.
     #[tokio::test]
     async fn what_is_kept_is_bounded() {
         let disk = SimulatedDisk::new();
@@ -229,7 +230,7 @@ mod tests {
         assert_eq!(lock(&witness.known).disks[&NODE].len(), DISKS_MAX);
     }
 
-    /// Nodes that start together share a write: what was heard while the disk was busy is written at once.
+    /// Nodes that start together share a write: reports received while the disk was busy are written together.
     #[tokio::test(start_paused = true)]
     async fn starts_share_a_write() {
         let disk = SimulatedDisk::new();

@@ -1,16 +1,15 @@
 //! Flow control: how much a replica's log may grow while its machine is copied, so that log and snapshots stay
 //! within a bound on disk, however fast the writers and however slow the disk.
 //!
-//! While a snapshot is made, the disk holds the last one, the new one and the log since the last one; every byte
-//! that the log grows by meanwhile may have to be copied again, so it counts twice. What of the bound these leave
-//! free, halved, is what the log may grow by until the copy is done, and it is dealt out with the copy's progress:
-//! for each byte copied, as many bytes of log as there are free ones for each byte still to be copied. So writers
-//! are slowed to what the copy can bear and go on at that pace, instead of being stopped where the room ends; and
-//! there is no clock in it: a disk that stalls deals out nothing.
+//! While a snapshot is built, the disk holds the previous one, the new one and the log since the previous one; every byte
+//! appended meanwhile may have to be copied again, so it counts twice. The log may grow by half of what these leave free
+//! under the bound until the copy is done. That allowance is granted as the copy progresses: per byte copied, the ratio of
+//! free bytes to bytes still to copy. So writers slow to a rate the copy can sustain instead of stopping when space runs
+//! out; and no clock is involved: a stalled disk grants nothing.
 //!
-//! Whatever lets entries into the log asks first: a leader's proposer, and on a follower the stream of what its
-//! leader appends. A follower that waits does not answer, and its leader goes on with the others: one slow
-//! disk slows only the replica on it and, where that leads, its group.
+//! Everything that appends entries asks first: a leader's proposer, and a follower's append stream. A waiting follower does
+//! not reply, and its leader continues with the others: a slow disk slows only its own replica and, if that is the leader,
+//! its group.
 
 use crate::config::RaftConfig;
 use std::fmt;
@@ -18,24 +17,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant};
 
-/// How many times its live data the log and the snapshots of a replica may take on disk.
+/// The disk bound for a replica's log and snapshots, as a multiple of its live data.
 const DATA_TIMES: u64 = 3;
 
-/// The part of the data that is kept free of that for what the disk's tables take beyond the bytes put into them: about
-/// a hundredth of all.
+/// The fraction of the data subtracted from that bound for the tables' format overhead: about a hundredth of the total.
 const FORMAT_SHARE: u64 = 32;
 
-/// What log and snapshots may take beyond that, in times the least log that makes a snapshot due.
+/// Extra space for log and snapshots, as a multiple of the minimum log size that triggers a snapshot.
 const LOGS: u64 = 2;
 
-/// The part of a copy's allowance that its writers need not wait for: what a calm writer never uses up.
+/// The fraction of a copy's allowance granted up front, which a light writer never exhausts.
 const AHEAD_SHARE: u64 = 8;
 
-/// A copy lets the log grow by at least this part of what it copies, however little room there is: writers are
-/// slowed, never stopped. The bound has room for that wherever it did not shrink with the data under a copy's feet.
+/// A copy lets the log grow by at least this fraction of what it copies, however little space there is: writers are slowed,
+/// never stopped. The bound allows for that unless it shrank with the data during the copy.
 const LEAST_SHARE: u64 = 8;
 
-/// What the log and the snapshots of a replica with so much live data may take on disk.
+/// The disk bound for the log and snapshots of a replica with `data_bytes` of live data.
 pub(crate) fn disk_bytes_max(config: &RaftConfig, data_bytes: u64) -> u64 {
     let logs = config.snapshot_log_bytes_min.saturating_mul(LOGS);
     (data_bytes.saturating_mul(DATA_TIMES) - data_bytes / FORMAT_SHARE).saturating_add(logs)
@@ -44,7 +42,7 @@ pub(crate) fn disk_bytes_max(config: &RaftConfig, data_bytes: u64) -> u64 {
 /// How far one copy lets the log grow. Pure.
 #[derive(Debug)]
 pub(crate) struct Allowance {
-    /// What the log and the new snapshot may take: the bound less the last snapshot.
+    /// The space for the log and the new snapshot: the bound minus the previous snapshot.
     bytes_max: u64,
     copied: u64,
     /// See [`log_bytes_max`](Self::log_bytes_max).
@@ -52,7 +50,7 @@ pub(crate) struct Allowance {
 }
 
 impl Allowance {
-    /// A copy begins, with so much to be copied and so much log.
+    /// Starts a copy with `remaining` bytes to copy and a log of `log_bytes`.
     pub(crate) fn new(bytes_max: u64, remaining: u64, log_bytes: u64) -> Self {
         let mut allowance = Self { bytes_max, copied: 0, log_bytes_max: log_bytes };
         allowance.log_bytes_max += allowance.free(remaining, log_bytes) / AHEAD_SHARE;
@@ -66,7 +64,7 @@ impl Allowance {
         (self.bytes_max.saturating_sub(taken) / 2).saturating_sub(promised)
     }
 
-    /// So many `bytes` more were copied, and so many remain.
+    /// Records that `bytes` more were copied and `remaining` are left.
     pub(crate) fn copied(&mut self, bytes: u64, remaining: u64, log_bytes: u64) {
         let before = remaining.saturating_add(bytes);
         self.copied += bytes;
@@ -79,7 +77,7 @@ impl Allowance {
         self.log_bytes_max = self.log_bytes_max.saturating_add(dealt.max(least));
     }
 
-    /// The log's size beyond which nothing more is let in.
+    /// The log size above which no more entries are admitted.
     pub(crate) fn log_bytes_max(&self) -> u64 {
         self.log_bytes_max
     }
@@ -92,14 +90,14 @@ impl Allowance {
     }
 }
 
-/// One replica's flow control, shared by those who write to its log and the one who copies its machine.
+/// One replica's flow control, shared by its log writers and its snapshot builder.
 pub(crate) struct FlowControl {
     config: RaftConfig,
     /// Bytes of this replica's log that are not purged.
     log_bytes: Box<dyn Fn() -> u64 + Send + Sync>,
     /// `u64::MAX` while nothing is copied.
     log_bytes_max: watch::Sender<u64>,
-    /// How long those waited who let entries in, since this replica started.
+    /// Total time that writers have waited since this replica started.
     waited_micros: AtomicU64,
 }
 
@@ -116,7 +114,7 @@ impl FlowControl {
         }
         let started = Instant::now();
         let mut log_bytes_max = self.log_bytes_max.subscribe();
-        // An error means that no copy is under way, for the sender is in here.
+        // An error means that no copy is in progress, because `self` owns the sender.
         while (self.log_bytes)() >= *log_bytes_max.borrow_and_update()
             && log_bytes_max.changed().await.is_ok()
         {}
@@ -139,7 +137,7 @@ impl FlowControl {
         Duration::from_micros(self.waited_micros.load(Ordering::Relaxed))
     }
 
-    /// A copy of `data_bytes` begins beside a snapshot of `last_bytes`. The limits end with what is returned.
+    /// Starts a copy of `data_bytes` beside a snapshot of `last_bytes`. The limits apply until the result is dropped.
     pub(crate) fn begin(&self, last_bytes: u64, data_bytes: u64) -> CopyFlow<'_> {
         let bytes_max = disk_bytes_max(&self.config, data_bytes).saturating_sub(last_bytes);
         let allowance = Allowance::new(bytes_max, data_bytes, (self.log_bytes)());
@@ -162,13 +160,13 @@ pub(crate) struct CopyFlow<'a> {
 }
 
 impl CopyFlow<'_> {
-    /// The data has grown or shrunk to so many bytes, and the bound with it.
+    /// Updates the bound after the data has grown or shrunk to `data_bytes`.
     pub(crate) fn resize(&mut self, data_bytes: u64) {
         let bytes_max = disk_bytes_max(&self.control.config, data_bytes).saturating_sub(self.last_bytes);
         self.allowance.bytes_max = bytes_max;
     }
 
-    /// So many `bytes` more were copied, and about so many remain.
+    /// Records that `bytes` more were copied and about `remaining` are left.
     pub(crate) fn copied(&mut self, bytes: u64, remaining: u64) {
         let log_bytes = (self.control.log_bytes)();
         self.allowance.copied(bytes, remaining, log_bytes);
@@ -196,8 +194,8 @@ mod tests {
         RaftConfig { snapshot_log_bytes_min: 100 * KIB, ..RaftConfig::default() }
     }
 
-    /// Writers who take all they are allowed to, and whose every byte has to be copied again, end exactly with the
-    /// room, and are let in evenly until then: no stretch of the copy lets in less than half of any other.
+    /// Writers that use their whole allowance, and whose every byte must be copied again, use up exactly the free space, and
+    /// are admitted evenly: no stretch of the copy admits less than half of any other.
     #[test]
     fn the_worst_writers_use_up_the_room_evenly() {
         let (bytes_max, log) = (1_800 * KIB, 300 * KIB);
@@ -240,7 +238,7 @@ mod tests {
         assert_eq!(allowance.log_bytes_max(), 800 * KIB, "all that is free, once nothing is copied again");
     }
 
-    /// Where there is no room at all, a copy still lets in an eighth of what it copies.
+    /// With no free space at all, a copy still admits an eighth of what it copies.
     #[test]
     fn writers_are_never_stopped() {
         let mut allowance = Allowance::new(0, 1_000 * KIB, 300 * KIB);

@@ -1,9 +1,9 @@
-//! Whether this node takes new data.
+//! Whether this node accepts new data.
 //!
-//! A node that runs short of something goes on reading, deleting and agreeing, and refuses what would make its data
-//! grow. The part of the node that watches disk or memory says when there is too little ([`Intake::refuse`]) and
-//! when there is enough again ([`Intake::resume`]). A proposer of new data asks first, so that what is refused is in no
-//! log and has no effect. Must cost a write next to nothing as long as there is enough of everything.
+//! A node that runs short of a resource keeps serving reads, deletes and consensus, and rejects writes that would grow its
+//! data. The disk and memory monitors report a shortage ([`Intake::refuse`]) and its end ([`Intake::resume`]). Proposers of
+//! new data check first, so a rejected write is in no log and has no effect. Must cost a write almost nothing while there is
+//! no shortage.
 
 use crate::locks::lock;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 /// What a node can run short of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Shortage {
-    /// Room on the disk of its data directory.
+    /// Free space on the data directory's disk.
     Disk,
     /// Memory that it may use.
     Memory,
@@ -40,19 +40,19 @@ impl fmt::Display for Shortage {
     }
 }
 
-/// The reasons for which a node takes no new data; there are none as a rule. A proposer of new data asks first.
+/// The reasons for which a node rejects new data, normally none. Proposers of new data check it first.
 #[derive(Debug, Default)]
 pub struct Intake {
     reasons: Mutex<BTreeMap<Shortage, Arc<str>>>,
     /// Whether there are any.
     refuses: AtomicBool,
-    /// For the one task that tells others.
+    /// Wakes the one task that notifies peers.
     began: Notify,
 }
 
 impl Intake {
-    /// Takes no new data from now on, for want of something. `why` is for people: how much there is, how much is
-    /// needed. Said again it replaces the reason, and only the first time is logged.
+    /// Rejects new data from now on because of a shortage. `why` is a readable reason: how much is available and how much is
+    /// needed. Repeated calls replace the reason; only the first is logged.
     pub fn refuse(&self, shortage: Shortage, why: impl Into<Arc<str>>) {
         let why = why.into();
         let mut reasons = lock(&self.reasons);
@@ -73,7 +73,7 @@ impl Intake {
         }
     }
 
-    /// There is enough of something again. New data is taken once there is enough of everything.
+    /// Ends a shortage. New data is accepted again once no shortage remains.
     pub fn resume(&self, shortage: Shortage) {
         let mut reasons = lock(&self.reasons);
         if reasons.remove(&shortage).is_some() {
@@ -82,7 +82,7 @@ impl Intake {
         self.refuses.store(!reasons.is_empty(), Ordering::Relaxed);
     }
 
-    /// Why no new data is taken, where that is so.
+    /// Why new data is rejected, if it is.
     pub fn refusal(&self) -> Option<Arc<str>> {
         if !self.refuses.load(Ordering::Relaxed) {
             return None;

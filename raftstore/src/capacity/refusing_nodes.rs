@@ -1,8 +1,8 @@
-//! Which other nodes take no new data, by their own word.
+//! Tracks which peers report that they reject new data.
 //!
-//! A node that refuses new data tells those that share groups with it, every second as long as that lasts. So a leader
-//! knows whether enough of its followers can take what it proposes, and where no node is short of anything, none
-//! sends a word. Must never believe a node for longer than it goes on saying so.
+//! A node that rejects new data notifies the nodes it shares groups with, once a second while that lasts. So a leader knows
+//! whether enough followers can accept its proposals, and without a shortage no message is sent. Must never trust a report
+//! after the node stops repeating it.
 //!
 //! ```text
 //! question   why: UTF-8 until the end; empty where new data is taken again
@@ -25,10 +25,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How often it is said.
+/// How often a shortage is reported.
 pub(crate) const PACE: Duration = Duration::from_secs(1);
 
-/// For how long it is believed.
+/// How long a report stays valid.
 const BELIEVED: Duration = Duration::from_secs(4);
 
 /// The longest reason that is kept, in bytes.
@@ -43,7 +43,7 @@ pub(crate) struct RefusingNodes {
 }
 
 impl RefusingNodes {
-    /// What another node says.
+    /// Records a peer's report.
     pub(crate) fn heard(&self, from: NodeId, why: &Bytes) {
         let mut refusing = lock(&self.refusing);
         if why.is_empty() {
@@ -55,7 +55,7 @@ impl RefusingNodes {
         self.any.store(!refusing.is_empty(), Ordering::Relaxed);
     }
 
-    /// Those that take no new data, and why.
+    /// The peers that reject new data, and why.
     pub(crate) fn all(&self) -> BTreeMap<NodeId, Arc<str>> {
         if !self.any.load(Ordering::Relaxed) {
             return BTreeMap::new();
@@ -67,8 +67,8 @@ impl RefusingNodes {
     }
 }
 
-/// Tells the nodes that share groups with this one when it takes no new data, and has one of them lead in its place
-/// where there is room. Runs until `ended` says so.
+/// Notifies the nodes that share groups with this one while it rejects new data, and transfers leadership to one that has
+/// capacity. Runs until `ended` is set.
 pub(crate) async fn tell(
     own: NodeId,
     replicas: Weak<Replicas>,
@@ -110,7 +110,7 @@ async fn say(own: NodeId, groups: &[Arc<dyn Hosted>], transport: &Transport, wor
 mod tests {
     use super::*;
 
-    /// A node's word holds until it says otherwise, or says nothing any more.
+    /// A report holds until the node withdraws it or stops repeating it.
     #[tokio::test(start_paused = true)]
     async fn a_word_is_believed_as_long_as_it_is_said() {
         let nodes = RefusingNodes::default();

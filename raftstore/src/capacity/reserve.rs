@@ -1,9 +1,9 @@
-//! The room that a node keeps on its disk, so that a full one is no dead end.
+//! The disk space that a node reserves so that it can recover from a full disk.
 //!
-//! Space comes back by compaction alone: a snapshot is written first, and then the log behind it goes. And a delete is
-//! an entry of the log, too. So this sets aside what the next snapshot takes and some more for the log, in a file that
-//! is really allocated (see [`Disk::set_ballast`]), and takes no new data that would need it. When a snapshot is
-//! written, or another program has filled the disk, the ballast makes way; it is taken again once there is room.
+//! Only compaction frees space: a snapshot is written first, then the log behind it is purged. A delete is a log entry, too.
+//! So this module reserves space for the next snapshot and some log in a fully allocated file (see [`Disk::set_ballast`]),
+//! and rejects new data that would need it. The ballast shrinks when a snapshot is written or another program fills the
+//! disk, and grows back once there is space.
 //!
 //! ```text
 //!  room measured: every second, after so many bytes, for a writer with none ─▶ plan ─┬─▶ ballast
@@ -11,8 +11,8 @@
 //!                                                                                    └─▶ intake: refused or taken
 //! ```
 //!
-//! Owns the ballast, and the word about the disk in [`Intake`]. Must never let new data take what is set aside, nor ask
-//! the system anything for each write.
+//! Owns the ballast and the disk shortage in [`Intake`]. Must never let new data use the reserve, nor make a system call for
+//! each write.
 
 mod budget;
 mod plan;
@@ -34,41 +34,41 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-/// How often the room is measured where no writer asks for it, and at most.
+/// How often free space is measured when no writer asks for it, and the minimum interval.
 const PACE: Duration = Duration::from_secs(1);
 const PACE_MIN: Duration = Duration::from_millis(10);
 
-/// For so long new data waits for room before it is refused: a snapshot may be about to make some.
+/// How long new data waits for space before it is rejected: a snapshot may be about to free some.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The pause before a writer that waits for room has it measured again.
+/// The pause before a waiting writer triggers another measurement.
 const WAITING_PACE: Duration = Duration::from_millis(50);
 
-/// Where less than this was free, the log looks before each write: another program may take it between two measurements.
+/// Below this much free space, the log checks before each write: another program may use it up between two measurements.
 const PLENTY_BYTES: u64 = 1 << 30;
 
-/// With so much to spare nothing is counted: far more than can be under way.
+/// With this much to spare nothing is counted: far more than can be in flight.
 const AMPLE_BYTES: u64 = 4 << 30;
 
-/// The part of what there is to spare that new data may take until the room is measured again. Each byte is written
-/// into the log and into the next snapshot, and several nodes may have their data on the same disk.
+/// The fraction of the spare space that new data may take until the next measurement. Each byte is written to the log and to
+/// the next snapshot, and several nodes may share the disk.
 const BUDGET_SHARE: u64 = 4;
 
-/// After so long a disk that gave less than it had said is believed again: its user may have a quota, of which the
-/// system says nothing.
+/// How long to distrust the reported free space after the disk allocated less: the user may have a quota that the system
+/// does not report.
 const DISTRUST: Duration = Duration::from_secs(30);
 
 /// How much data the largest group has, which a snapshot of it would copy.
 type DataBytes = Box<dyn Fn() -> u64 + Send + Sync>;
 
-/// The room on a node's disk, as it was last measured, in bytes.
+/// The space on a node's disk at the last measurement, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskRoom {
-    /// What there is.
+    /// The measured space.
     pub space: Space,
-    /// What is not given to new data: for the next snapshot, and for the log to go on.
+    /// Space withheld from new data, for the next snapshot and for the log.
     pub needed: u64,
-    /// Whether it is time to make room.
+    /// Whether it is time to free space.
     pub is_low: bool,
 }
 
@@ -78,47 +78,47 @@ pub(crate) struct Reserve {
     config: StorageConfig,
     intake: Arc<Intake>,
     budget: Budget,
-    /// What the log has grown by since the room was measured, and at how much that is due again.
+    /// Log growth since the last measurement, and the growth that triggers the next.
     written: AtomicU64,
     written_max: AtomicU64,
     due: Notify,
     data_bytes: DataBytes,
-    /// Held while the room is measured and the ballast changed.
+    /// Held while space is measured and the ballast resized.
     keeping: Mutex<Keeping>,
     room: watch::Sender<Option<DiskRoom>>,
-    /// Changes only where it does.
+    /// Notifies only when the value changes.
     low: watch::Sender<bool>,
 }
 
 #[derive(Default)]
 struct Keeping {
-    /// What is left to be written of each snapshot under way.
+    /// Bytes still to write for each snapshot in progress.
     lent: BTreeMap<u64, u64>,
     next_loan: u64,
-    /// Since when there has been too little room for new data.
+    /// Since when there has been too little space for new data.
     short_since: Option<Instant>,
     refuses: bool,
-    /// Until when the disk is taken to have no more free than what was just given back to it.
+    /// Until when free space is assumed to be no more than what was just released from the ballast.
     distrusted: Option<Instant>,
-    /// Why the room could not be measured, where that was so the last time.
+    /// Why the last measurement failed, if it did.
     failed: Option<String>,
     given_up: bool,
 }
 
-/// Entries on their way into the log that a follower has taken out of the reserve: dropped once they are written.
+/// Reserve space that a follower uses for entries in flight to its log; dropped once they are written.
 pub(crate) struct Drawn {
     reserve: Arc<Reserve>,
     bytes: u64,
 }
 
-/// Room for a snapshot that is being written; given back when this is dropped.
+/// Disk space reserved for a snapshot that is being written; released on drop.
 pub(crate) struct Loan {
     reserve: Arc<Reserve>,
     number: u64,
 }
 
 impl Reserve {
-    /// One that asks for the data of the largest group whenever it measures the room.
+    /// Creates a reserve that queries the largest group's data size at each measurement.
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
         config: StorageConfig,
@@ -144,13 +144,12 @@ impl Reserve {
         &self.intake
     }
 
-    /// The room as it was last measured; `None` where the disk has no end, or nothing is set aside on it. Changes with
-    /// each measurement.
+    /// The last measurement; `None` if the disk is unbounded or has no reserve. Changes with each measurement.
     pub(crate) fn room(&self) -> watch::Receiver<Option<DiskRoom>> {
         self.room.subscribe()
     }
 
-    /// Whether there is little room: then compaction and the log writer give back what they can.
+    /// Whether space is low: compaction and the log writer then free what they can.
     pub(crate) fn low(&self) -> watch::Receiver<bool> {
         self.low.subscribe()
     }
@@ -159,7 +158,7 @@ impl Reserve {
         *self.low.borrow()
     }
 
-    /// Keeps the reserve until `ended` says so; has `low` called as long as there is little room.
+    /// Maintains the reserve until `ended` is set; calls `low` repeatedly while space is low.
     pub(crate) async fn keep(self: Arc<Self>, mut ended: watch::Receiver<bool>, low: impl Fn()) {
         if self.config.reserve_bytes == 0 {
             let reserve = Arc::clone(&self);
@@ -187,7 +186,7 @@ impl Reserve {
         }
     }
 
-    /// Has the room measured from now on, and waits for that.
+    /// Starts a new measurement and waits for it.
     async fn measured(self: &Arc<Self>) {
         let reserve = Arc::clone(self);
         self.offloaded(async move { reserve.measure() }).await;
@@ -195,20 +194,20 @@ impl Reserve {
 
     async fn offloaded(&self, work: impl Future<Output = ()> + Send + 'static) {
         if let Err(error) = offload(&self.disk, work).await {
-            tracing::debug!(%error, "room on the disk was not seen to");
+            tracing::debug!(%error, "could not maintain the disk reserve");
         }
     }
 
-    /// Gives the ballast up for good: the disk was full all the same, and the next start needs the room. Blocks.
+    /// Releases the ballast for good: the disk filled up anyway, and the next start needs the space. Blocks.
     pub(crate) fn give_up(&self) {
         let mut keeping = lock(&self.keeping);
         keeping.given_up = true;
         if let Err(error) = self.disk.set_ballast(0) {
-            tracing::warn!(%error, "the ballast was not given up");
+            tracing::warn!(%error, "could not release the ballast");
         }
     }
 
-    /// Measures the room and does what follows from it. Blocks.
+    /// Measures free space and adjusts ballast and admission. Blocks.
     pub(crate) fn measure(&self) {
         let mut keeping = lock(&self.keeping);
         if self.config.reserve_bytes == 0 || keeping.given_up {
@@ -216,7 +215,7 @@ impl Reserve {
         }
         match self.measure_with(&mut keeping) {
             Ok(()) => keeping.failed = None,
-            // The disk may be fine for all else, and where it is not the log says so.
+            // The disk may be fine otherwise; if it is not, the log reports that.
             Err(error) => {
                 let why = error.to_string();
                 if keeping.failed.as_ref() != Some(&why) {
@@ -249,7 +248,7 @@ impl Reserve {
         Ok(())
     }
 
-    /// What may be free where a quota has shown that the system's word does not hold.
+    /// The free space to assume if a quota has shown the system's figure to be wrong.
     fn believed(&self, space: Space, keeping: &mut Keeping, now: Instant) -> Space {
         keeping.distrusted = keeping.distrusted.filter(|until| now < *until);
         let free_min = free_bytes_min(reserve_bytes(&self.config, space));
@@ -267,7 +266,7 @@ impl Reserve {
         let taken = self.disk.set_ballast(plan.ballast_bytes)?;
         let measured = self.disk.space()?.unwrap_or_default();
         let mut space = self.believed(measured, keeping, now);
-        // Some was there, so the disk can set room aside; and yet not all that it says is free.
+        // Part was allocated, so the disk supports ballast, yet it gave less than it reports free.
         let lacks = taken > 0 && taken < plan.ballast_bytes / 8 * 7;
         if lacks && space.free > plan.ballast_bytes - taken {
             keeping.distrusted = Some(now + DISTRUST);
@@ -278,7 +277,7 @@ impl Reserve {
         Ok((space, Plan::new(&self.config, space, needs)))
     }
 
-    /// Says what new data there is room for, and tells it where anything changes.
+    /// Sets the budget for new data and publishes any changes.
     fn decide(&self, space: Space, plan: &Plan, settled: u64, keeping: &mut Keeping, now: Instant) {
         if plan.is_short(keeping.refuses) {
             let since = *keeping.short_since.get_or_insert(now);
@@ -317,11 +316,11 @@ impl Reserve {
         self.disk.directory().map(|directory| format!(" at {}", directory.display())).unwrap_or_default()
     }
 
-    /// Lets in so many bytes of new data, which count as long as what is returned is held. Waits a little for room that
-    /// is about to be made, not beyond `until`.
+    /// Admits `bytes` of new data, which count while the result is held. Waits briefly for space that is about to be freed,
+    /// but not beyond `until`.
     ///
     /// # Errors
-    /// Why not.
+    /// The reason for the rejection.
     pub(crate) async fn admit(&self, bytes: u64, until: Instant) -> Result<Admitted<'_>, Arc<str>> {
         let mut since = None;
         loop {
@@ -333,7 +332,7 @@ impl Reserve {
             }
             let now = Instant::now();
             let waited = now - *since.get_or_insert(now);
-            // As long as something is under way, it may come to less than it was counted for.
+            // Writes in flight may use less space than was counted for them.
             if now >= until || waited >= PATIENCE && self.budget.is_idle() {
                 // Less would fit, but to take one value and not another would puzzle people.
                 lock(&self.keeping).refuses = true;
@@ -345,7 +344,7 @@ impl Reserve {
         }
     }
 
-    /// Whether entries of so many bytes can be taken from a leader.
+    /// Whether there is capacity for `bytes` of entries from a leader.
     pub(crate) fn follows(&self, bytes: u64) -> bool {
         let has_room = self.intake.refusal().is_none() && self.budget.take(bytes).is_some();
         if !has_room {
@@ -354,16 +353,16 @@ impl Reserve {
         has_room
     }
 
-    /// Takes entries of so many bytes from a leader though there is no room for new data: the deletes among them are what
-    /// makes some. `None` where the node is short of more than its disk, or the reserve can bear no more.
+    /// Accepts `bytes` of entries from a leader although there is no space for new data: the deletes among them free some.
+    /// `None` if the node is short of more than disk space, or the reserve is exhausted.
     pub(crate) fn draw(self: &Arc<Self>, bytes: u64) -> Option<Drawn> {
         let lacks_disk_alone = self.intake.reasons().into_keys().all(|shortage| shortage == Shortage::Disk);
         let is_drawn = lacks_disk_alone && self.budget.draw(bytes);
         is_drawn.then(|| Drawn { reserve: Arc::clone(self), bytes })
     }
 
-    /// So many bytes are about to be put into the log. Where another program has taken what was free, the ballast makes way
-    /// for them now: a log that meets a full disk stops the node. Blocks.
+    /// Prepares for appending `bytes` to the log. If another program has used the free space, shrinks the ballast now: a log
+    /// write on a full disk stops the node. Blocks.
     pub(crate) fn make_way(&self, bytes: u64) {
         let Some(room) = *self.room.borrow() else { return };
         if room.space.free >= PLENTY_BYTES {
@@ -376,7 +375,7 @@ impl Reserve {
         }
     }
 
-    /// What must be free for the log alone until the room is measured again.
+    /// The free space that the log alone needs until the next measurement.
     fn log_bytes(&self, space: Space) -> u64 {
         free_bytes_min(reserve_bytes(&self.config, space)) / 2
     }
@@ -389,16 +388,16 @@ impl Reserve {
         }
     }
 
-    /// Whether a snapshot of so much data can be written now, as far as is known.
+    /// Whether a snapshot of `data_bytes` fits, by the last measurement.
     pub(crate) fn has_room_to_copy(&self, data_bytes: u64) -> bool {
         let room = *self.room.borrow();
         room.is_none_or(|room| room.space.room() >= copy_bytes(data_bytes) + self.log_bytes(room.space))
     }
 
-    /// Has the ballast make way for a snapshot of so much data. Blocks.
+    /// Shrinks the ballast to make space for a snapshot of `data_bytes`. Blocks.
     ///
     /// # Errors
-    /// [`StorageError::NoRoom`] where there is not as much.
+    /// [`StorageError::NoRoom`] if there is not as much.
     pub(crate) fn lend(self: &Arc<Self>, data_bytes: u64) -> Result<Loan, StorageError> {
         self.measure();
         let bytes = copy_bytes(data_bytes);
@@ -429,10 +428,10 @@ impl Drop for Drawn {
 }
 
 impl Loan {
-    /// Makes sure that so many bytes can be written without taking what the log needs. Blocks.
+    /// Ensures that `bytes` can be written without using the space that the log needs. Blocks.
     ///
     /// # Errors
-    /// [`StorageError::NoRoom`] where another program has taken the room.
+    /// [`StorageError::NoRoom`] if another program has used the space.
     pub(crate) fn spend(&self, bytes: u64) -> Result<(), StorageError> {
         let reserve = &self.reserve;
         if reserve.room.borrow().is_none() {

@@ -1,14 +1,14 @@
-//! Waiting for company without a timer, for tasks that carry out together what others hand them.
+//! Timerless batching for tasks that execute queued work together.
 
 use tokio::task::yield_now;
 
-/// How often others go first at most: more may come with each turn for as long as a cluster is busy.
+/// The most yields per batch: in a busy cluster the queue may grow after every one.
 const TURNS_MAX: usize = 8;
 
-/// Lets others go first, once and then for as long as more waits after each turn, as `waiting` tells.
+/// Yields once, and again as long as the queue length `waiting` has grown after each yield.
 ///
-/// The scheduler runs a task that has just been woken before others that are ready to hand something in. And callers
-/// who are answered together come again one by one: the first of them would leave alone, and all others behind it.
+/// The scheduler runs a freshly woken task before others that are ready to enqueue work. Also, callers that were answered
+/// together return one by one: without yielding, the first would go in a batch of its own, and all others behind it.
 pub(crate) async fn let_others_come(waiting: impl Fn() -> usize) {
     let mut before = waiting();
     for _ in 0..TURNS_MAX {

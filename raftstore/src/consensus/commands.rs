@@ -33,8 +33,8 @@ pub(crate) fn pack(time_ms: u64, commands: &[&[u8]]) -> Bytes {
 /// The time and the commands of an entry's data.
 ///
 /// # Errors
-/// [`Malformed`] where the data was not written by [`pack`]. The record around it carries a checksum, so this
-/// is a newer format or a defect, never a flipped bit.
+/// [`Malformed`] if the data was not written by [`pack`]. The record around it carries a checksum, so this is a newer format
+/// or a defect, never a flipped bit.
 pub(crate) fn unpack(data: &[u8]) -> Result<(u64, Vec<&[u8]>), Malformed> {
     let malformed = |why| Malformed { what: "commands", why };
     let mut from = data;

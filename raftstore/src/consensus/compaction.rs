@@ -1,19 +1,18 @@
 //! Keeps a group's log short: makes a snapshot when enough bytes were applied since the last one, then purges
 //! the log behind it; and keeps snapshots small: makes one when the data has shrunk below half of the last one.
 //!
-//! Bytes decide, not entries, so that the disk stays bounded whatever the entries' size. What stays behind the
-//! snapshot: `log_bytes_kept`, so that a follower which lags a little is served from the log; and what a
-//! follower needs that is being sent an older snapshot or follows in the log, unless that is more than the log may
-//! hold for it: then such a follower's stream is ended (see [`LogFloor`]), and it starts over with a newer snapshot.
-//! That is before so much of the bound on disk is taken that writers would have to wait for the follower's sake (see
-//! [`crate::capacity::flow_control`]). What counts is the log behind each follower, not all that there is: at the end
-//! of a copy the log is at its longest, and nearly all of it is about to go.
+//! The thresholds are bytes, not entries, so disk usage is bounded whatever the entries' size. Kept behind the snapshot:
+//! `log_bytes_kept`, so that a slightly lagging follower is served from the log; and what a follower needs that is receiving
+//! an older snapshot or replicating from the log, up to a limit. Beyond that limit the follower's stream is closed (see
+//! [`LogFloor`]), and it starts over with a newer snapshot. That happens before disk usage would make writers wait for the
+//! follower (see [`crate::capacity::flow_control`]). The limit applies to the log each follower needs, not to the whole log:
+//! at the end of a copy the log is at its longest, and nearly all of it is about to be purged.
 //!
-//! Where the disk has little room, a snapshot is made as soon as it gives back a good part of what it takes, and
-//! nothing is kept behind it.
+//! When disk space is low, a snapshot is built as soon as it frees a good part of its own size, and no log is kept behind
+//! it.
 //!
-//! Replicas apply the same bytes, so left alone they would all make their snapshots at once, and a write would find
-//! no majority of idle disks. So they take turns, see [`Turn`].
+//! Replicas apply the same bytes, so they would all build snapshots at once, and a write would find no majority of idle
+//! disks. So their snapshots are staggered; see [`Turn`].
 
 use crate::capacity::flow_control::{FlowControl, disk_bytes_max};
 use crate::config::RaftConfig;
@@ -26,32 +25,30 @@ use openraft::async_runtime::WatchReceiver;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a busy group is left alone between two looks. A snapshot is late by no more than what is applied
-/// meanwhile.
+/// The interval between checks of a busy group. A snapshot is late by at most what is applied meanwhile.
 const PACE: Duration = Duration::from_millis(200);
 
-/// How long an idle group is left alone between two looks.
+/// The interval between checks of an idle group.
 const LOOK: Duration = Duration::from_secs(10);
 
-/// The same, while the disk has little room.
+/// The same while disk space is low.
 const LOW_LOOK: Duration = Duration::from_secs(1);
 
-/// With little room on the disk, a snapshot is made once it gives back this part of what it takes, and so much at
-/// least.
+/// When space is low, a snapshot is built once it frees this fraction of its size, and at least this many bytes.
 const GAIN_SHARE: u64 = 4;
 const GAIN_BYTES_MIN: u64 = 2 << 20;
 
-/// The part of the data that the disk's bound still has room for, beside the next snapshot, when that is due. Half of
-/// that is what the log may grow by while it is made. Less room makes for fewer snapshots and slower writers beside
-/// each; see `compaction/simulation.rs`.
+/// The fraction of the data that is still free under the disk bound, beside the next snapshot, when that is due. The log may
+/// grow by half of it during the build. Less headroom means fewer snapshots and slower writers during each; see
+/// `compaction/simulation.rs`.
 const COPY_ROOM_SHARE: u64 = 2;
 
 /// The part that is left to the copy where followers hold the log: enough for it to let the log grow by its least
 /// share.
 const HELD_ROOM_SHARE: u64 = 3;
 
-/// However little room there is, the log grows by this part of the data between two snapshots: a disk that only
-/// makes snapshots serves no client.
+/// However little space there is, the log grows by this fraction of the data between snapshots: a disk that only builds
+/// snapshots serves no client.
 const LEAST_DUE_SHARE: u64 = 8;
 
 /// What the log holds, in entries and bytes: enough to turn bytes to keep into entries to keep.
@@ -78,13 +75,12 @@ fn due_bytes(config: &RaftConfig, last_bytes: u64, data_bytes: u64) -> u64 {
         .max(config.snapshot_log_bytes_min)
 }
 
-/// The most bytes of log that a restart should have to replay. It reads the last snapshot as well, so where
-/// data is overwritten half of that is enough: a restart takes half as long again as one that finds a fresh
-/// snapshot. Where the data grows, what is in the log is data that a fresh snapshot would hold, too: making
-/// one sooner would spare a restart little, and write the data over and over. Then each of a replica's
-/// snapshots is three times its one before. In between it is a quarter less for each byte that the last one
-/// is larger, and not a whole one: of two replicas the one that made its last snapshot later must not catch
-/// up with the other (see [`Turn`]).
+/// The most bytes of log that a restart should have to replay. It also reads the last snapshot, so if data is overwritten
+/// half of that size is enough: a restart takes 1.5 times as long as with a fresh snapshot. If the data grows, the log holds
+/// data that a fresh snapshot would hold too: an earlier snapshot would save a restart little and rewrite the data
+/// repeatedly. Then each of a replica's snapshots is three times the size of its previous one. In between, the limit falls
+/// by a quarter byte, not a whole one, per byte of the last snapshot: the replica that built its last snapshot later must
+/// not catch up with another (see [`Turn`]).
 fn replayed_bytes_max(last_bytes: u64, data_bytes: u64) -> u64 {
     let grown = data_bytes.saturating_mul(3).saturating_sub(last_bytes) / 4;
     grown.min(data_bytes / 3 * 2).max(last_bytes / 2)
@@ -95,7 +91,7 @@ fn held_bytes_max(config: &RaftConfig, last_bytes: u64, data_bytes: u64) -> u64 
     room(config, last_bytes, data_bytes, data_bytes / HELD_ROOM_SHARE).max(config.snapshot_log_bytes_min)
 }
 
-/// What the disk's bound has room for beside the last snapshot, the next one and what that needs to be made.
+/// The space left under the disk bound after the last snapshot, the next one and the headroom needed to build it.
 fn room(config: &RaftConfig, last_bytes: u64, data_bytes: u64, needed_bytes: u64) -> u64 {
     let taken = last_bytes.saturating_add(data_bytes).saturating_add(needed_bytes);
     disk_bytes_max(config, data_bytes).saturating_sub(taken)
@@ -113,42 +109,40 @@ fn gives_room(sizes: Sizes) -> bool {
     gain >= (data_bytes / GAIN_SHARE).max(GAIN_BYTES_MIN)
 }
 
-/// A replica among the voters of its group.
+/// A replica's rank among the voters of its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct VoterRank {
     /// Its rank by its id, from 1.
     own: u64,
-    /// Its leader's; 0 where it knows none that votes.
+    /// The leader's rank; 0 if no voting leader is known.
     leader: u64,
     voters: u64,
 }
 
-/// A replica's turn to make a snapshot.
+/// Staggers a replica's snapshots relative to those of the other voters.
 ///
-/// When the next one is due follows from the last one and what was written since, and the later the last one
-/// was made, the later is the next, unless data that was written in between was removed again and the disk
-/// has no room. So replicas whose last ones are apart stay apart, and between two of each every other makes
-/// one: at the same distance where data is overwritten, in the same proportion where it grows. Nothing has to
-/// be done but to bring them apart wherever the last snapshot was not made in the replica's own turn.
+/// The next snapshot's due point follows from the last one and the writes since: the later the last, the later the next,
+/// unless data written in between was deleted again and the disk is short of space. So staggered replicas stay staggered,
+/// and between two snapshots of one, every other builds one: at the same distance if data is overwritten, in the same
+/// proportion if it grows. A replica needs a new offset only when its last snapshot was not built in its own turn.
 #[derive(Clone, Copy, Debug)]
 struct Turn {
-    /// Whether the last snapshot was made in this replica's turn. That a start finds is taken for one:
-    /// a replica that restarts alone must not step into another's turn.
+    /// Whether the last snapshot was built in this replica's turn. A snapshot found at startup counts as such: a replica
+    /// that restarts alone must not move into another's turn.
     own: bool,
-    /// How many snapshots had been taken in by then. One that was taken in since was made in its leader's
-    /// turn.
+    /// How many snapshots had been installed by then. One installed since was built in the leader's turn.
     taken_in: u64,
 }
 
 impl Turn {
-    /// The turn of a replica that starts, whose last snapshot takes so many bytes; it may have been taken in
+    /// The schedule of a starting replica whose last snapshot takes `last_bytes`; that snapshot may have been installed
     /// again.
     fn new(last_bytes: u64, taken_in: u64) -> Self {
         Self { own: last_bytes > 0, taken_in }
     }
 
-    /// Whether this replica makes a snapshot now. `taken_in` is how many were since the replica started, and `rank`
-    /// its own, where it votes.
+    /// Whether this replica should build a snapshot now. `taken_in` counts the snapshots installed since it started, and
+    /// `rank` is its rank if it is a voter.
     fn comes(&mut self, config: &RaftConfig, sizes: Sizes, taken_in: u64, rank: Option<VoterRank>) -> bool {
         let Sizes { last_bytes, data_bytes, uncovered_bytes } = sizes;
         if has_shrunk(config, last_bytes, data_bytes) {
@@ -171,10 +165,9 @@ impl Turn {
     }
 }
 
-/// The bytes after which a replica makes its next snapshot where its last one was made in the turn of the
-/// voter of rank `maker`: as large a part of all that makes one due as its own rank is ahead of that, among
-/// all places. It is all of it where the turn was its own. Where no voter made it in a turn, `maker` is
-/// 0, and the last of the voters waits for all of it.
+/// The bytes after which a replica builds its next snapshot if its last was built in the turn of the voter of rank `maker`:
+/// the fraction of `due_bytes` by which its own rank is ahead of that one, among all voters. It is all of it if the turn was
+/// its own. If no voter built it in a turn, `maker` is 0, and the last voter waits for all of it.
 fn first_due(due_bytes: u64, maker: u64, rank: VoterRank) -> u64 {
     let VoterRank { own, voters, .. } = rank;
     let behind = (maker + voters - own) % voters;
@@ -201,14 +194,14 @@ pub(crate) struct Compactor {
     pub(crate) log: GroupLog,
 }
 
-/// What a look at a replica says of its disk.
+/// The sizes of a replica's snapshot, data and log.
 #[derive(Clone, Copy, Debug)]
 struct Sizes {
     /// The last snapshot.
     last_bytes: u64,
     /// What a snapshot would take now; 0 where that is neither known nor of any importance.
     data_bytes: u64,
-    /// What the log holds beyond the last snapshot, of which this replica has applied it.
+    /// Applied log bytes that the last snapshot does not cover.
     uncovered_bytes: u64,
 }
 
@@ -219,7 +212,7 @@ impl Compactor {
         let mut turn = Turn::new(self.sizes().last_bytes, self.shared.taken_in());
         let reserve = self.snapshots.reserve().clone();
         let mut low = reserve.low();
-        // The first look comes unasked: what was replayed at start may be a snapshot's worth already.
+        // Check once at startup: the replayed log may already warrant a snapshot.
         loop {
             let mut sizes = self.sizes();
             let is_low = *low.borrow_and_update();
@@ -233,12 +226,12 @@ impl Compactor {
             if !self.purge(sizes).await {
                 return;
             }
-            // This task shares the machine, so the end of `applied` never comes: the group's does.
+            // This task shares the state machine, so `applied` never closes; wait for the group to stop instead.
             tokio::select! {
                 biased;
                 changed = applied.changed() => changed.expect("the sender lives in what this task shares"),
                 _ = stop_reason(&self.raft) => return,
-                // What could not be purged is looked at again even where no client writes any more.
+                // Retry a postponed purge even if no client writes any more.
                 changed = low.changed() => changed.expect("the sender lives in what this task shares"),
                 () = tokio::time::sleep(if is_low { LOW_LOOK } else { LOOK }) => {}
             }
@@ -277,12 +270,12 @@ impl Compactor {
         let mut metrics = self.raft.data_metrics();
         let before = metrics.borrow_watched().snapshot;
         let applied = *self.shared.applied().borrow();
-        // A snapshot that a leader sent has come first: openraft would ignore another of the same entries.
+        // A snapshot from the leader came first: openraft would ignore another of the same entries.
         if before.is_some_and(|id| id.index() >= applied) {
             return true;
         }
-        // A follower that is still being sent the one before the last is sent the last instead: the log after it is
-        // gone, so it would have to be sent another anyway, and the disk has no room for three.
+        // A follower still receiving the second-to-last snapshot gets the last one instead: the log after the older one is
+        // gone, so it would need another anyway, and the disk has no space for three.
         let purged = metrics.borrow_watched().purged.map_or(0, |id| id.index());
         self.snapshots.withdraw_before(purged);
         if self.raft.trigger().snapshot().await.is_err() {
@@ -362,9 +355,8 @@ mod tests {
         }
     }
 
-    /// Where the replica at `own` of so many voters makes its snapshots, in MiB of log, while its data takes
-    /// `data_mib` of so much log, from `from` to `to`, and what they take in all. Its last snapshot takes
-    /// `last`.
+    /// Returns the log positions in MiB, between `from` and `to`, at which the voter of rank `own` builds its snapshots, and
+    /// their total size. `data_mib` maps log size to data size; `last` is the last snapshot's size.
     fn snapshots(
         (own, voters): (u64, u64),
         turn: &mut Turn,
@@ -390,8 +382,7 @@ mod tests {
         (at, written)
     }
 
-    /// Of the snapshots that all replicas make, in the order in which they make them, each follows the one
-    /// before it by so many hundredths of what was written until then.
+    /// The gaps between the consecutive snapshots of all replicas, in percent of what was written until then.
     fn gaps_percent(mut all: Vec<u64>) -> Vec<u64> {
         all.sort_unstable();
         all.windows(2).map(|pair| (pair[1] - pair[0]) * 100 / pair[0]).collect()
@@ -470,7 +461,7 @@ mod tests {
         assert!(!shrunk(1_000, 500) && !shrunk(63, 0) && !shrunk(100, 37) && !shrunk(0, 0));
     }
 
-    /// On a disk with little room a snapshot is made for the room that it gives, not over and over for none.
+    /// On a disk with little space a snapshot is built if it frees some, not repeatedly for no gain.
     #[test]
     fn room_is_made_where_there_is_some_to_make() {
         const MIB: u64 = 1 << 20;
@@ -483,7 +474,7 @@ mod tests {
         assert!(!gives(0, 0, 1) && gives(0, 0, 2));
     }
 
-    /// Followers let go of the log while a copy would still let it grow by its least share.
+    /// Followers stop pinning the log while a copy would still let it grow by its minimum share.
     #[test]
     fn followers_let_go_before_writers_wait() {
         const MIB: u64 = 1 << 20;
@@ -495,8 +486,8 @@ mod tests {
         }
     }
 
-    /// Three replicas make their first snapshots a third of the way apart, none later than it is due; and so
-    /// again after one that all made at once, or that was taken in.
+    /// Three replicas build their first snapshots a third of the interval apart, none later than it is due; and again after
+    /// one that all built at once, or that was installed.
     #[test]
     fn replicas_take_turns() {
         let first =
@@ -507,9 +498,8 @@ mod tests {
         assert_eq!(first_due(90, 1, VoterRank { own: 1, leader: 1, voters: 1 }), 90);
     }
 
-    /// A replica keeps its own turn, over a restart too; after a snapshot that was taken in it comes as far
-    /// behind its leader as its rank is, and after one for data that has shrunk by its rank alone. A learner
-    /// has no turn.
+    /// A replica keeps its turn, across a restart too; after an installed snapshot it follows its leader by their difference
+    /// in rank, and after one for shrunken data it goes by its rank alone. A learner has no turn.
     #[test]
     fn a_turn_is_kept_until_a_snapshot_is_anothers() {
         const MIB: u64 = 1 << 20;

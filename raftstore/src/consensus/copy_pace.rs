@@ -1,26 +1,26 @@
 //! How fast a snapshot is copied: slowly enough to leave the disk to the log, fast enough to end before the log has
 //! grown too long.
 //!
-//! Pure: it is told the time. It must never let a copy burst past its bounds, nor lose what coarse timers cost it.
+//! Pure: the caller passes the time. Must never let a copy burst past its limits, nor lose throughput to coarse timers.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A copy that is behind its pace may make up for this much of it: timers are coarse, and a piece takes less than
-/// one of their ticks. No more, or a slow stretch would be followed by a burst.
+/// How much delay a copy may make up for: timers are coarse, and a chunk takes less than one tick. No more, or a slow
+/// stretch would be followed by a burst.
 const CATCH_UP: Duration = Duration::from_millis(100);
 
-/// A copy is calm as long as the log has grown by no more than this part of what was copied.
+/// A copy is calm (not urgent) as long as the log has grown by no more than this fraction of the bytes copied.
 const CALM_LOG_SHARE: u64 = 6;
 
-/// The share of the most bytes a second that a calm copy takes: the rest of the disk stays with the log.
+/// The fraction of the maximum rate that a calm copy uses: the rest of the disk is left to the log.
 const CALM_SHARE: f64 = 0.25;
 
-/// One copy's pace.
+/// The rate limiter of one snapshot build.
 #[derive(Debug)]
 pub(crate) struct CopyPace {
     bytes_per_second_max: u64,
-    /// When what was copied so far was due to be there.
+    /// When the bytes copied so far were due.
     due: Instant,
     copied: u64,
 }
@@ -30,8 +30,8 @@ impl CopyPace {
         Self { bytes_per_second_max, due: now, copied: 0 }
     }
 
-    /// Notes that `bytes` more were copied while the log has grown by `log_bytes` since the copy began, and says when
-    /// to go on. A copy that writers wait for (`awaited`) is never calm.
+    /// Records that `bytes` more were copied while the log has grown by `log_bytes` since the copy began; returns when to
+    /// resume. A copy that writers wait for (`awaited`) is never calm.
     pub(crate) fn next(&mut self, now: Instant, bytes: u64, log_bytes: u64, awaited: bool) -> Instant {
         self.copied += bytes;
         let calm = !awaited && log_bytes.saturating_mul(CALM_LOG_SHARE) <= self.copied;

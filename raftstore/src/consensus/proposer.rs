@@ -1,5 +1,5 @@
-//! Gathers the commands that wait into log entries: while entries are under way, commands collect, and leave
-//! together as the next one. A lone command leaves at once; there is no timer.
+//! Batches waiting commands into log entries: while entries are in flight, commands queue up and form the next entry. A lone
+//! command is proposed at once; there is no timer.
 //!
 //! Owns the queue of a group's proposals. Relies on openraft calling back for every entry
 //! it took, or dropping the callback. Must never answer a proposal that may be in the log with "no effect".
@@ -26,10 +26,10 @@ use tokio::time::Instant;
 
 type Reply = oneshot::Sender<Result<(Vec<Bytes>, Took), ProposeError>>;
 
-/// How long a command spent in each stage, on the way to its answer.
+/// How long a command spent in each stage before its reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Took {
-    /// While others were under way, until its entry left for the log.
+    /// Queued behind entries in flight, until its entry was proposed.
     pub waiting: Duration,
     /// Until a quorum had the entry on disk.
     pub committing: Duration,
@@ -37,16 +37,16 @@ pub struct Took {
     pub applying: Duration,
 }
 
-/// Commands that wait to be proposed in one entry, and who waits for their answers.
+/// Commands waiting to be proposed in one entry, and the channel for their replies.
 struct Proposal {
     commands: Commands,
-    /// A permit to wait for each command.
+    /// One queue permit per command.
     permits: OwnedSemaphorePermit,
     since: Instant,
     reply: Reply,
 }
 
-/// Who waits for the answers to so many commands of an entry, and since when.
+/// A caller waiting for the replies to some of an entry's commands.
 struct Waiting {
     commands: usize,
     since: Instant,
@@ -69,7 +69,7 @@ struct Room {
 }
 
 impl Room {
-    /// Whether `more` may join `commands`, of which there are some.
+    /// Whether `more` fits into a non-empty batch of `commands`.
     fn takes(&self, (commands, bytes): (usize, usize), more: (usize, usize)) -> bool {
         commands + more.0 <= self.commands_max && bytes + more.1 <= self.bytes_max
     }
@@ -86,7 +86,7 @@ impl Commands {
     }
 }
 
-/// What one command takes of an entry's room.
+/// One command's count and bytes towards an entry's limits.
 fn size(command: &Bytes) -> (usize, usize) {
     (1, command.len() + COMMAND_OVERHEAD)
 }
@@ -137,14 +137,14 @@ impl Proposer {
         Ok(answers.pop().expect("a machine answers every command"))
     }
 
-    /// Proposes `commands`, as many as there is room for in one entry together, and gives each one's answer with its
-    /// place among them, as they come. Tells `noted` how long those took that were answered together.
+    /// Proposes `commands`, batching as many as fit in one entry, and yields each reply with its command's index as it
+    /// arrives. Calls `noted` with the timings of each batch.
     pub(crate) fn propose_all<'a>(
         &'a self,
         commands: impl IntoIterator<Item = Bytes>,
         noted: impl Fn(Took) + Copy + 'a,
     ) -> impl Stream<Item = (usize, Result<Bytes, ProposeError>)> {
-        // No more together than may wait by now: what is proposed together is refused together.
+        // Batch no more than the queue can take now: a batch is rejected as a whole.
         let commands_max = self.room.commands_max.min(self.permits.available_permits());
         let room = Room { commands_max, ..self.room };
         let (mut refused, under_way) = (Vec::new(), FuturesUnordered::new());
@@ -171,7 +171,7 @@ impl Proposer {
         if bytes > bytes_max { Err(ProposeError::TooLarge { bytes, bytes_max }) } else { Ok(()) }
     }
 
-    /// The answers of commands that have these places.
+    /// Submits a batch and pairs each reply with its command's index.
     async fn submit_at(
         &self,
         places: Vec<usize>,
@@ -207,7 +207,7 @@ struct Gatherer {
     raft: Raft,
     time: Arc<ReplicatedTime>,
     flow: Arc<FlowControl>,
-    /// A permit for each entry under way.
+    /// One permit per entry in flight.
     in_flight: Arc<Semaphore>,
     room: Room,
     /// A proposal that did not fit the entry before; goes first into the next.
@@ -218,12 +218,12 @@ struct Gatherer {
 impl Gatherer {
     async fn run(mut self) {
         loop {
-            // The first command is awaited before the place in flight: an idle group holds none. What comes
-            // while the place is awaited is gathered after it.
+            // Wait for the first command before the in-flight permit, so that an idle group holds none. Commands that arrive
+            // meanwhile join the batch.
             let Some(first) = self.first().await else { return };
             let Ok(permit) = self.in_flight.clone().acquire_owned().await else { return };
             self.flow.admit().await;
-            // Under overload most of what waited may have been given up: it must not take the place of what has not.
+            // Under overload most queued proposals may have been cancelled: they must not displace live ones.
             if first.reply.is_closed() {
                 continue;
             }
@@ -277,12 +277,12 @@ impl Gatherer {
     }
 }
 
-/// Who is said to lead, by a refusal.
+/// The leader that a rejection names.
 pub(crate) fn leader_of(forward: &ForwardToLeader<TypeConfig>) -> Option<NodeId> {
     forward.leader_id.map(NodeId)
 }
 
-/// Tells each what came of its commands, as many as it has, in an entry that `left` for the log then.
+/// Sends each waiter the results of its commands, for an entry that was proposed at `left`.
 fn answer(group: GroupId, left: Instant, result: ClientWriteResult<TypeConfig>, waiting: Vec<Waiting>) {
     let error = match result {
         Ok(response) => {

@@ -1,5 +1,5 @@
-//! Confirms leadership once for all reads that wait (ReadIndex, Raft §6.4): while a round is under way, reads
-//! collect and share the next one. A read never joins a round that began before it.
+//! Confirms leadership once for all waiting reads (ReadIndex, Raft §6.4): while a round is in flight, reads queue up and
+//! share the next one. A read never joins a round that began before it.
 //!
 //! Owns the queue of waiting reads. Must never hand out an index for a read that came after the round began.
 
@@ -33,7 +33,7 @@ impl ReadIndexer {
         Self { group, queue }
     }
 
-    /// The index that a machine must have applied for a read that began now. The leader alone can say it.
+    /// The index that a machine must have applied for a read that begins now. Works only on the leader.
     pub(crate) async fn read_index(&self) -> Result<u64, ReadError> {
         if mutation::is_on(Mutation::ReadWithoutReadIndex) {
             return Ok(0);

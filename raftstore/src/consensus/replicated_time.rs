@@ -1,10 +1,10 @@
-//! Replicated time: what the entries of a group say the time is, and what this replica would say next.
+//! Replicated time: the time recorded in a group's entries, and the time this replica would propose next.
 //!
-//! A wall clock may jump: a machine wakes from a night's sleep, an operator sets the date. Were its jump replicated,
-//! every session and lease of the group would end at once, for good, and a retry would take effect twice. So the
-//! wall clock is asked once in a group's life, for its first entry; from there on time passes as this process's
-//! monotonic clock does, from the last entry that another leader proposed. Time stands still while a whole group is
-//! down, and loses a message's delay at a change of leaders: what is bounded by it may end late, never early.
+//! A wall clock may jump: a machine resumes from sleep, or an operator sets the date. A replicated jump would expire every
+//! session and lease of the group at once, irreversibly, and a retry would take effect twice. So the wall clock is read once
+//! in a group's life, for its first entry; after that, time advances with this process's monotonic clock from the last entry
+//! that another leader proposed. Time stops while a whole group is down, and loses one message delay at a leader change:
+//! things may expire late, never early.
 
 use crate::locks::lock;
 use crate::runtime::Clock;
@@ -19,7 +19,7 @@ pub(crate) struct ReplicatedTime {
     base: Mutex<Option<Base>>,
 }
 
-/// A time, and when it was that.
+/// A replicated time and the local instant at which it held.
 #[derive(Clone, Copy, Debug)]
 struct Base {
     time_ms: u64,

@@ -1,9 +1,9 @@
 //! How far a replica's machine is behind its leader, in time: what a stale read states.
 //!
-//! Messages from a leader name the index it has committed, for as long as no other can have been elected (see
-//! [`LeaderLease`](crate::transport::LeaderLease)). Once this replica has applied that index, it is as fresh
-//! as the leader was when the message arrived. The message's own way is not counted, so the lag is a lower
-//! bound, short by one message delay.
+//! A leader's messages carry its commit index for as long as no other leader can have been elected (see
+//! [`LeaderLease`](crate::transport::LeaderLease)). Once this replica has applied that index, it is as fresh as the leader
+//! was when the message arrived. The message's transit time is not counted, so the lag is a lower bound, short by one
+//! message delay.
 
 use crate::locks::lock;
 use crate::types::LogId;
@@ -11,7 +11,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What a follower has heard of its leader's progress.
+/// Tracks how far a follower lags behind its leader's commits.
 #[derive(Debug)]
 pub(crate) struct Staleness {
     heard: Mutex<Heard>,
@@ -19,7 +19,7 @@ pub(crate) struct Staleness {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Heard {
-    /// The highest term whose leader was heard; older leaders say nothing.
+    /// The highest term whose leader sent a message; older leaders are ignored.
     term: u64,
     /// When this replica was last known to hold all that its leader had committed.
     fresh_at: Option<Instant>,
@@ -41,7 +41,7 @@ impl Staleness {
         Self { heard: Mutex::default() }
     }
 
-    /// A leader of `term` says that it has committed `committed`, while `applied` is applied here.
+    /// Records that the leader of `term` has committed `committed`, while `applied` is applied here.
     pub(crate) fn heard(&self, term: u64, committed: LogId, applied: u64) {
         let now = Instant::now();
         let mut heard = lock(&self.heard);
@@ -50,7 +50,7 @@ impl Staleness {
         }
         heard.term = term;
         heard.settle(applied);
-        // Until it has committed an entry of its own, a leader does not know how far those before it came.
+        // Until it has committed an entry of its own term, a leader does not know how far its predecessors committed.
         if committed.committed_leader_id().term < term {
             return;
         }
@@ -63,7 +63,7 @@ impl Staleness {
         }
     }
 
-    /// The lag with `applied` applied; `None` where no leader was heard since the start.
+    /// The lag with `applied` applied; `None` if no leader has reported since the start.
     pub(crate) fn lag(&self, applied: u64) -> Option<Duration> {
         let mut heard = lock(&self.heard);
         heard.settle(applied);
@@ -99,7 +99,7 @@ mod tests {
         assert_eq!(staleness.lag(8), Some(Duration::from_millis(10)));
     }
 
-    /// A deposed leader's word does not make a replica look fresh.
+    /// A deposed leader's messages do not make a replica look fresh.
     #[tokio::test(start_paused = true)]
     async fn a_deposed_leader_says_nothing() {
         let staleness = Staleness::new();

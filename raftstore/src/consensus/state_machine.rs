@@ -1,8 +1,8 @@
-//! A machine as openraft sees it: entries are applied to it in order, snapshots are copied out of it while it
-//! works, and a received snapshot replaces it.
+//! Adapts a state machine to openraft: applies entries in order, copies snapshots while it keeps running, and replaces it
+//! with received snapshots.
 //!
-//! Owns the machine and the mark of what it has applied. Relies on the log being committed when it arrives
-//! here. Must never hold the machine's lock over an await: readers and the next entry wait for it.
+//! Owns the machine and its last applied log id. Relies on entries being committed when they arrive here. Must never hold
+//! the machine's lock across an await: readers and the next entry wait for it.
 
 use crate::capacity::flow_control::FlowControl;
 use crate::codec::ENTRY_OVERHEAD;
@@ -36,17 +36,17 @@ const COPY_BYTES: usize = 96 << 10;
 /// what remains, at least when it is this little.
 pub const COPY_LAST_BYTES: u64 = 256 << 10;
 
-/// A copy that has handed out this many times what it began with is outrun by its writers; it is finished
-/// under one long hold of the lock instead of never.
+/// A copy that has produced this multiple of its initial size is being outrun by writers; it is finished under one long hold
+/// of the lock instead of never.
 const COPY_ROUNDS_MAX: u64 = 4;
 
-/// How often a copy looks whether the machine has grown meanwhile.
+/// The bytes copied between checks of the machine's size.
 const SIZED_BYTES: u64 = 16 << 20;
 
-/// openraft as all groups run it. Whatever their machines are, it is compiled once.
+/// The openraft instance of every group. Not generic over the machine, so it is compiled once.
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// Makes an empty machine; called at start and for each snapshot that is taken in.
+/// Creates an empty machine; called at startup and for each installed snapshot.
 pub(crate) type Factory = Box<dyn Fn() -> Box<dyn Machine> + Send + Sync>;
 
 struct State {
@@ -68,9 +68,9 @@ pub(crate) struct SharedMachine {
     /// Entries and their bytes applied since this replica started.
     applied_entries: AtomicU64,
     applied_bytes: AtomicU64,
-    /// How many of these bytes the last snapshot holds: made, or taken in.
+    /// How many of these bytes the last snapshot covers, whether built or installed.
     covered_bytes: AtomicU64,
-    /// How many snapshots were taken in since this replica started.
+    /// How many snapshots were installed since this replica started.
     taken_in: AtomicU64,
 }
 
@@ -95,7 +95,7 @@ impl SharedMachine {
         self.time.now_ms()
     }
 
-    /// The command that brings the time to the machine, where that is `lag_max` behind and it matters.
+    /// The command that advances the machine's time, if that is `lag_max` behind and the machine needs it.
     pub(crate) fn time_command(&self, lag_max: Duration) -> Option<Bytes> {
         let now_ms = u128::from(self.time_ms());
         let state = self.lock_read();
@@ -103,10 +103,10 @@ impl SharedMachine {
         if is_behind { state.machine.time_command() } else { None }
     }
 
-    /// Reads the machine as it stands.
+    /// Reads the machine's current state.
     ///
     /// # Panics
-    /// Where the machine is no `M`.
+    /// If the machine is no `M`.
     pub(crate) fn read<M: Machine, T>(&self, read: impl FnOnce(&M) -> T) -> T {
         let state = self.lock_read();
         let machine: &dyn Any = &*state.machine;
@@ -133,16 +133,16 @@ impl SharedMachine {
         self.applied_bytes().saturating_sub(self.covered_bytes.load(Ordering::Relaxed))
     }
 
-    /// How many snapshots were taken in since this replica started.
+    /// How many snapshots were installed since this replica started.
     pub(crate) fn taken_in(&self) -> u64 {
         self.taken_in.load(Ordering::Relaxed)
     }
 
-    /// Whether this replica cannot follow the leader of `term` with a log of these ids, first to last: where the last
-    /// applied entry stands here, another does in it, or one of a later term before.
+    /// Whether the log of the leader of `term`, given as ids in order, conflicts with this replica: it has a different entry
+    /// at the last applied index, or an entry of a later term before it.
     pub(crate) fn is_contradicted(&self, term: u64, log: impl IntoIterator<Item = LogId>) -> bool {
         let Some(applied) = self.lock_read().applied else { return false };
-        // Of an earlier term, the leader was deposed, and its log may end as it likes.
+        // A leader of an earlier term was deposed, so its log may legitimately diverge.
         if term < applied.committed_leader_id().term {
             return false;
         }
@@ -165,7 +165,7 @@ impl SharedMachine {
         write(&self.state)
     }
 
-    /// Applies an entry; `own` are those that this replica proposed.
+    /// Applies an entry; `own` means that this replica proposed it.
     fn apply(&self, log_id: LogId, payload: Payload, own: bool) -> io::Result<Answers> {
         let mut answers = Vec::new();
         let committed = own.then(Instant::now);
@@ -203,7 +203,7 @@ impl SharedMachine {
         Ok(Answers { answers, committed })
     }
 
-    /// Loads a snapshot beside the machine in use, then takes its place.
+    /// Loads a snapshot into a new machine, then swaps it for the one in use.
     async fn install(&self, meta: &SnapshotMeta, snapshot: &Snapshot) -> io::Result<()> {
         let mut machine = (self.factory)();
         let mut pieces = snapshot.read();
@@ -222,14 +222,14 @@ impl SharedMachine {
         drop(state);
         self.covered_bytes.fetch_max(self.applied_bytes(), Ordering::Relaxed);
         self.taken_in.fetch_add(1, Ordering::Relaxed);
-        // Readers and the next entry need not wait while a large machine is taken down.
+        // Drop outside the lock, so that readers and the next entry do not wait while a large machine is freed.
         drop(replaced);
         self.applied.send_replace(meta.last_log_id.map_or(0, |id| id.index()));
         Ok(())
     }
 }
 
-/// What openraft drives.
+/// The state machine that openraft drives.
 pub(crate) struct StateMachine {
     pub(crate) shared: Arc<SharedMachine>,
     pub(crate) snapshots: SnapshotStore,
@@ -271,7 +271,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Snapshot) -> io::Result<()> {
         let _slot = self.snapshots.slot().install().await;
-        // Durable and current before anything vouches for it: after this the log below it may be purged.
+        // Make the snapshot durable and current before anything relies on it: after this the log below it may be purged.
         self.snapshots.install(&snapshot).await?;
         self.shared.install(meta, &snapshot).await?;
         let index = meta.last_log_id.map(|id| id.index());
@@ -285,7 +285,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Copies a machine into a snapshot while it goes on.
+/// Copies a running machine into a snapshot.
 pub(crate) struct Builder {
     shared: Arc<SharedMachine>,
     snapshots: SnapshotStore,
@@ -293,7 +293,7 @@ pub(crate) struct Builder {
     bytes_per_second_max: u64,
 }
 
-/// Ends the copy however the builder ends, so that the machine does not go on keeping track for a copy that is gone.
+/// Ends the copy on drop, so that the machine stops tracking changes for it.
 struct CopyGuard<'a> {
     shared: &'a SharedMachine,
     copy: CopyId,
@@ -310,15 +310,14 @@ struct Step {
     pieces: Vec<Bytes>,
     /// About how much is still to be copied.
     remaining: u64,
-    /// Where the copy is exact, once nothing remains.
+    /// The log position at which the copy is exact, once nothing remains.
     end: Option<SnapshotMeta>,
     /// What this replica had applied by then.
     applied_bytes: u64,
 }
 
 impl Builder {
-    /// Copies a piece; or, where little remains or `finish` says so, all that remains, so that writers cannot
-    /// keep adding to it.
+    /// Copies one chunk; or all the rest if little remains or `finish` is set, so that writers cannot keep adding to it.
     fn step(&self, copy: CopyId, finish: bool) -> Step {
         let mut state = self.shared.lock_write();
         let (mut pieces, applied_bytes) = (Vec::new(), self.shared.applied_bytes());
@@ -338,8 +337,8 @@ impl Builder {
         }
     }
 
-    /// Makes a snapshot, or waits for the one that its leader sends meanwhile. Where the disk has no room for it, it is
-    /// made once there is: openraft would end the replica otherwise.
+    /// Builds a snapshot, or waits for one that the leader sends meanwhile. If the disk is full, waits for space: an error
+    /// would make openraft stop the replica.
     async fn build(&mut self) -> io::Result<OpenraftSnapshot> {
         let last_log_id = |snapshot: &Snapshot| snapshot.meta.last_log_id;
         let before = self.snapshots.current().as_ref().and_then(last_log_id);
@@ -362,7 +361,7 @@ impl Builder {
         }
     }
 
-    /// Copies the machine; `None` where the copy had to give way, and nothing is left of it.
+    /// Copies the machine; `None` if an incoming snapshot preempted the copy, which then leaves nothing behind.
     async fn copy(&self, slot: &CopySlot) -> Result<Option<OpenraftSnapshot>, StorageError> {
         let started = Instant::now();
         let mut writer = self.snapshots.create(self.shared.data_bytes()).await?;
@@ -382,7 +381,7 @@ impl Builder {
                 copied += piece.len() as u64;
                 writer.append(piece).await?;
             }
-            // What is dealt out is on disk by then, but for what gathers: a disk that is slow deals out slowly.
+            // Allowance is granted for bytes already on disk, apart from the write buffer, so a slow disk grants slowly.
             if copied - sized >= SIZED_BYTES {
                 sized = copied;
                 flow.resize(self.shared.data_bytes());

@@ -1,14 +1,12 @@
-//! Decides when a replica's clock ticks, so that an idle group is left alone.
+//! Decides when a replica's Raft clock ticks, so that idle groups cost little.
 //!
-//! openraft looks at a replica's timers about five times a heartbeat, whatever there is to see. A leader has
-//! one timer, its next heartbeat, and a follower one, its election; and a follower that has just heard of its
-//! leader cannot stand for election before the shortest election timeout has passed since. So openraft's own
-//! ticks stand still while there is nothing that they could find: the heartbeats of a leader are asked for from
-//! here, and a follower ticks from the moment on when an election may be due.
+//! openraft checks a replica's timers about five times per heartbeat, even if none is due. A leader has one timer, its next
+//! heartbeat, and a follower one, its election; and a follower cannot campaign until the minimum election timeout has passed
+//! since it last heard from its leader. So openraft's own ticks are disabled while nothing can be due: this module triggers
+//! a leader's heartbeats, and enables a follower's ticks once an election may be due.
 //!
-//! The heartbeats of all groups in a process fall on the same lines of the [`grid`], so that those to one peer
-//! leave together. Must never leave a replica without ticks that this does not look at any more: nothing
-//! else would start its election.
+//! The heartbeats of all groups in a process are aligned on the [`grid`], so that those to one peer are sent together. Must
+//! never leave ticks disabled on a replica that it stops watching: nothing else would start its election.
 
 use crate::config::RaftConfig;
 use crate::consensus::state_machine::Raft;
@@ -18,7 +16,7 @@ use openraft::ServerState;
 use openraft::async_runtime::{AsyncRuntime, Instant, WatchReceiver};
 use std::time::Duration;
 
-/// The task that keeps one replica's ticks. It ends when the replica stops.
+/// The task that controls one replica's ticks. It ends when the replica stops.
 pub(crate) struct Ticker {
     raft: Raft,
     heartbeat_interval: Duration,
@@ -28,7 +26,7 @@ pub(crate) struct Ticker {
 }
 
 impl Drop for Ticker {
-    // However this ends, by a panic too.
+    // Re-enable ticks however the task ends, even by a panic.
     fn drop(&mut self) {
         self.raft.runtime_config().tick(true);
     }
@@ -70,24 +68,24 @@ impl Ticker {
         }
     }
 
-    /// Leaves a leader without ticks; how long it is until its next heartbeat.
+    /// Disables a leader's ticks; returns the time until its next heartbeat.
     fn lead(&self) -> Duration {
         self.raft.runtime_config().tick(false);
         grid::until_line(self.heartbeat_interval)
     }
 
-    /// Whether the lease that a quorum last gave this leader is over. No other is elected before the shortest
+    /// Whether the lease that a quorum last granted this leader has expired. No other leader is elected before the minimum
     /// election timeout has passed as well, in which a leader sends two heartbeats.
     fn has_lease_expired(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let is_quorum = metrics.membership_config.membership().voter_ids().eq([metrics.id]);
-        // One that was just elected has no answer yet, and has committed nothing that it could tell.
+        // A newly elected leader has no acknowledgement yet, and no commit of its own to announce.
         let confirmed = metrics.last_quorum_acked.as_ref();
         !is_quorum && confirmed.is_some_and(|at| at.elapsed() >= self.election_timeout_max)
     }
 
-    /// Lets a follower tick where an election may be due; how long to leave it at that. `None` once the replica
+    /// Enables a follower's ticks if an election may be due; returns the time until the next check. `None` once the replica
     /// has stopped.
     async fn follow(&self) -> Option<Duration> {
         // The next term that this replica leads begins with another lease.

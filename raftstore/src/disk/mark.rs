@@ -1,7 +1,7 @@
 //! The bytes of the mark: the sequence of the last record known to be durable, in two slots written in turn.
 //!
-//! A slot fits a sector and the slots lie in different pages, so that a write cut short spoils at most the
-//! slot it was meant for. The greater of the whole slots counts.
+//! A slot fits in a sector and the slots lie in different pages, so a torn write damages at most its own slot. The greater
+//! of the intact slots counts.
 //!
 //! ```text
 //! slot   mark u64 · magic u32 ("fmk1") · CRC-32 of the twelve bytes before it u32
@@ -21,7 +21,7 @@ pub(super) fn put_slot(mark: u64) -> [u8; SLOT_BYTES] {
     slot
 }
 
-/// The mark in a slot, where it is whole.
+/// The mark in a slot, if it is intact.
 pub(super) fn take_slot(slot: &[u8]) -> Option<u64> {
     let (mark, rest) = slot.split_first_chunk::<8>()?;
     let crc = crc32fast::hash(slot.get(..12)?).to_le_bytes();

@@ -1,5 +1,4 @@
-//! A disk in memory that forgets what was not synced, fails when told to, and does the same again for the same
-//! seed.
+//! An in-memory disk that loses unsynced writes, injects faults on request, and is deterministic for a seed.
 //!
 //! It keeps two states: what reads see, and what is durable. The difference is a list of writes for each table
 //! and a list of changes to the directory (tables made and removed). A crash keeps a prefix of each list, of
@@ -36,16 +35,16 @@ impl Fault {
     }
 }
 
-/// What becomes of the operation during which the power goes.
+/// What happens to the operation during which power is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// It did not happen.
     Lost,
-    /// It happened, but the caller was not told.
+    /// It took effect, but the caller got an error.
     Done,
 }
 
-/// What a disk was asked to do so far.
+/// Counts of a disk's operations so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskCounters {
     /// Everything below, and tables made and removed, cells and marks written: where
@@ -59,8 +58,7 @@ pub struct DiskCounters {
     pub syncs: u64,
 }
 
-/// A disk in memory that keeps what was synced apart from what was not, and fails when told to. Handles share
-/// one disk.
+/// An in-memory disk that separates synced from unsynced data and injects faults on request. Clones share one disk.
 #[derive(Clone, Debug, Default)]
 pub struct SimulatedDisk {
     state: Arc<Mutex<State>>,
@@ -88,10 +86,10 @@ struct State {
     stall_cell: Option<(String, Duration)>,
     /// Whether the cell that stalls was written since work was last offloaded.
     stalls: bool,
-    /// `None` where the disk has no end.
+    /// `None` if the disk is unbounded.
     capacity: Option<u64>,
     ballast: u64,
-    /// What another program has on it.
+    /// Bytes used by another program.
     foreign: u64,
     die_at: Option<(u64, Effect)>,
     dead: bool,
@@ -124,14 +122,14 @@ impl SimulatedDisk {
         lock(&self.state).sync_delay = delay;
     }
 
-    /// Lets the write after `successes` more fail.
+    /// Fails the write after `successes` more.
     pub fn fail_write(&self, successes: u64, fault: Fault) {
         let mut state = lock(&self.state);
         state.fail_write = Some((state.counters.writes + successes, fault));
     }
 
-    /// Lets the sync after `successes` more fail. What it should have made durable never will be, even where a
-    /// later sync succeeds: so do systems that drop failed pages from their cache.
+    /// Fails the sync after `successes` more. Its writes never become durable, even if a later sync succeeds, as on systems
+    /// that drop failed pages from their cache.
     pub fn fail_sync(&self, successes: u64, fault: Fault) {
         let mut state = lock(&self.state);
         state.fail_sync = Some((state.counters.syncs + successes, fault));
@@ -147,12 +145,12 @@ impl SimulatedDisk {
         lock(&self.state).stall_cell = Some((name.to_owned(), time));
     }
 
-    /// Gives the disk an end, after so many bytes of values: what does not fit is refused as by a full device.
+    /// Limits the disk to `bytes` of values: writes beyond that fail as on a full device.
     pub fn set_capacity(&self, bytes: u64) {
         lock(&self.state).capacity = Some(bytes);
     }
 
-    /// Has another program take so many bytes of it, or as many as are free.
+    /// Simulates another program using `bytes`, or as many as are free.
     pub fn fill(&self, bytes: u64) {
         let mut state = lock(&self.state);
         state.foreign = 0;
@@ -227,7 +225,7 @@ impl State {
         if self.dead { Err(DiskError::Gone("the power went")) } else { Ok(()) }
     }
 
-    /// Counts a change and carries it out, unless the power goes.
+    /// Counts an operation and executes it, unless power is lost.
     fn operate<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, DiskError>) -> Result<T, DiskError> {
         self.alive()?;
         let number = self.counters.operations;
@@ -298,7 +296,7 @@ impl State {
         Some(Space { free: total.saturating_sub(taken), total, ballast })
     }
 
-    /// Frees what no name and no handle leads to.
+    /// Frees tables that no name or handle refers to.
     fn collect(&mut self) {
         let Self { names, durable_names, changes, contents, .. } = self;
         let named = |id: u64| names.values().chain(durable_names.values()).any(|&named| named == id);

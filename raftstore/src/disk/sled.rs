@@ -15,17 +15,17 @@
 //!   [`Table::sync`] flushes and then syncs sled's file through a handle of our own.
 //! - A flush wakes all seven threads of its pool, whatever it has to write. A table that is synced often syncs a
 //!   [`journal`] instead, and gives sled its values by the quarter of a mebibyte, beside the writing.
-//! - A batch of values is written behind a note of its own, one that waits for every flush in the process, and
-//!   whose failure wakes none of them. Values are put one by one.
+//! - A batch is written behind a manifest record that waits for every flush in the process, and whose failure wakes none of
+//!   them. Values are put one by one.
 //! - A page larger than a quarter of a segment leaves the file for one under `blobs/`, which sled never syncs.
 //!   A page holds at most one tree's values, so a tree is closed to new values before it could outgrow that
 //!   quarter (see [`table`]), and the next one begins, named by its first number.
 //! - Values of one tree are rewritten together from the tenth on. Few large values to a tree, as above, keep
 //!   the disk's use near what was put.
-//! - While it opens a database it writes notes on its file under a name of their own first, `snap.….generating`,
-//!   but reads those left by a killed process as if they were finished. They are removed before.
-//! - At damage in the middle of its file it keeps what comes before and forgets the rest, without a word, or
-//!   panics. Panics become [`DiskError::Damaged`] here; forgotten values are the log's to notice.
+//! - While opening a database it writes its snapshot under a temporary name, `snap.….generating`, but reads one left by a
+//!   killed process as if it were complete. Such files are removed first.
+//! - At damage in the middle of its file it silently keeps what comes before and drops the rest, or panics. Panics become
+//!   [`DiskError::Damaged`] here; the log must detect dropped values.
 //! - A thread of its pool may hold the file, and so its lock, for a moment after the database was dropped.
 //!   Opening waits for that lock first.
 
@@ -58,10 +58,10 @@ use tokio::runtime::Handle;
 
 const REMOVED: &str = "removed.";
 
-/// The file in a table's folder that says that its creation was finished.
+/// The file that marks a table's creation as complete.
 const MADE: &str = "made";
 
-/// What must be free for tables to be opened, each of which writes notes of its own: the ballast makes way for that.
+/// The free space needed to open tables, each of which writes metadata: the ballast shrinks to provide it.
 const OPENING_BYTES: u64 = 16 << 20;
 
 /// The real disk: a directory, in which every table is a small sled database.
@@ -70,7 +70,7 @@ pub struct SledDisk {
     root: Arc<Root>,
     ballast: Ballast,
     mark: Mutex<Mark>,
-    /// Held while a cell is written: a caller that gave up waiting for one write may begin the next.
+    /// Held while a cell is written: a cancelled caller may start the next write before the last one ends.
     cells: Mutex<()>,
     registry: Arc<Registry<SledTable>>,
 }
@@ -110,16 +110,16 @@ impl SledDisk {
     /// Opens the data directory, which is made where there is none.
     ///
     /// # Errors
-    /// [`DiskError::InUse`] where another process has it open, [`DiskError::Io`] where it cannot be used.
+    /// [`DiskError::InUse`] if another process has it open, [`DiskError::Io`] if it cannot be used.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, DiskError> {
         Self::open_with(path.as_ref(), Arc::new(SystemSyncer))
     }
 
-    /// How many bytes a start in the data directory `path` finds room for, its ballast included. The directory need not
-    /// be there yet.
+    /// The bytes available to a node that starts in the data directory `path`, its ballast included. The directory need not
+    /// exist yet.
     ///
     /// # Errors
-    /// [`DiskError::Io`] where the system cannot say.
+    /// [`DiskError::Io`] if the space cannot be measured.
     pub fn room_in(path: impl AsRef<Path>) -> Result<u64, DiskError> {
         let path = path.as_ref();
         let there = path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
@@ -163,9 +163,8 @@ impl SledDisk {
         self.root.path.join("tables").join(table)
     }
 
-    /// What stands in the tables' folder, in order: the tables, or what creations and removals that were cut
-    /// short have left. Nothing was ever put into a table that is not marked as made: it is handed out only
-    /// then.
+    /// Lists, in order, either the tables or the leftovers of interrupted creations and removals. A table without the
+    /// creation marker is empty: it is handed out only once marked.
     fn entries(&self, leftovers: bool) -> Result<Vec<String>, DiskError> {
         let folder = self.root.path.join("tables");
         let mut names = Vec::new();
@@ -180,7 +179,7 @@ impl SledDisk {
         Ok(names)
     }
 
-    /// Where the disk cannot say, this does not guess.
+    /// Returns I/O errors instead of guessing.
     fn is_made(&self, table: &str) -> Result<bool, DiskError> {
         let folder = self.folder(table);
         folder.join(MADE).try_exists().map_err(failed("look into", &folder))
@@ -333,7 +332,7 @@ impl Disk for SledDisk {
     }
 
     fn bytes(&self) -> Result<u64, DiskError> {
-        // Left out, not taken off afterwards: it may have grown or shrunk in between.
+        // Skip the ballast instead of subtracting it: it may be resized in between.
         folder_bytes(&self.root.path, self.ballast.path())
     }
 
@@ -365,8 +364,8 @@ impl Disk for SledDisk {
             let runtime = Handle::current();
             match tokio::task::spawn_blocking(move || runtime.block_on(work)).await {
                 Ok(()) => {}
-                // The runtime ends and has not begun with the work. Whoever waits for it ends as well, and is not to take the disk
-                // for one that has failed.
+                // The runtime is shutting down and never started the work. The waiter is about to be dropped too, and must
+                // not mistake this for a disk failure.
                 Err(error) if error.is_cancelled() => std::future::pending().await,
                 Err(error) => tracing::error!(%error, "disk work was lost"),
             }
@@ -375,8 +374,8 @@ impl Disk for SledDisk {
 }
 
 impl Drop for SledDisk {
-    /// The next process that opens the directory finds it free of what was let go of here. This may block for as long
-    /// as a few tables take to close, once in the disk's life.
+    /// Waits for released tables to close, so that the next process can open the directory. May block while a few tables
+    /// close, once in the disk's life.
     fn drop(&mut self) {
         self.registry.settle();
     }
@@ -397,7 +396,7 @@ fn open_file(path: &Path) -> Result<File, DiskError> {
     private().open(path).map_err(failed("open", path))
 }
 
-/// What the system says of the device; nothing of the ballast.
+/// The file system's figures for the device, ignoring the ballast.
 fn space_in(path: &Path) -> Result<Space, DiskError> {
     let device = rustix::fs::statvfs(path).map_err(|error| failed("measure", path)(error.into()))?;
     let bytes = |blocks: u64| blocks.saturating_mul(device.f_frsize);

@@ -1,4 +1,4 @@
-//! Whether a group takes new data: its leader's node must, and enough of its followers' that a quorum has room.
+//! Whether a group accepts new data: its leader's node must, and enough of its followers' nodes for a quorum.
 //!
 //! ```text
 //!  leader    own node refuses ──▶ leadership goes to a voter that has room, where a majority has
@@ -9,8 +9,8 @@
 //!                              └▶ takes it all where the group cannot: only deletes come by then
 //! ```
 //!
-//! Owns these decisions; the room itself is [`crate::capacity::reserve`]'s. A follower that waits acknowledges nothing,
-//! and it votes and hears its leader as ever.
+//! Owns these decisions; [`crate::capacity::reserve`] owns the space itself. A waiting follower acknowledges nothing, but
+//! still votes and receives its leader's heartbeats.
 
 use super::{Group, Role};
 use crate::capacity::refusing_nodes::RefusingNodes;
@@ -24,28 +24,28 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a voter with room may take to lead.
+/// How long a voter with capacity may take to become leader.
 const HAND_OVER_TIME: Duration = Duration::from_secs(2);
 
-/// The pause before leadership is offered again where no voter took it; new data is refused meanwhile.
+/// The pause before retrying a failed leadership transfer; new data is rejected meanwhile.
 const OFFER_PACE: Duration = Duration::from_secs(10);
 
-/// How long a follower without room waits for some, and for its group to agree on the entries without it.
+/// How long a follower without capacity waits for some, and for its group to commit the entries without it.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// For so long after that it takes further entries at once, as far as the reserve bears it.
+/// How long after that it accepts further entries at once, as far as the reserve allows.
 const DRAWS: Duration = Duration::from_secs(10);
 
-/// How often a follower that waits looks again.
+/// How often a waiting follower checks again.
 const PACE: Duration = Duration::from_millis(100);
 
-/// What one replica knows of the room for its group's data.
+/// One replica's view of the capacity for its group's data.
 #[derive(Debug)]
 pub(crate) struct Admission {
     node: NodeId,
     pub(crate) reserve: Arc<Reserve>,
     refusing: Arc<RefusingNodes>,
-    /// When leadership was last offered in vain.
+    /// When a leadership transfer last failed.
     offered: Mutex<Option<Instant>>,
     /// The last index that the group is known to have committed.
     committed: AtomicU64,
@@ -65,8 +65,8 @@ impl Admission {
         }
     }
 
-    /// Why so few of `voters` have room that nothing new can be agreed on; `None` where enough have. A voter
-    /// that is not `heard` from has none.
+    /// Why too few of `voters` have capacity to commit new data; `None` if enough have. A voter that is not `heard` from
+    /// counts as having none.
     fn lacks_majority(&self, voters: &[NodeId], heard: impl Fn(NodeId) -> bool) -> Option<String> {
         let mut refusing = self.refusing.all();
         if let Some(why) = self.reserve.intake().refusal() {
@@ -81,14 +81,13 @@ impl Admission {
         (able <= voters.len() / 2 && !said.is_empty()).then(|| said.join("; "))
     }
 
-    /// The group has committed so much.
+    /// Records the group's commit index.
     pub(crate) fn heard(&self, committed: u64) {
         self.committed.fetch_max(committed, Ordering::Relaxed);
     }
 
-    /// Waits until this follower's node has room for entries of so many `bytes`, up to `last`, or takes them all the same:
-    /// because the group needs that, or because the reserve can bear it. The caller holds what is returned until they are
-    /// written.
+    /// Waits until this follower's node has capacity for `bytes` of entries up to `last`, or accepts them anyway because the
+    /// group needs that or the reserve can bear it. The caller holds the result until the entries are written.
     pub(crate) async fn follow(
         &self,
         bytes: u64,
@@ -103,7 +102,7 @@ impl Admission {
             let now = Instant::now();
             let is_patient = now - *since.get_or_insert(now) < PATIENCE;
             if !is_patient {
-                // Perhaps only the deletes of the others ever make room here.
+                // The deletes among these entries may be the only way to free space here.
                 *lock(&self.draws) = Some(now + DRAWS);
             }
             if lock(&self.draws).is_some_and(|until| now < until)
@@ -111,7 +110,7 @@ impl Admission {
             {
                 return Some(drawn);
             }
-            // Shown anew for each request: a group that needed this follower for a moment goes on with new data.
+            // Checked again for each request: a group that needed this follower briefly continues with new data.
             if !is_patient && self.committed.load(Ordering::Relaxed) < last {
                 return None;
             }
@@ -122,12 +121,12 @@ impl Admission {
 }
 
 impl<M: Machine + ?Sized> Group<M> {
-    /// Asks whether the group has room for so many bytes of new data. The caller proposes them while it holds
-    /// what this returns. Every command that makes the data grow asks first; deletes and the like need not, and must
-    /// never be kept from the log. This may wait for room that is about to be made, not beyond `until`.
+    /// Checks that the group has capacity for `bytes` of new data. The caller proposes them while holding the result. Every
+    /// command that grows the data must call this first; deletes and the like need not, and must never be kept from the log.
+    /// May wait for space that is about to be freed, but not beyond `until`.
     ///
     /// # Errors
-    /// [`ProposeError::NoRoom`]; [`ProposeError::NotLeader`] where a voter with room is about to lead.
+    /// [`ProposeError::NoRoom`]; [`ProposeError::NotLeader`] if a voter with capacity is about to lead.
     pub async fn admit(&self, bytes: u64, until: Instant) -> Result<Admitted<'_>, ProposeError> {
         if let Some(why) = self.shortage() {
             return Err(self.turn_away(why));
@@ -148,7 +147,7 @@ impl<M: Machine + ?Sized> Group<M> {
         }
     }
 
-    /// Why the group takes no new data from this node, where that is so.
+    /// Why the group accepts no new data from this node, if that is so.
     pub fn shortage(&self) -> Option<String> {
         let admission = &self.inner.admission;
         if let Some(why) = admission.reserve.intake().refusal() {
@@ -160,8 +159,8 @@ impl<M: Machine + ?Sized> Group<M> {
         admission.lacks_majority(&self.status().voters, |voter| self.hears(voter))
     }
 
-    /// Who could lead in place of this node, which leads and takes no new data: a voter that has room, where a majority
-    /// has, unless that was tried of late.
+    /// The voter that should replace this node as leader while it rejects new data: one with capacity, provided a majority
+    /// has capacity and no transfer failed recently.
     fn successor(&self) -> Option<NodeId> {
         let admission = &self.inner.admission;
         admission.reserve.intake().refusal()?;
@@ -180,7 +179,7 @@ impl<M: Machine + ?Sized> Group<M> {
         able.max_by_key(|voter| status.matched.get(voter).copied().flatten()).copied()
     }
 
-    /// Hands leadership to a voter that takes new data, where this node leads and takes none.
+    /// Transfers leadership to a voter that accepts new data, if this node leads and does not.
     pub(crate) async fn yield_leadership(&self) {
         let Some(to) = self.successor() else { return };
         let group = self.id();

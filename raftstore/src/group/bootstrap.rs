@@ -1,4 +1,4 @@
-//! How a group gets its first members.
+//! Initializes a group's membership.
 
 use super::{Group, Standing};
 use crate::error::Fatal;
@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl<M: Machine + ?Sized> Group<M> {
-    /// Gives the group its first members, where it has none: nodes among those that the cluster was born with, which
-    /// know each other's incarnations. Every member may do so, with the same members.
+    /// Gives the group its initial members, if it has none. They must be among the cluster's initial nodes, which know each
+    /// other's incarnations. Every member may call this, with the same members.
     ///
     /// # Errors
-    /// [`Fatal`] where this node has not formed the cluster with all of them, or the group cannot go on. A group
-    /// that has members already is left as it is.
+    /// [`Fatal`] if this node has not formed the cluster with all of them, or the group cannot continue. A group that
+    /// already has members is left unchanged.
     pub async fn bootstrap(&self, members: &BTreeMap<NodeId, Address>) -> Result<(), Fatal> {
         let alone = members.keys().eq([&self.inner.node]);
         let mut pinned = BTreeMap::new();
@@ -38,13 +38,13 @@ impl<M: Machine + ?Sized> Group<M> {
         formation.members.as_ref()?.get(&node).copied()
     }
 
-    /// As [`bootstrap`](Self::bootstrap), where the caller knows each member's incarnation from when the group
-    /// was planned: for groups that are made while the cluster runs. Waits until other nodes have vouched for this
-    /// node's disk, which may have had a replica of the group before it was put back from an older copy.
+    /// Like [`bootstrap`](Self::bootstrap), for groups created while the cluster runs: the caller knows each member's
+    /// incarnation from when the group was planned. Waits until other nodes have confirmed this node's disk, which may have
+    /// held a replica of the group before it was restored from an older copy.
     ///
     /// # Errors
-    /// [`Fatal::Group`] where this replica cannot be a first member: its node's disk is another, or had a replica of
-    /// the group before, or it was opened as a learner. It has done nothing then, and can be dropped.
+    /// [`Fatal::Group`] if this replica cannot be an initial member: its node's disk has another incarnation or held a
+    /// replica of the group before, or it was opened as a learner. The replica has done nothing then, and can be dropped.
     pub async fn bootstrap_pinned(&self, members: &BTreeMap<NodeId, Member>) -> Result<(), Fatal> {
         if self.is_initialized().await? {
             return Ok(());
@@ -54,8 +54,7 @@ impl<M: Machine + ?Sized> Group<M> {
         let alone = members.len() == 1;
         let descriptor = |member: &Member| ReplicaDescriptor {
             address: member.address.clone(),
-            // A group of one knows which generation it is of; the members of a larger one must all say the same of each
-            // other.
+            // A single-member group knows its generation; the members of a larger one must all write identical descriptors.
             replica: ReplicaId {
                 incarnation: member.incarnation,
                 generation: if alone { self.inner.replica.generation } else { 0 },
@@ -94,7 +93,7 @@ impl<M: Machine + ?Sized> Group<M> {
     /// Whether this replica has a log or a snapshot, and with it members.
     ///
     /// # Errors
-    /// [`Fatal`] where the group has stopped.
+    /// [`Fatal`] if the group has stopped.
     pub async fn is_initialized(&self) -> Result<bool, Fatal> {
         self.inner.raft.is_initialized().await.map_err(|fatal| self.fatal(&fatal.to_string()))
     }

@@ -1,8 +1,8 @@
-//! When a replica may speak: once enough nodes have vouched for its disk, see [`crate::amnesia::continuity`].
+//! A replica becomes active once enough nodes have confirmed its disk; see [`crate::amnesia::continuity`].
 //!
-//! These are the voters that its log names. Where all of them were replaced while its node was off, and are gone for good,
-//! they never answer; so it asks the other nodes for later members, and these vouch for it as well. They know as much of
-//! what this disk has told: members follow one another by agreement alone, and a node tells its present voters.
+//! These are the voters named in its log. If all of them were replaced while its node was down, and are gone for good, they
+//! never reply; so it asks the other nodes for a newer membership, whose voters can confirm it too. They know as much of
+//! what this disk has reported: memberships change only by consensus, and a node reports to its current voters.
 
 use super::membership::{View, ask_group};
 use super::{Group, Standing};
@@ -19,15 +19,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How long the voters that are known have to vouch before the others are asked for later ones, and between two rounds.
+/// How long the known voters have to confirm before other nodes are asked for a newer membership, and the pause between
+/// rounds.
 const ASK_PACE: Duration = Duration::from_secs(5);
 
 /// How long one answer may take.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 
 impl<M: Machine + ?Sized> Group<M> {
-    /// Lets the replica's peers find it as soon as that is safe. One that waits to be made a first member has more to wait
-    /// for, see [`Group::bootstrap_pinned`].
+    /// Makes the replica reachable for its peers as soon as that is safe. A prospective initial member has more to wait for;
+    /// see [`Group::bootstrap_pinned`].
     pub(super) async fn establish(&self) {
         let Ok((view, _)) = self.view().await else { return };
         let has_voters = view.membership.voter_ids().next().is_some();
@@ -52,7 +53,7 @@ impl<M: Machine + ?Sized> Group<M> {
         }
     }
 
-    /// Asks the other nodes for members that were agreed on after those of `view`, until one knows some.
+    /// Polls the other nodes until one knows a committed membership newer than that of `view`.
     async fn later_members(&self, view: &View) -> View {
         let (group, transport) = (self.id(), &self.inner.transport);
         loop {
@@ -76,7 +77,7 @@ impl<M: Machine + ?Sized> Group<M> {
         }
     }
 
-    /// The members that a quorum has agreed on, as far as this replica knows, for one that may have missed them.
+    /// Encodes the committed membership that this replica knows, for a replica that may have missed it.
     pub(super) fn tell_members(&self) -> Bytes {
         let metrics = self.inner.raft.server_metrics();
         let mut bytes = BytesMut::new();

@@ -51,7 +51,7 @@ impl Hosted for AnyGroup {
 
     fn hand_over(&self, deadline: Duration) -> BoxFuture<'_, ()> {
         async move {
-            // A lone voter has no other to hand its leadership to, and nothing is wrong with that.
+            // A lone voter has no other to transfer leadership to, which is not an error.
             let is_alone = self.status().voters.len() <= 1;
             if is_alone {
                 return;
@@ -66,7 +66,7 @@ impl Hosted for AnyGroup {
     fn retry(&self, node: NodeId) -> BoxFuture<'_, ()> {
         async move {
             if self.leads() && self.inner.raft.trigger().reset_backoff([node.0]).await.is_err() {
-                tracing::debug!(group = %self.id(), %node, "is not sent to again: the group has stopped");
+                tracing::debug!(group = %self.id(), %node, "replication not retried: the group has stopped");
             }
         }
         .boxed()

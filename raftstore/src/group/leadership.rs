@@ -1,9 +1,9 @@
-//! How leadership is handed over.
+//! Leadership transfer.
 //!
-//! openraft begins a transfer and never ends it: the leader takes no more commands and sends no more heartbeats,
-//! whether its successor hears of that or not, until another was elected. So leadership is offered only to a voter that
-//! answers. Where that one dies at this very moment, the others elect one of themselves, as without a leader: for so
-//! long nothing is written. The caller is told which node leads then.
+//! openraft never aborts a transfer: the leader accepts no more commands and sends no more heartbeats until another is
+//! elected, whether or not the target got the request. So leadership is offered only to a responsive voter. If that voter
+//! dies at that very moment, the others hold a normal election, and writes pause until then. The caller learns which node
+//! leads afterwards.
 
 use super::{Group, GroupStatus, Role};
 use crate::error::MemberError;
@@ -13,7 +13,7 @@ use openraft::async_runtime::WatchReceiver;
 use proto::NodeId;
 use std::time::Duration;
 
-/// The one of these followers that is known to hold most of the log, as the leader sees it.
+/// The follower with the highest match index among `followers`.
 pub(super) fn fullest<'a>(
     status: &GroupStatus,
     followers: impl Iterator<Item = &'a NodeId>,
@@ -22,17 +22,17 @@ pub(super) fn fullest<'a>(
 }
 
 impl<M: Machine + ?Sized> Group<M> {
-    /// Hands leadership to `to`, or to the voter that holds most of the log of those that answer; returns once it
-    /// leads. Does nothing where this replica does not lead, or is itself the one to lead.
+    /// Transfers leadership to `to`, or to the most up-to-date responsive voter; returns once that leads. Does nothing if
+    /// this replica is not the leader, or is itself the target.
     ///
     /// # Errors
-    /// [`MemberError`] where no voter could take it, none is known to have taken it within `deadline`, or another
-    /// one took it than `to`.
+    /// [`MemberError`] if no voter could take over, none is known to have done so within `deadline`, or a voter other than
+    /// `to` did.
     pub async fn hand_over(&self, to: Option<NodeId>, deadline: Duration) -> Result<(), MemberError> {
         if self.status().role != Role::Leader || to == Some(self.inner.node) {
             return Ok(());
         }
-        // The successor may have started a moment ago, and would go on from the last command's time.
+        // The successor may have just started, and would resume from the last command's time.
         let timed = tokio::time::timeout(deadline / 2, self.log_time(Duration::ZERO)).await;
         if !matches!(timed, Ok(Ok(()))) {
             tracing::debug!(group = %self.inner.id, ?timed, "leadership is handed over without the time");
@@ -64,7 +64,7 @@ impl<M: Machine + ?Sized> Group<M> {
         }
     }
 
-    /// Who leads after this replica, once that is known; `None` where it stops before.
+    /// Waits until another replica is known to lead; `None` if this one stops first.
     async fn next_leader(&self) -> Option<NodeId> {
         let mut metrics = self.inner.raft.server_metrics();
         loop {
@@ -76,7 +76,7 @@ impl<M: Machine + ?Sized> Group<M> {
         }
     }
 
-    /// Whether a member answered this leader within the time in which a leader must show itself.
+    /// Whether a member replied to this leader within the maximum election timeout.
     pub(crate) fn hears(&self, node: NodeId) -> bool {
         let patience = Duration::from_millis(self.inner.raft.config().election_timeout_max);
         let data = self.inner.raft.data_metrics();

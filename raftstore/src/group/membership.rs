@@ -1,19 +1,19 @@
-//! Who the members of a group are, how they change, and why no other replica ever speaks for one that was lost.
+//! A group's membership, how it changes, and why no replica can ever act as one that was lost.
 //!
-//! A member is a *replica*, not a node: a disk (its [incarnation](crate::Host::incarnation)) and how many replicas of
-//! the group that disk has dropped before. The membership, which travels in the log, says which replica each member
-//! is, and three rules follow:
+//! A member is a *replica*, not a node: a disk (its [incarnation](crate::Host::incarnation)) plus the number of replicas of
+//! the group that this disk has dropped before. The membership, which is stored in the log, names the replica of each
+//! member, and three rules follow:
 //!
-//! - **What is sent to a member is addressed to that replica.** A node whose disk was lost, or that dropped its
-//!   replica, has no replica of that name: a leader or candidate that still counts the lost one as a voter gets
-//!   no answer, as if it had crashed for good. So only a replica that remembers all its earlier answers ever gives one.
-//! - **A replica stands for election only once a membership has named it.** Until then the memberships in the log that
-//!   it is catching up with may name a predecessor with the same node id, and that one's vote is not its own.
-//! - **A node is added only where no replica of it is a member.** Between a lost voter and its successor on the same
-//!   node there is an agreed membership without either, so no quorum ever counts the one for the other.
+//! - **Messages to a member are addressed to that replica.** A node that lost its disk or dropped its replica has no replica
+//!   with that id: a leader or candidate that still counts the lost one as a voter gets no reply, as if it had crashed for
+//!   good. So only a replica that remembers all its earlier replies ever sends one.
+//! - **A replica campaigns only once a membership has named it.** Until then the memberships in the log that it is catching
+//!   up with may name a predecessor with the same node id, whose vote is not its own.
+//! - **A node is added only if none of its replicas is a member.** Between a lost voter and its successor on the same node
+//!   there is a committed membership without either, so no quorum ever counts one for the other.
 //!
-//! Changes are made by the leader, one at a time: a learner is added, catches up, and is given a vote through a joint
-//! configuration. A joint configuration that a leader left behind is ended by the next one, here, by itself.
+//! The leader makes changes one at a time: a learner is added, catches up, and is promoted through a joint configuration. If
+//! a leader leaves a joint configuration behind, this module makes the next leader complete it.
 
 use super::leader_log::LeaderLog;
 use super::leadership::fullest;
@@ -37,19 +37,19 @@ use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, timeout_at};
 
-/// How far a learner may be behind the leader's log, in entries, to be given a vote.
+/// How many entries a learner may lag behind the leader's log and still be promoted.
 const ENTRIES_BEHIND_MAX: u64 = 64;
 
-/// The pause before a leader tries again to end a joint configuration.
+/// The pause before a leader retries leaving a joint configuration.
 const JOINT_PACE: Duration = Duration::from_millis(100);
 
-/// How long a quorum may take to confirm who the members are.
+/// How long a quorum may take to confirm the membership.
 const CONFIRMATION_TIME: Duration = Duration::from_secs(2);
 
 type Change = ChangeMembers<u64, Node>;
 type ChangeError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
-/// The members as a replica has them; those of a leader that begins a change are agreed on by a quorum.
+/// A replica's view of the membership; on a leader that begins a change it is committed.
 pub(super) struct View {
     pub(super) membership: Membership,
     pub(super) at: Option<LogId>,
@@ -66,12 +66,11 @@ impl View {
 }
 
 impl<M: Machine + ?Sized> Group<M> {
-    /// Adds a node as a member without a vote; it begins to catch up at once. The node must have opened its replica
-    /// ([`crate::Host::open_learner`]) on the disk that `member` names. No error where it is a member already, with
-    /// or without a vote.
+    /// Adds a node as a learner, which starts catching up at once. The node must have opened its replica
+    /// ([`crate::Host::open_learner`]) on the disk that `member` names. Succeeds if it is already a voter or learner.
     ///
     /// # Errors
-    /// [`MemberError`]; [`MemberError::Former`] where the node is a member by a replica that it has lost.
+    /// [`MemberError`]; [`MemberError::Former`] if the node is a member through a replica that it has lost.
     pub async fn add_learner(
         &self,
         node: NodeId,
@@ -90,8 +89,7 @@ impl<M: Machine + ?Sized> Group<M> {
         }
     }
 
-    /// Gives a learner a vote, once it has caught up; waits for that as long as `deadline` allows. No error where it
-    /// has one.
+    /// Promotes a learner to voter, waiting up to `deadline` for it to catch up. Succeeds if it is already a voter.
     ///
     /// # Errors
     /// [`MemberError`].
@@ -99,8 +97,8 @@ impl<M: Machine + ?Sized> Group<M> {
         self.alter_voters(deadline, |voters| voters.extend([node])).await
     }
 
-    /// Removes a member, with or without a vote. No error where it is none. A leader that is to remove itself hands
-    /// leadership over instead, and answers that it does not lead: say it again to its successor.
+    /// Removes a voter or learner. Succeeds if the node is not a member. A leader asked to remove itself transfers
+    /// leadership instead and replies that it is not the leader: retry on its successor.
     ///
     /// # Errors
     /// [`MemberError`].
@@ -117,11 +115,11 @@ impl<M: Machine + ?Sized> Group<M> {
         }
     }
 
-    /// Makes exactly `voters` the members with a vote, through one joint configuration; those who had one and are
-    /// not among them are members no more. All of them must be members, and have caught up.
+    /// Makes exactly `voters` the group's voters, through one joint configuration; former voters not among them are removed.
+    /// All of `voters` must be members that have caught up.
     ///
     /// # Errors
-    /// [`MemberError`]; as for [`remove`](Self::remove) where the leader is not among them.
+    /// [`MemberError`]; as for [`remove`](Self::remove) if the leader is not among them.
     pub async fn change_voters(
         &self,
         voters: &BTreeSet<NodeId>,
@@ -130,15 +128,15 @@ impl<M: Machine + ?Sized> Group<M> {
         self.alter_voters(deadline, |present| present.clone_from(voters)).await
     }
 
-    /// The members, as a quorum has just confirmed; `None` where this replica does not lead, or changes them: a change that has begun
-    /// may have asked a node for its replica, and makes that a member next.
+    /// The members, as just confirmed by a quorum; `None` if this replica is not the leader or is changing them: a change in
+    /// progress may have fetched a node's replica id, and adds that replica next.
     pub async fn confirmed_members(&self) -> Option<BTreeSet<NodeId>> {
         let unchanged = self.begin(Instant::now() + CONFIRMATION_TIME).await.ok()?;
         Some(unchanged.view.membership.nodes().map(|(node, _)| NodeId(*node)).collect())
     }
 
-    /// Which of these members are lost: their nodes have dropped the replicas that the group counts on, and have others by now. A
-    /// node that does not answer by `deadline` may be back, and with it its replica.
+    /// Which of these members are lost: their nodes have dropped the replicas that the group relies on, and have newer ones.
+    /// A node that does not reply by `deadline` is not reported: it may return with its replica.
     pub async fn lost_members(&self, nodes: &BTreeSet<NodeId>, deadline: Duration) -> BTreeSet<NodeId> {
         let Ok((view, _)) = self.view().await else { return BTreeSet::new() };
         let view = &view;
@@ -147,7 +145,7 @@ impl<M: Machine + ?Sized> Group<M> {
             let (peer, question) = (&known.address.peer, ask_group(self.id()));
             let answer = self.inner.transport.call(node, peer, services::REPLICA, question, deadline).await;
             let present = heard_replica(answer.ok()?).ok()?;
-            // Of another disk the controller's map says whether it has taken this one's place.
+            // For a different disk, the controller's map decides whether it has replaced this one.
             let is_later = present.incarnation == known.replica.incarnation
                 && present.generation > known.replica.generation;
             (is_later && !is_on(Mutation::CountOnDroppedReplicas)).then_some(node)
@@ -155,8 +153,8 @@ impl<M: Machine + ?Sized> Group<M> {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Says that a member is reached at another address: here at once, for the change may need that very member,
-    /// and wherever the membership is read once it is agreed on. No error where it is known to be.
+    /// Changes a member's address: here at once, because the change may need that very member, and on the other replicas
+    /// once it is committed. Succeeds if the address is unchanged.
     ///
     /// # Errors
     /// [`MemberError`].
@@ -199,7 +197,7 @@ impl<M: Machine + ?Sized> Group<M> {
             let Some(&behind) = added.clone().find(|&&node| !self.has_caught_up(node, named_at)) else {
                 return self.make_voters(change, &voters, until).await;
             };
-            // Others may change the members meanwhile: this one looks again.
+            // Other callers may change the membership meanwhile, so check it again afterwards.
             drop(change);
             self.wait_until_caught_up(behind, named_at, until).await?;
         }
@@ -220,7 +218,7 @@ impl<M: Machine + ?Sized> Group<M> {
         if heard * 2 <= voters.len() {
             return Err(MemberError::NoQuorum(group));
         }
-        // Where no voter stays that could lead at once, openraft steps down by itself once the change is agreed on.
+        // If no remaining voter could lead at once, openraft steps down by itself once the change is committed.
         let successors = voters.intersection(&present).filter(|&&voter| self.hears(voter));
         if !voters.contains(&self.inner.node)
             && let Some(to) = fullest(&self.status(), successors)
@@ -234,7 +232,7 @@ impl<M: Machine + ?Sized> Group<M> {
         self.make(change, Change::ReplaceAllVoters(voters), until).await
     }
 
-    /// Whether a member is heard from, and holds nearly all of the log, the entry that made it a member included.
+    /// Whether a member is responsive and holds nearly all of the log, including the entry that added it.
     fn has_caught_up(&self, node: NodeId, named_at: Option<LogId>) -> bool {
         let near = {
             let data = self.inner.raft.data_metrics();
@@ -266,7 +264,7 @@ impl<M: Machine + ?Sized> Group<M> {
         Ok(())
     }
 
-    /// Asks a node which replica of the group it has, on the disk that is meant.
+    /// Fetches the id of a node's replica of the group, and checks that it is on the expected disk.
     async fn ask_replica(
         &self,
         node: NodeId,
@@ -294,14 +292,14 @@ impl<M: Machine + ?Sized> Group<M> {
         MemberError::Refused { group: self.id(), why: why.to_owned() }
     }
 
-    /// Begins a change: no other caller changes the members from here, this replica leads, and all it knows of the
-    /// members is agreed on.
+    /// Begins a change, ensuring that no other caller changes the membership from here, this replica leads, and its
+    /// membership is committed.
     async fn begin(&self, until: Instant) -> Result<Begun, MemberError> {
         let group = self.id();
         let guard = self.inner.changes.clone().try_lock_owned();
         let guard = guard.map_err(|_| MemberError::UnderWay(group))?;
-        // A leader that was just elected holds changes of which it does not know yet that they are agreed on; it has
-        // applied them by the time when it may be read.
+        // A newly elected leader holds changes that it does not yet know to be committed; it has applied them by the time it
+        // can serve reads.
         match timeout_at(until, self.catch_up()).await {
             Ok(Ok(())) => {}
             Ok(Err(ReadError::NotLeader { leader, .. })) => {
@@ -316,14 +314,14 @@ impl<M: Machine + ?Sized> Group<M> {
         if !settled {
             return Err(MemberError::UnderWay(group));
         }
-        // A leader that is out leads for a moment longer, to tell the others, and changes nothing any more.
+        // A removed leader stays in office briefly to inform the others, and makes no more changes.
         if !view.voters().contains(&self.inner.node) {
             return Err(MemberError::NotLeader { group, leader: None });
         }
         Ok(Begun { guard, view })
     }
 
-    /// The members, and whether they are agreed on and no change is half-way.
+    /// The membership, and whether it is committed and not joint.
     pub(super) async fn view(&self) -> Result<(View, bool), MemberError> {
         let view = self.inner.raft.with_raft_state(|state| {
             let (effective, committed) =
@@ -335,7 +333,7 @@ impl<M: Machine + ?Sized> Group<M> {
         view.await.map_err(|fatal| self.refuse(&fatal.to_string()))
     }
 
-    /// Makes a change and waits for it until the time is out; it goes on after that.
+    /// Starts a change and waits for it until the deadline; the change continues after that.
     async fn make(&self, change: Begun, members: Change, until: Instant) -> Result<(), MemberError> {
         let group = self.clone();
         let made = tokio::spawn(async move { group.carry_out(change, members).await });
@@ -352,7 +350,7 @@ impl<M: Machine + ?Sized> Group<M> {
         let Err(error) = self.inner.raft.change_membership_if(members, false, [unchanged]).await else {
             return Ok(());
         };
-        // The first of two steps may have been taken before the second was refused.
+        // The first of the two steps may have happened before the second was rejected.
         let begun = self.view().await.map_or(true, |(now, _)| now.at != view.at);
         drop(guard);
         let group = self.id();
@@ -363,7 +361,7 @@ impl<M: Machine + ?Sized> Group<M> {
         })
     }
 
-    /// What openraft did not even begin.
+    /// Converts an error for a change that openraft never started.
     fn refusal(&self, error: ClientWriteError<TypeConfig>) -> MemberError {
         let group = self.id();
         match error {
@@ -381,9 +379,9 @@ impl<M: Machine + ?Sized> Group<M> {
         }
     }
 
-    /// Ends a joint configuration that is agreed on; whether that is done.
+    /// Leaves a committed joint configuration; returns whether that is done.
     async fn end_joint(&self) -> bool {
-        // The change that holds it ends the joint configuration itself.
+        // The change that holds the lock leaves the joint configuration itself.
         let Ok(_guard) = self.inner.changes.clone().try_lock_owned() else { return false };
         let Ok((view, _)) = self.view().await else { return true };
         if view.membership.get_joint_config().len() == 1 {
@@ -400,15 +398,15 @@ impl<M: Machine + ?Sized> Group<M> {
     }
 }
 
-/// A change that may be made.
+/// Permission to make one membership change.
 struct Begun {
     /// Keeps others from changing the members through this replica.
     guard: OwnedMutexGuard<()>,
     view: View,
 }
 
-/// Lets a replica be heard once others have vouched for its disk, and stand for election once a membership names it;
-/// ends joint configurations while it leads, and logs new leaders. Ends with the group.
+/// Activates a replica once peers have confirmed its disk, and lets it campaign once a membership names it; leaves joint
+/// configurations while it leads, and logs new leaders. Ends with the group.
 pub(crate) async fn watch_over(group: AnyGroup) {
     let mut metrics = group.inner.raft.server_metrics();
     let remembered_term = {
@@ -439,7 +437,7 @@ pub(crate) async fn watch_over(group: AnyGroup) {
                 && metrics.membership_config == metrics.committed_membership_config
         };
         let changed = if abandoned && !group.end_joint().await {
-            // Whether it is still this one's to end is looked at again, whatever happens.
+            // Whatever happens, check again whether this replica must still leave it.
             tokio::time::timeout(JOINT_PACE, metrics.changed()).await.unwrap_or(Ok(()))
         } else {
             metrics.changed().await
@@ -454,7 +452,7 @@ pub(super) fn ask_group(group: GroupId) -> Bytes {
     Bytes::copy_from_slice(&group.0.to_le_bytes())
 }
 
-/// The group of which a replica is asked for.
+/// Decodes the group that a request asks about.
 pub(crate) fn asked_group(mut question: Bytes) -> Result<GroupId, Malformed> {
     let group = GroupId(take_u64(&mut question, "question")?);
     expect_end(&question, "question", group)
@@ -476,7 +474,7 @@ mod tests {
     use super::*;
     use proto::Incarnation;
 
-    /// A node's word which replica it has crosses the wire as it is, and stray bytes never pass for one.
+    /// A replica id round-trips over the wire, and trailing bytes are rejected.
     #[test]
     fn replicas_are_told_and_heard() {
         let replica = ReplicaId { incarnation: Incarnation(5 << 120 | 7), generation: 2 };

@@ -1,6 +1,6 @@
-//! A replica as its peers reach it: what the transport receives goes to openraft from here.
+//! A replica's peer-facing side: passes what the transport receives to openraft.
 //!
-//! Also where a follower overhears how far its leader has committed, for [`Staleness`].
+//! A follower also records its leader's commit index here, for [`Staleness`].
 
 use super::{Admission, Inner};
 use crate::consensus::staleness::Staleness;
@@ -26,17 +26,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
-/// Why a snapshot is not received any more.
+/// Why receiving a snapshot was aborted.
 const OUTVOTED: &str = "its sender leads no more, or the replica has stopped";
 
-/// What no leader says that was elected: openraft relies on it.
+/// The error for a log that no elected leader can have; openraft relies on never seeing one.
 const CONTRADICTS: &str = "the leader's log contradicts what was committed and applied here";
 
 fn stopped<E: std::fmt::Display>(error: E) -> Stopped {
     Stopped(error.to_string())
 }
 
-/// Notes what a leader's message says of its progress.
+/// Records the commit index in a leader's message.
 fn overhear(
     staleness: &Staleness,
     admission: &Admission,
@@ -60,8 +60,8 @@ fn is_contradicted(shared: &SharedMachine, request: &AppendEntriesRequest) -> bo
 }
 
 impl Replica for Inner {
-    /// A replica that is alone in its group has asked no node about its disk, which may be a copy from when
-    /// that was so. Who addresses it then may belong to the group, and know.
+    /// A replica that is alone in its group has not had its disk confirmed, and the disk may be a copy from a time when it
+    /// was alone. A node that contacts it may then be a member that knows better.
     fn listens_to(&self, peer: NodeId, at: &str) -> bool {
         let is_alone = {
             let metrics = self.raft.server_metrics();
@@ -80,7 +80,7 @@ impl Replica for Inner {
         let (prev, raft, shared) = (request.prev_log_id, self.raft.clone(), self.shared.clone());
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         async move {
-            // Not before: this waits for the machine, and the caller goes on to other groups' messages.
+            // Check inside the future: this waits for the machine, and the caller must move on to other groups' messages.
             if is_contradicted(&shared, &request) {
                 return Err(stopped(CONTRADICTS));
             }
@@ -104,9 +104,9 @@ impl Replica for Inner {
             contradicted.store(!follows, Ordering::Relaxed);
             ready(follows)
         });
-        // What waits here keeps its room in the leader's window, so no more comes than that.
+        // Requests that wait here still occupy the leader's window, which bounds how many arrive.
         let (flow, admission, raft) = (self.flow.clone(), self.admission.clone(), self.raft.clone());
-        // What each request has drawn from the reserve is held until it is answered: its entries are written by then.
+        // What a request has drawn from the reserve is held until its reply: its entries are written by then.
         let drawn = Arc::new(Mutex::new(VecDeque::new()));
         let answered = drawn.clone();
         let admitted = heard.then(move |request| {
@@ -123,12 +123,12 @@ impl Replica for Inner {
                 request
             }
         });
-        // A stream that its leader has left may wait here for room, and would hold what it received for as long.
+        // A stream that its leader has abandoned could otherwise wait here for space, holding what it received.
         let (is_open, left) = oneshot::channel::<Infallible>();
         self.raft
             .stream_append(admitted.take_until(left).boxed())
             .map(move |result| {
-                // Dropped with the answers.
+                // Dropped with the reply stream.
                 let _ = &is_open;
                 drop(lock(&answered).pop_front());
                 result.map_err(stopped::<Fatal<TypeConfig>>)
@@ -162,10 +162,10 @@ impl Replica for Inner {
     fn receive_snapshot(&self, vote: Vote) -> BoxFuture<'static, io::Result<Box<dyn SnapshotSink>>> {
         let (raft, snapshots) = (self.raft.clone(), self.snapshots.clone());
         let shared = self.shared.clone();
-        // The leader does not say how large it is: about as large as what it replaces.
+        // The leader does not send the size; assume it is about as large as the state it replaces.
         let data_bytes = self.shared.data_bytes();
         async move {
-            // A former leader must not have a copy give way, nor the present leader's snapshot.
+            // A deposed leader must not preempt a local snapshot build, nor the current leader's snapshot.
             if raft.server_metrics().borrow_watched().vote > vote {
                 return Err(io::Error::other(OUTVOTED));
             }
@@ -177,8 +177,8 @@ impl Replica for Inner {
     }
 }
 
-/// A snapshot on its way into this replica. Its pieces are made durable beside the current snapshot; openraft
-/// then decides whether the sender still leads, and only then does it become the current one.
+/// A snapshot being received by this replica. Its chunks are made durable beside the current snapshot; it becomes current
+/// only after openraft has checked that the sender still leads.
 struct Sink {
     raft: Raft,
     shared: Arc<SharedMachine>,

@@ -1,5 +1,5 @@
-//! Reads: confirmed by the leader, or of the machine as it stands; and how a replica that starts finds out that its machine
-//! has caught up with what it had shown before.
+//! Linearizable and stale reads, and how a restarted replica detects that its machine has caught up with what it served
+//! before.
 
 use super::Group;
 use super::membership::ask_group;
@@ -17,8 +17,7 @@ const RECOVERY_PATIENCE: Duration = Duration::from_secs(1);
 const RECOVERY_PACE: Duration = Duration::from_millis(100);
 
 impl<M: Machine> Group<M> {
-    /// Reads the machine so that every write acknowledged before this call is seen (ReadIndex). Only the
-    /// leader can.
+    /// Reads the machine, seeing every write acknowledged before this call (ReadIndex). Works only on the leader.
     ///
     /// # Errors
     /// [`ReadError`]; nothing was read.
@@ -40,14 +39,14 @@ impl<M: Machine> Group<M> {
         Ok(self.read_stale(read))
     }
 
-    /// Reads the machine as it stands, however old that is; see [`GroupStatus::lag`](super::GroupStatus::lag).
+    /// Reads the machine's current state, however stale; see [`GroupStatus::lag`](super::GroupStatus::lag).
     pub fn read_stale<T>(&self, read: impl FnOnce(&M) -> T) -> T {
         self.inner.shared.read(read)
     }
 }
 
 impl<M: Machine + ?Sized> Group<M> {
-    /// Waits until the machine holds every write that was acknowledged before this call. Only the leader can say so.
+    /// Waits until the machine holds every write acknowledged before this call. Works only on the leader.
     pub(super) async fn catch_up(&self) -> Result<(), ReadError> {
         let index = self.inner.reads.read_index().await?;
         self.reach(index).await
@@ -83,20 +82,20 @@ impl<M: Machine + ?Sized> Group<M> {
         decode_read_index(group, &answer)
     }
 
-    /// The index for a reader elsewhere, encoded.
+    /// The encoded read index for a reader on another node.
     pub(crate) async fn serve_read_index(&self) -> Bytes {
         encode_read_index(self.inner.reads.read_index().await)
     }
 
-    /// Waits until this replica's machine holds all that it may have shown before a restart: until then a stale
-    /// read could go back in time.
+    /// Waits until this replica's machine holds everything it may have served before a restart: until then a stale read
+    /// could go back in time.
     ///
-    /// A follower applies what is committed also where its own disk has not synced it yet. So nothing that the
-    /// disk holds after a crash says how far the machine had come; a read index that a leader confirms after the
-    /// start does, for it covers whatever was ever committed before.
+    /// A follower applies committed entries even before its own disk has synced them. So after a crash the disk does not
+    /// show how far the machine had applied; a read index that a leader confirms after the start does, because it covers
+    /// everything committed before.
     ///
     /// # Errors
-    /// [`ReadError::NoQuorum`] where that takes longer than `deadline`, [`ReadError::Stopped`] with the group.
+    /// [`ReadError::NoQuorum`] if that takes longer than `deadline`, [`ReadError::Stopped`] with the group.
     pub async fn wait_for_recovery(&self, deadline: Duration) -> Result<(), ReadError> {
         let recovered = tokio::time::timeout(deadline, self.recover());
         recovered.await.unwrap_or(Err(ReadError::NoQuorum(self.inner.id)))

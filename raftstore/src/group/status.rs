@@ -1,4 +1,4 @@
-//! What a group looks like from one of its replicas, at a glance.
+//! A summary of a group as one of its replicas sees it.
 
 use super::Group;
 use crate::machine::Machine;
@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-/// What a replica is in its group.
+/// A replica's role in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     /// Not a member, or a member without a vote.
@@ -44,25 +44,25 @@ pub struct GroupStatus {
     pub group: GroupId,
     /// The node of this replica.
     pub node: NodeId,
-    /// What this replica is.
+    /// This replica's role.
     pub role: Role,
-    /// The term that it is in.
+    /// Its current term.
     pub term: u64,
-    /// Who leads the term, where known.
+    /// The leader of that term, if known.
     pub leader: Option<NodeId>,
-    /// Members with a vote; while [`joint`](Self::joint), those of before the change and those of after it.
+    /// The voters; while [`joint`](Self::joint), both the old and the new ones.
     pub voters: Vec<NodeId>,
     /// Members without a vote.
     pub learners: Vec<NodeId>,
-    /// Whether a change of voters is half-way: it takes a majority of the old ones and one of the new.
+    /// Whether the group is in joint consensus, which needs majorities of both the old and the new voters.
     pub joint: bool,
-    /// Whether the members are what a quorum agreed on, as far as this replica knows.
+    /// Whether the membership is committed, as far as this replica knows.
     pub settled: bool,
-    /// The entry of the log that made the members what they are: of two reports, the later one is newer.
+    /// The log index of the current membership; of two reports, the one with the higher index is newer.
     pub membership_index: Option<u64>,
     /// All members, voters and learners, with their addresses.
     pub members: BTreeMap<NodeId, Address>,
-    /// What the disk of each member was when it became one.
+    /// Each member's disk incarnation when it was added.
     pub incarnations: BTreeMap<NodeId, Incarnation>,
     /// The last entry in this replica's log.
     pub last_index: Option<u64>,
@@ -80,17 +80,17 @@ pub struct GroupStatus {
     pub log_bytes: u64,
     /// On the leader: for each other member, the last entry that it is known to hold.
     pub matched: BTreeMap<NodeId, Option<u64>>,
-    /// On the leader: the other members that answered within the time in which a leader must show itself.
+    /// On the leader: the other members that replied within the maximum election timeout.
     pub heard: BTreeSet<NodeId>,
     /// How far this replica's machine is behind the leader, in time; on the leader, since a quorum last
     /// confirmed it. `None` where no leader was heard of.
     pub lag: Option<Duration>,
-    /// Whether the machine holds all that it may have shown before a restart.
+    /// Whether the machine holds everything it may have served before a restart.
     pub recovered: bool,
 }
 
 impl<M: Machine + ?Sized> Group<M> {
-    /// The replica at a glance.
+    /// A summary of this replica's state.
     pub fn status(&self) -> GroupStatus {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();

@@ -1,4 +1,4 @@
-//! Where what other nodes send arrives: frames go to the replica that they are addressed to, requests to their service.
+//! Routes what other nodes send: frames to the replica they are addressed to, requests to their service.
 
 use crate::amnesia::continuity;
 use crate::amnesia::formation::Formation;
@@ -16,20 +16,20 @@ use proto::{GroupId, NodeId};
 use std::sync::{Arc, OnceLock, RwLock};
 use std::time::Duration;
 
-/// What the transport asks; shared with it, so that the host itself is not.
+/// Handles the transport's inbound traffic; shared with the transport so that the host itself need not be.
 pub(super) struct Dispatcher {
     pub(super) replicas: Arc<Replicas>,
-    /// What this disk says of itself and of the cluster's formation, shared with the groups.
+    /// This disk's incarnation and the cluster's initial members, shared with the groups.
     pub(super) formation: Arc<RwLock<Formation>>,
     pub(super) refusing: Arc<RefusingNodes>,
-    /// What this node remembers of others' disks.
+    /// The disk positions that peers have reported.
     pub(super) witness: Arc<Witness>,
-    /// The host's user's own.
+    /// The services of the host's user.
     services: OnceLock<Arc<dyn Services>>,
 }
 
 impl Dispatcher {
-    /// One for a node without any replica yet.
+    /// Creates a dispatcher with no replicas.
     pub(super) fn new(formation: Formation, witness: Witness) -> Arc<Self> {
         Arc::new(Self {
             replicas: Arc::default(),
@@ -53,7 +53,7 @@ impl Dispatcher {
         self.services.set(services).is_ok()
     }
 
-    /// This node's replica of the group that is asked for.
+    /// This node's replica of the requested group.
     fn asked(&self, question: Bytes) -> Result<Arc<dyn Hosted>, Refusal> {
         let group = membership::asked_group(question);
         let group = group.map_err(|error| Refusal::Unsupported(error.to_string()))?;
@@ -62,7 +62,7 @@ impl Dispatcher {
             .ok_or_else(|| Refusal::Unavailable(format!("this node has no replica of {group}")))
     }
 
-    /// Says which replica this node has, for a leader that is to make it a member.
+    /// Returns this node's replica id to a leader that wants to add it as a member.
     fn replica_id(&self, question: Bytes) -> Result<Bytes, Refusal> {
         let silent = || Refusal::Unavailable("the replica does not take part in its group yet".into());
         let replica = self.asked(question)?;
@@ -79,7 +79,7 @@ impl Dispatcher {
 
     fn position(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         let witness = self.witness.clone();
-        // Goes on where the asking node gives up: its next question finds the answer written.
+        // Continues if the requester cancels, so that its next request finds the write done.
         let served = tokio::spawn(async move { continuity::serve(&witness, from, body).await });
         async move { served.await.unwrap_or_else(|error| Err(Refusal::Unavailable(error.to_string()))) }
             .boxed()

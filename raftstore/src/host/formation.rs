@@ -1,4 +1,4 @@
-//! How the first members learn each other's incarnations, see [`crate::amnesia::formation`].
+//! How the initial members learn each other's incarnations; see [`crate::amnesia::formation`].
 
 use super::Host;
 use crate::amnesia::formation::Formation;
@@ -11,18 +11,17 @@ use proto::{Incarnation, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long to wait for one answer of a first member, and between two rounds of asking.
+/// The timeout for one initial member's reply, and the pause between polling rounds.
 const FORMATION_PACE: Duration = Duration::from_millis(200);
 
 impl Host {
-    /// Waits until the first members' incarnations are settled, once in a cluster's life; then, and at once ever
-    /// after, groups may be given their members. Settling them takes all first members at the same time; one
-    /// that comes later needs one that knows them. A node that is not among the first members has nothing to wait for.
+    /// Waits until the initial members' incarnations are settled, which happens once in a cluster's life; later calls return
+    /// at once. After that, groups may be initialized. Settling needs all initial members up at the same time; one that
+    /// starts later needs a node that knows them. A node that is not an initial member does not wait.
     ///
     /// # Errors
-    /// [`Fatal::Amnesia`] where the cluster knows this node by another disk, which is lost: its votes are lost
-    /// with it. It may stop, or go on as one that opens groups as a learner only. [`Fatal::Storage`] where the disk
-    /// fails.
+    /// [`Fatal::Amnesia`] if the cluster knows this node by another disk, which was lost together with its votes. The node
+    /// may stop, or continue and open groups only as a learner. [`Fatal::Storage`] if the disk fails.
     pub async fn form(&self, members: &BTreeMap<NodeId, Address>) -> Result<(), Fatal> {
         let own = self.dispatcher.formation();
         if own.members.is_some() || !members.contains_key(&self.config.node) {
@@ -30,8 +29,8 @@ impl Host {
         }
         let settles = members.keys().next() == Some(&self.config.node);
         loop {
-            // All of them each time: one that is down must not keep another's word from being heard, and one may
-            // have lost its disk since it was heard last.
+            // Poll all of them in each round: one that is down must not block another's reply, and one may have lost its
+            // disk since its last reply.
             let mut met = BTreeMap::from([(self.config.node, own.incarnation)]);
             let others = members.iter().filter(|(node, _)| **node != self.config.node);
             let asked =
@@ -62,7 +61,7 @@ impl Host {
         Formation::heard(answer.ok()?).ok()
     }
 
-    /// Takes over what `by` knows of the first members.
+    /// Adopts the list of initial members from `by`.
     async fn join_formation(
         &self,
         settled: BTreeMap<NodeId, Incarnation>,
@@ -72,7 +71,7 @@ impl Host {
         let (node, at) = (self.config.node, &members[&by].peer);
         match settled.get(&node) {
             Some(known) if *known != self.incarnation() => Err(Fatal::Amnesia { node, by }),
-            // It would give its groups other first members than the other nodes do.
+            // This node would initialize its groups with different members than the other nodes.
             Some(_) if !settled.keys().eq(members.keys()) => Err(Fatal::Config(format!(
                 "members differ: {by} has formed the cluster of {}, and this node's members are {}; use the same members on \
                  every node",

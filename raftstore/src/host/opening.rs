@@ -1,4 +1,4 @@
-//! How this node's replicas are opened and dropped.
+//! Opens and drops this node's replicas.
 
 use super::Host;
 use crate::amnesia::replica_generation::Generation;
@@ -24,12 +24,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 impl Host {
-    /// Starts this node's replica of `id` from what the disk holds of it; `fresh` makes an empty machine. Where the
-    /// disk holds nothing, the replica is silent until it is given its group's first members.
+    /// Starts this node's replica of `id` from its state on disk; `fresh` creates an empty machine. If the disk has no state
+    /// for it, the replica is silent until it is given its group's initial members.
     ///
     /// # Errors
-    /// [`Fatal`] where the disk's state cannot be loaded, or the replica runs already or is being opened or
-    /// dropped.
+    /// [`Fatal`] if the disk's state cannot be loaded, or the replica runs already or is being opened or dropped.
     pub async fn open_group<M: Machine>(
         &self,
         id: GroupId,
@@ -38,8 +37,8 @@ impl Host {
         self.open(id, Standing::FirstMember, fresh).await
     }
 
-    /// As [`open_group`](Self::open_group), for a group that others have: where the disk holds nothing of it, the
-    /// replica waits for [`Group::add_learner`] on the group's leader.
+    /// Like [`open_group`](Self::open_group), for an existing group: if the disk has no state for it, the replica waits for
+    /// [`Group::add_learner`] on the group's leader.
     ///
     /// # Errors
     /// As [`open_group`](Self::open_group).
@@ -60,7 +59,7 @@ impl Host {
         self.open_any(id, standing, Box::new(move || Box::new(fresh()))).await.map(Group::of)
     }
 
-    /// Boxed, so that whoever awaits it does not compile all of openraft.
+    /// Boxed, so that callers do not compile all of openraft.
     fn open_any(
         &self,
         id: GroupId,
@@ -77,8 +76,7 @@ impl Host {
         fresh: Factory,
     ) -> Result<Arc<Inner>, Fatal> {
         let failed = |why: String| Fatal::Group { group: id, why };
-        // Two replicas on one log would destroy it, so nothing is made before it is certain to be the only
-        // one.
+        // Two replicas on one log would destroy it, so claim the group before creating anything.
         let _claim = self.replicas.claim(id)?;
         if self.replicas.of(id).is_some() {
             return Err(failed("it runs on this node already".into()));
@@ -106,7 +104,7 @@ impl Host {
         };
         let (floor, lease) = (LogFloor::default(), LeaderLease::default());
         let network = self.transport.factory(id, floor.clone(), lease.clone());
-        // It stands for election once a membership names it, and not where one names a predecessor of it.
+        // It may campaign once a membership names it, but not if one names only its predecessor.
         let openraft = openraft::Config { enable_elect: false, ..(*raft_config.openraft()?).clone() };
         let raft = openraft::Raft::new(self.config.node.0, Arc::new(openraft), network, log, machine);
         let supervisor = Supervisor::default();
@@ -120,7 +118,7 @@ impl Host {
             flow: flow.clone(),
             log: compacted,
         };
-        // It copies of the machine, too: where that panics, the group has to stop.
+        // The compactor calls into the machine too: if that panics, the group must stop.
         supervisor.watch_over(async { drop(Runtime::spawn(compactor.run())) }).await;
         tokio::spawn(Ticker::new(raft.clone(), raft_config, lease).run());
         let group = AnyGroup::of(Arc::new(Inner {
@@ -154,7 +152,7 @@ impl Host {
         Ok(group.inner)
     }
 
-    /// The generation that a replica begins or goes on with, once nothing is left of those before it.
+    /// The generation with which a replica starts or resumes, after erasing the remains of earlier ones.
     async fn present_generation(&self, id: GroupId) -> Result<u64, Fatal> {
         let generation = self.generations.lock().await.of(id);
         if !generation.forgotten {
@@ -164,22 +162,22 @@ impl Host {
         Ok(generation.number)
     }
 
-    /// Stops this node's replica of `id`, where it runs, and forgets its log, vote and snapshot, durably. Where it
-    /// was still a member, the group has lost it, as by a crash for ever: no replica votes or acknowledges in
-    /// its name again. After that it may be opened again, as another replica.
+    /// Stops this node's replica of `id`, if it runs, and durably erases its log, vote and snapshot. If it was still a
+    /// member, the group loses it as by a permanent crash: no replica votes or acknowledges in its name again. Afterwards
+    /// the group may be opened again, as a new replica.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] where the disk fails, [`Fatal::Group`] where it is being opened or dropped already.
+    /// [`Fatal::Storage`] if the disk fails, [`Fatal::Group`] if it is being opened or dropped already.
     pub async fn drop_group(&self, id: GroupId) -> Result<(), Fatal> {
         let claim = self.begin_drop(id)?;
         self.finish_drop(claim).await
     }
 
-    /// Claims this node's replica of `id`, where it runs, to drop it. Until the claim ends, the replica does not say which it is, so
-    /// that no leader makes it a member meanwhile.
+    /// Claims this node's replica of `id`, if it runs, in order to drop it. Until the claim ends, the replica does not
+    /// disclose its id, so that no leader adds it as a member meanwhile.
     ///
     /// # Errors
-    /// [`Fatal::Group`] where it is being opened or dropped already.
+    /// [`Fatal::Group`] if it is being opened or dropped already.
     pub fn begin_drop(&self, id: GroupId) -> Result<ReplicaClaim, Fatal> {
         self.replicas.claim(id)
     }
@@ -187,7 +185,7 @@ impl Host {
     /// Does what [`drop_group`](Self::drop_group) does, for a group that is claimed.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] where the disk fails.
+    /// [`Fatal::Storage`] if the disk fails.
     pub async fn finish_drop(&self, claim: ReplicaClaim) -> Result<(), Fatal> {
         let id = claim.group();
         let hosted = self.replicas.of(id);
@@ -199,8 +197,7 @@ impl Host {
             generation = Generation { number: generation.number + 1, forgotten: false };
         }
         self.count_dropped(id, generation).await?;
-        // It stays listed until it is forgotten: a caller that gave up half-way can only drop it again,
-        // not open it.
+        // It stays registered until it is erased: after a cancellation half-way it can only be dropped again, not opened.
         if let Some(hosted) = hosted {
             hosted.shutdown().await;
         }
@@ -209,13 +206,13 @@ impl Host {
         Ok(())
     }
 
-    /// Has the disk count a replica as dropped before anything of it is forgotten. An earlier attempt may have failed, of which the
-    /// memory knows and the disk does not.
+    /// Durably counts a replica as dropped before any of its data is erased. An earlier attempt may have failed, updating
+    /// memory but not the disk.
     async fn count_dropped(&self, id: GroupId, generation: Generation) -> Result<(), Fatal> {
         self.generations.lock().await.set(&self.disk, id, generation).await
     }
 
-    /// Forgets what is left of earlier generations, and notes that nothing is.
+    /// Erases the remains of earlier generations, and records that none are left.
     async fn forget(&self, id: GroupId, generation: Generation) -> Result<(), Fatal> {
         self.storage.forget(id).await.map_err(Fatal::from)?;
         self.generations.lock().await.set(&self.disk, id, Generation { forgotten: true, ..generation }).await
@@ -231,7 +228,7 @@ impl Host {
             };
             let Some(why) = why else { return };
             failure.note(Fatal::Group { group: group.id(), why });
-            // Not every task is missed by the others: callers that wait for the one that is gone must be told.
+            // The other tasks may not notice the lost one: shut down, so that its waiting callers get an error.
             group.shutdown().await;
         });
     }

@@ -1,8 +1,8 @@
-//! Names into addresses, through the system's resolver.
+//! Resolves host names through the system's resolver.
 //!
-//! That one blocks its thread, for half a minute where no name server answers. So each name is looked up by one thread
-//! at a time, however many callers ask for it meanwhile, and none has to wait for it: a name that was found before is
-//! used as it was where the answer is slow or there is none. The threads belong to no runtime, and keep none from ending.
+//! That resolver blocks its thread, for half a minute if no name server replies. So each name is looked up by one thread at
+//! a time, however many callers ask for it, and a cached result is used if the lookup is slow or fails. The threads belong
+//! to no runtime, so they never delay a runtime's shutdown.
 
 use crate::locks::lock;
 use std::collections::BTreeMap;
@@ -14,26 +14,26 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long a name that was found before is waited for again.
+/// How long to wait for a fresh result if the name is cached.
 const FRESH_TIME: Duration = Duration::from_millis(250);
 
-/// The most names whose addresses are remembered: those of a cluster's nodes, and some that they had before.
+/// The most cached names: enough for a cluster's current and some former node names.
 const NAMES_MAX: usize = 1_024;
 
-/// What a name comes to, or why it comes to nothing.
+/// A name's addresses, or why the lookup failed.
 type Found = Result<Vec<SocketAddr>, (io::ErrorKind, String)>;
 
 type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
 #[derive(Debug, Default)]
 struct Known {
-    /// What was found last.
+    /// The last successful result.
     addresses: Vec<SocketAddr>,
-    /// While a thread looks the name up.
+    /// Set while a thread looks the name up.
     under_way: Option<watch::Receiver<Option<Found>>>,
 }
 
-/// See the [module](self). Clones share what they know.
+/// See the [module](self). Clones share the cache.
 #[derive(Clone)]
 pub(super) struct Names {
     known: Arc<Mutex<BTreeMap<String, Known>>>,
@@ -53,7 +53,7 @@ impl Default for Names {
 }
 
 impl Names {
-    /// Names that `look_up` finds; it may block.
+    /// Creates a resolver that uses `look_up`, which may block.
     pub(super) fn by(look_up: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static) -> Self {
         Self { known: Arc::default(), look_up: Arc::new(look_up) }
     }
@@ -79,7 +79,7 @@ impl Names {
         found.map_err(|(kind, why)| io::Error::new(kind, why))
     }
 
-    /// Sees to it that the name is being looked up; what was found before.
+    /// Starts a lookup unless one is in flight; also returns the cached addresses.
     fn begin(&self, name: &str) -> io::Result<(Vec<SocketAddr>, watch::Receiver<Option<Found>>)> {
         let mut names = lock(&self.known);
         if names.len() >= NAMES_MAX && !names.contains_key(name) {
@@ -120,8 +120,8 @@ mod tests {
         SocketAddr::from(([127, 0, 0, 1], port))
     }
 
-    /// A name server that does not answer takes one thread for a name, however often that is asked for, and
-    /// keeps no caller from finding another; what it said before still holds.
+    /// An unresponsive name server occupies one thread per name, however often that is requested, and blocks no other
+    /// lookup; cached results still hold.
     #[tokio::test]
     async fn a_dead_name_server_holds_up_one_name() {
         let (answer, answers) = mpsc::channel::<u16>();

@@ -17,7 +17,7 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// The most that one write takes, so that a slow link delivers smoothly.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// How a chunk travels.
+/// Whether and when a chunk is delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     /// It arrives after the delay, and after the time that the link takes to carry it.
@@ -67,7 +67,7 @@ fn was_reset() -> io::Error {
 }
 
 impl Pipe {
-    /// Breaks the pipe; whatever is on its way is gone.
+    /// Resets the pipe, dropping everything in flight.
     pub(crate) fn reset(&self) {
         let mut state = lock(&self.0);
         state.reset = true;
@@ -80,7 +80,7 @@ impl Pipe {
         lock(&self.0).lost
     }
 
-    /// The writer ends; where its word cannot arrive, the reader never learns of it.
+    /// Closes the write side; if the close is lost, the reader never learns of it.
     pub(crate) fn end(&self, fate: Fate) {
         let mut state = lock(&self.0);
         match fate {
@@ -120,7 +120,7 @@ impl Pipe {
         }
     }
 
-    /// Takes bytes for which there is room.
+    /// Writes bytes that fit into the buffer.
     pub(crate) fn write(&self, bytes: &[u8], fate: Fate) {
         let mut state = lock(&self.0);
         state.buffered += bytes.len();
@@ -143,7 +143,7 @@ impl Pipe {
         }
     }
 
-    /// Reads what has arrived. `alarm` is the reader's own, for what is still on its way.
+    /// Reads what has arrived. `alarm` is the reader's timer for bytes still in flight.
     pub(crate) fn poll_read(
         &self,
         context: &mut Context<'_>,
@@ -176,7 +176,7 @@ impl Pipe {
 }
 
 impl State {
-    /// Moves bytes of the first chunk; leaves `into` as it is at the end of all.
+    /// Moves bytes of the first chunk into `into`; moves nothing at the end of the stream.
     fn read(&mut self, into: &mut ReadBuf<'_>) {
         let Some(chunk) = self.chunks.front_mut() else { return };
         let count = chunk.bytes.len().min(into.remaining());

@@ -1,8 +1,8 @@
 //! A network in memory: named hosts, and links between them that delay, cut and break.
 //!
-//! Under tokio's paused clock and [`crate::seed`] it is deterministic on one thread. A link has a direction. A cut
-//! link loses bytes without a word, as a partition does: connections that lost any hang until the link is healed,
-//! and are reset then, for their bytes have a gap. New connections over a cut link hang too.
+//! Under tokio's paused clock and [`crate::seed`] it is deterministic on one thread. Links are directed. A cut link drops
+//! bytes silently, like a partition: connections that lost any hang until the link is healed, and are then reset, because
+//! their streams have a gap. New connections over a cut link hang too.
 
 use super::pipe::{Fate, Pipe};
 use super::{Listener, Network, Stream};
@@ -23,12 +23,12 @@ use tokio::time::Sleep;
 /// Connections that wait to be accepted; more are refused.
 const BACKLOG: usize = 128;
 
-/// How a link treats what is sent over it.
+/// A link's delay, bandwidth and failure rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Link {
-    /// The shortest time on the way.
+    /// The minimum delay.
     pub delay_min: Duration,
-    /// The longest; each write draws its own, and none overtakes another.
+    /// The maximum delay; each write draws its own, and none overtakes another.
     pub delay_max: Duration,
     /// How likely each write is to break its connection instead, from 0 to 1.
     pub reset_probability: f64,
@@ -36,7 +36,7 @@ pub struct Link {
     pub bytes_per_second: Option<u64>,
 }
 
-/// What went over a link.
+/// A link's traffic counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkCounters {
     /// Connections made from the first host to the second.
@@ -103,7 +103,7 @@ impl State {
     }
 }
 
-/// The network; clones are the same one.
+/// The simulated network; clones share it.
 #[derive(Clone, Default)]
 pub struct SimulatedNetwork {
     state: Arc<Mutex<State>>,
@@ -129,12 +129,12 @@ impl SimulatedNetwork {
         Self::default()
     }
 
-    /// The network as the host `name` has it. It can listen on its own name only.
+    /// The network as seen by the host `name`, which can listen only on its own name.
     pub fn host(&self, name: &str) -> Arc<dyn Network> {
         Arc::new(Host { name: name.to_owned(), network: self.clone() })
     }
 
-    /// Sets how links behave that are not set by themselves.
+    /// Sets the behaviour of links that have no settings of their own.
     pub fn set_default_link(&self, link: Link) {
         lock(&self.state).default_link = link;
     }

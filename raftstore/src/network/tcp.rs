@@ -1,4 +1,4 @@
-//! TCP through tokio, without Nagle's delay: the transport gathers what belongs together itself.
+//! TCP through tokio, with Nagle's algorithm disabled: the transport batches writes itself.
 
 use super::names::Names;
 use super::{Listener, Network, Stream};
@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use std::io;
 use tokio::net::{TcpListener, TcpStream};
 
-/// The world's network.
+/// The real network.
 #[derive(Clone, Debug, Default)]
 pub struct TcpNetwork {
     names: Names,

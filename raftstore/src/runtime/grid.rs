@@ -1,9 +1,9 @@
 //! One grid for the timers of all groups in a process: those that are due within a line's width fire together.
 //!
-//! openraft gives every replica a tick of its own and spreads their phases. With hundreds of groups a node would
-//! wake thousands of times a second, mostly for a single tick; what two groups have to say to one peer would
-//! leave in two writes. On the grid a node wakes a few dozen times a second whatever the number of groups, and
-//! all that falls due in one wake leaves together. When a replica ticks at all, [`crate::consensus::ticker`] decides.
+//! openraft gives every replica its own tick and spreads their phases. With hundreds of groups a node would wake thousands
+//! of times a second, mostly for a single tick, and two groups' messages to one peer would take two writes. On the grid a
+//! node wakes a few dozen times a second whatever the number of groups, and everything due in one wake-up is sent together.
+//! [`crate::consensus::ticker`] decides whether a replica ticks at all.
 
 use std::cell::Cell;
 use std::sync::OnceLock;
@@ -13,15 +13,15 @@ use tokio::time::Instant;
 /// The distance between two lines: a timer fires later than it is due by less than this.
 const WIDTH: Duration = Duration::from_millis(20);
 
-/// What is due sooner than this is no tick, but a pause that a caller waits for: it stays where it is.
+/// A shorter sleep is not a tick but a pause that a caller waits for, and is not aligned.
 const SOON: Duration = Duration::from_millis(5);
 
 thread_local! {
-    /// Where a simulation on this thread has begun to count.
+    /// The grid's origin for a simulation on this thread.
     static SIMULATED: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Begins a grid of this thread's own now, so that a simulation meets the same lines in every run.
+/// Starts a grid for this thread now, so that a simulation sees the same lines in every run.
 pub(super) fn restart() {
     SIMULATED.set(Some(Instant::now()));
 }

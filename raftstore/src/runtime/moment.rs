@@ -1,4 +1,4 @@
-//! openraft's clock: tokio's, which stands still at an earlier moment for as long as something is done [`as_of`] it.
+//! openraft's clock: tokio's, except that [`as_of`] freezes it at an earlier instant while a closure runs.
 
 use openraft::async_runtime::Instant;
 use std::cell::Cell;
@@ -6,13 +6,13 @@ use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::time::Duration;
 
 thread_local! {
-    /// Where this thread's clock stands, while it stands.
+    /// The instant at which this thread's clock is frozen, if it is.
     static STANDS: Cell<Option<tokio::time::Instant>> = const { Cell::new(None) };
 }
 
-/// Does something that takes this moment for the present, in so far as it asks openraft's clock.
+/// Runs `work` with openraft's clock frozen at `moment`.
 pub(crate) fn as_of<T>(moment: tokio::time::Instant, work: impl FnOnce() -> T) -> T {
-    /// Lets the clock go on, also where the work panics.
+    /// Unfreezes the clock on drop, even if the work panics.
     struct GoesOn;
     impl Drop for GoesOn {
         fn drop(&mut self) {
@@ -24,7 +24,7 @@ pub(crate) fn as_of<T>(moment: tokio::time::Instant, work: impl FnOnce() -> T) -
     work()
 }
 
-/// A moment of openraft's clock.
+/// An instant of openraft's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(pub(super) tokio::time::Instant);
 
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
     use std::panic::catch_unwind;
 
-    /// The clock stands while the work is done, and goes on afterwards, whatever became of the work.
+    /// The clock is frozen while the work runs, and resumes afterwards, even after a panic.
     #[test]
     fn the_clock_stands_and_goes_on() {
         let past = tokio::time::Instant::now() - Duration::from_secs(5);

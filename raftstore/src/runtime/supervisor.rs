@@ -1,9 +1,8 @@
 //! Notices when a task that openraft started for a group panics.
 //!
-//! openraft notices so where it waits for the task, or next sends it something. For the one that makes a
-//! snapshot it does neither: a machine that panics while it is copied would leave a group that waits for its
-//! snapshot for ever, its log growing. So every task is started under the supervisor of the task that starts
-//! it.
+//! openraft notices a panic when it waits for the task or next sends it something. It does neither for the snapshot builder:
+//! a machine that panics while being copied would leave the group waiting for its snapshot for ever, its log growing. So
+//! every task inherits the supervisor of the task that spawns it.
 
 use futures_util::FutureExt;
 use std::any::Any;
@@ -16,8 +15,7 @@ tokio::task_local! {
     static SUPERVISOR: Supervisor;
 }
 
-/// Hears of panics of the tasks started within [`watch_over`](Self::watch_over), and of those that they
-/// start.
+/// Observes panics of the tasks spawned within [`watch_over`](Self::watch_over), and of their descendants.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Supervisor {
     panicked: Arc<watch::Sender<Option<String>>>,
@@ -36,13 +34,12 @@ impl Supervisor {
         first.expect("the sender lives in `self`")
     }
 
-    /// What to start in place of `future`: the same, under the supervisor of the task that starts it,
-    /// if there is one.
+    /// Wraps `future` to run under the current task's supervisor, if there is one.
     pub(super) fn supervised<F: Future>(future: F) -> impl Future<Output = F::Output> + use<F> {
         let supervisor = SUPERVISOR.try_with(Self::clone).ok();
         async move {
             let Some(supervisor) = supervisor else { return future.await };
-            // Nothing is looked at again that the panic may have left half-way: the group stops.
+            // State that the panic may have left inconsistent is never used again: the group stops.
             match AssertUnwindSafe(supervisor.watch_over(future)).catch_unwind().await {
                 Ok(output) => output,
                 Err(panic) => {
@@ -68,7 +65,7 @@ mod tests {
     use crate::runtime::Runtime;
     use openraft::async_runtime::AsyncRuntime;
 
-    /// A panic is heard of from the task of a task, and its own waiters are told as ever.
+    /// A panic in a nested task is reported, and that task's own waiters still see it.
     #[tokio::test]
     async fn panics_are_heard_of_however_deep() {
         let supervisor = Supervisor::default();
@@ -79,7 +76,7 @@ mod tests {
         assert_eq!(supervisor.panicked().await, "3 left");
     }
 
-    /// A supervisor hears of its own tasks alone: not of another's, nor of those that have none.
+    /// A supervisor observes only its own tasks: not another supervisor's, nor unsupervised ones.
     #[tokio::test]
     async fn supervisors_hear_of_their_own_alone() {
         let (one, other) = (Supervisor::default(), Supervisor::default());

@@ -1,9 +1,9 @@
-//! openraft's watch channel, with waiters woken in the order in which they came.
+//! openraft's watch channel, waking waiters in FIFO order.
 //!
-//! tokio's own spreads its waiters by a random number of the runtime's, which no seed reaches. Whom a change wakes
-//! first decides which of two followers is sent an entry first, and with it the whole of a simulated run. So here they
-//! wait in one queue, which also takes less than tokio's eight: openraft sends something in each turn of its core.
-//! Must never lose a wake-up: a receiver that waits takes its place in the queue before it looks a last time.
+//! tokio's channel spreads its waiters by a random number of the runtime, which no seed controls. The wake-up order decides
+//! which of two followers is sent an entry first, and with it the whole simulated run. So waiters here use one queue, which
+//! is also cheaper than tokio's eight: openraft sends in each iteration of its core. Must never lose a wake-up: a receiver
+//! joins the queue before its last check.
 
 use openraft::OptionalSend;
 use openraft::OptionalSync;
@@ -42,7 +42,7 @@ impl<T> Shared<T> {
         self.value.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What there is to say at once to who has seen the changes up to `seen`, if anything.
+    /// Returns the result for a receiver that has seen the changes up to `seen`, if it need not wait.
     fn look(&self, seen: &mut u64) -> Option<Result<(), RecvError>> {
         let state = self.state.load(Ordering::Acquire);
         if state & !CLOSED != *seen {
@@ -124,7 +124,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<OrderedWatch, T> for Sender<T> 
             return Err(SendError(value));
         }
         self.send_if_modified(|current| {
-            // What was there before is dropped once the lock is let go of.
+            // The old value is dropped after the lock is released.
             std::mem::swap(current, &mut value);
             true
         });
@@ -243,7 +243,7 @@ mod tests {
         assert_eq!(*late.borrow_watched(), 3);
     }
 
-    /// No change is missed by one who waits on another thread, whenever it comes.
+    /// A waiter on another thread misses no change, whenever it happens.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn no_wake_up_is_lost_between_threads() {
         let (sender, mut receiver) = OrderedWatch::channel(0_u32);

@@ -1,4 +1,4 @@
-//! Whose data a directory holds.
+//! The cluster and node that a data directory belongs to.
 //!
 //! ```text
 //! cell "identity"   version u8 (1) · CRC-32 of what follows u32 · node u64 · cluster: UTF-8 until the end
@@ -15,7 +15,7 @@ use std::fmt;
 const VERSION: u8 = 1;
 const CELL: &str = "identity";
 
-/// Whose data a directory holds.
+/// The cluster and node that a data directory belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster's name.
@@ -50,7 +50,7 @@ impl Identity {
         if let Some(mark) = disk.read_mark()?.filter(|mark| *mark > 0) {
             return missing(format!("a mark at record {mark}"));
         }
-        // The mark comes first: an identity without a mark, once there are tables, is a loss.
+        // Write the mark first: an identity without a mark, once there are tables, means data loss.
         disk.write_mark(0)?;
         disk.sync_mark()?;
         Ok(disk.write_cell(CELL, &self.put())?)

@@ -1,8 +1,8 @@
-//! The logs of a node's groups: one on disk for all, one to look at for each.
+//! The Raft logs of a node's groups: one shared log on disk, and a view of it for each group.
 //!
-//! A group's replica sees its own log, a [`GroupLog`]. What it appends is readable at once, out of memory, and
-//! is reported durable once the node's log writer has synced the record that carries it. See [`record`] for the
-//! bytes, [`writer`] for writing, [`recovery`] for reading it all again, [`carry`] for giving disk space back.
+//! A replica sees its own log, a [`GroupLog`]. Appended entries are readable at once from memory, and are reported durable
+//! once the node's log writer has synced their record. See [`record`] for the format, [`writer`] for writing, [`recovery`]
+//! for replay, and [`carry`] for reclaiming disk space.
 
 mod carry;
 mod index;
@@ -31,7 +31,7 @@ use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// A read from disk is tried again when the entries were moved or purged under it, this often.
+/// How often a disk read is attempted if its entries are moved or purged meanwhile.
 const READ_ATTEMPTS: usize = 8;
 
 /// One group's log.
@@ -58,7 +58,7 @@ impl GroupLog {
         &self.handle.shared
     }
 
-    /// About what the entries take that were not purged, each counted once.
+    /// The approximate size of the unpurged entries, each counted once.
     pub(crate) fn bytes(&self) -> u64 {
         self.group.state().view.log_bytes
     }
@@ -68,7 +68,7 @@ impl GroupLog {
         self.group.state().bytes_after(index)
     }
 
-    /// Waits for room, changes the view and queues the operation behind that change, in one step.
+    /// Waits for queue capacity, then updates the view and queues the operation in one step.
     async fn enqueue(
         &self,
         operation: Operation,
@@ -100,8 +100,9 @@ impl GroupLog {
         Err(error)
     }
 
-    /// Purges what a snapshot has replaced. A process that ends between the two leaves entries behind which may be of a later term
-    /// than the snapshot's; openraft compares terms first, keeps them, and could append nothing that follows the snapshot.
+    /// Purges the entries that a snapshot has replaced. A process that dies between the install and the purge leaves entries
+    /// that may be of a later term than the snapshot's; openraft compares terms first, keeps them, and could append nothing
+    /// after the snapshot.
     pub(crate) async fn purge_replaced(&mut self, snapshot: Option<LogId>) -> Result<(), io::Error> {
         let next = next_index(self.group.state().view.last.as_ref());
         match snapshot.filter(|snapshot| next <= snapshot.index()) {
@@ -114,7 +115,7 @@ impl GroupLog {
     pub(crate) async fn forget(&self) -> Result<(), StorageError> {
         let (tell, told) = oneshot::channel();
         let clear = |state: &mut State| {
-            // The count goes on, so that entries still queued are not taken for the next log's.
+            // Keep counting, so that entries still queued are not mistaken for the next log's.
             let truncations = state.view.truncations + 1;
             state.view = state::View { truncations, ..state::View::default() };
             state.times_forgotten += 1;
@@ -124,7 +125,7 @@ impl GroupLog {
         told.await.unwrap_or(Err(StorageError::Closed))
     }
 
-    /// The entries of a range that are there, from the first on, about `bytes_max` of them.
+    /// Reads about `bytes_max` of the entries that exist in a range, from the first on.
     async fn read(&self, start: u64, end: u64, bytes_max: usize) -> Result<Vec<Entry>, StorageError> {
         let mut plan = self.group.state().plan(start, end, bytes_max);
         for _ in 0..READ_ATTEMPTS {
@@ -226,7 +227,7 @@ impl RaftLogReader<TypeConfig> for GroupLog {
         Ok(self.read(start, end, self.shared().config.read_bytes_max).await?)
     }
 
-    /// In pieces, so that a replica that has much to apply does not hold it all in memory.
+    /// Reads in chunks, so that a replica with much to apply does not hold it all in memory.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + Send
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
@@ -301,7 +302,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         Ok(told.await.unwrap_or(Err(StorageError::Closed))?)
     }
 
-    /// Queues the mark; it reaches the disk with whatever is written next, or when the storage closes.
+    /// Queues the commit index; it reaches the disk with the next write, or when the storage closes.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let shared = self.shared();
         let mut state = self.group.state();
@@ -314,7 +315,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         Ok(self.group.state().view.committed)
     }
 
-    /// Returns once the entries can be read; tells `callback` once they are durable.
+    /// Returns once the entries are readable; calls `callback` once they are durable.
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
     where
         I: IntoIterator<Item = Entry> + Send,
@@ -326,8 +327,8 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         Ok(self.enqueue(Operation::Append(entries), done, |state| state.append(readable)).await?)
     }
 
-    /// Returns at once: what follows in this group's log is queued behind it, so no later entry is ever durable
-    /// before the cut is, and nothing is vouched for by the cut itself.
+    /// Returns at once: this group's later operations are queued behind it, so no later entry is ever durable before the
+    /// truncation is, and the truncation itself acknowledges nothing.
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let cut = |state: &mut State| {
             state.truncate(last_log_id);

@@ -1,4 +1,4 @@
-//! What is kept about a snapshot outside its tables, and the tables' names.
+//! A snapshot's metadata outside its tables, and the tables' names.
 //!
 //! ```text
 //! manifest   version u8 (1) · number u64 · meta (see codec) · parts u32 · values u64 · pieces u64 · bytes u64
@@ -11,7 +11,7 @@ use proto::GroupId;
 
 const VERSION: u8 = 1;
 
-/// What makes a snapshot whole.
+/// Describes a complete snapshot.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Manifest {
     /// Rises with each snapshot of the group.
@@ -21,7 +21,7 @@ pub(crate) struct Manifest {
     /// Values in all parts.
     pub(crate) values: u64,
     pub(crate) pieces: u64,
-    /// Bytes in all pieces.
+    /// Bytes in all chunks.
     pub(crate) bytes: u64,
 }
 

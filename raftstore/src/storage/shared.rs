@@ -1,5 +1,5 @@
-//! What the storage's handles, its log writer and its snapshots share: the disk, the queue, the groups, and the error
-//! that stopped them all, once there is one.
+//! State shared by the storage's handles, its log writer and its snapshots: the disk, the queue, the groups, and the error
+//! that stopped them, if any.
 
 use super::log::queue::{Item, Queue};
 use super::log::segment::OpenSegments;
@@ -18,13 +18,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use tokio::sync::watch;
 
-/// What every handle holds.
+/// Held by every handle; closes the queue when dropped.
 #[derive(Debug)]
 pub(crate) struct Handle {
     pub(crate) shared: Arc<Shared>,
 }
 
-/// How much data the machine of a group holds; `None` as long as it has not recovered it all.
+/// Returns the data size of a group's machine; `None` until it has fully recovered.
 struct Machines(Box<dyn Fn(GroupId) -> Option<u64> + Send + Sync>);
 
 impl fmt::Debug for Machines {
@@ -43,14 +43,14 @@ pub(crate) struct Shared {
     pub(crate) open_segments: OpenSegments,
     pub(crate) counters: Counters,
     pub(crate) reserve: Arc<Reserve>,
-    /// Who knows how much data a group's machine holds.
+    /// The source of each group's data size.
     machines: OnceLock<Machines>,
     groups: Mutex<BTreeMap<GroupId, Arc<Group>>>,
     /// Above every number in use.
     next_snapshot: AtomicU64,
     /// The first error, for good.
     pub(super) failure: watch::Sender<Option<StorageError>>,
-    /// Whether the log writer has ended, and let go of the disk.
+    /// Whether the log writer has ended and released the disk.
     pub(super) ended: watch::Sender<bool>,
 }
 
@@ -90,7 +90,7 @@ impl Shared {
         })
     }
 
-    /// Sets where to ask how much data a group's machine holds; whether that was not set before.
+    /// Sets the callback for a group's data size; returns whether it was unset before.
     pub(super) fn ask_machines(
         &self,
         data_bytes: impl Fn(GroupId) -> Option<u64> + Send + Sync + 'static,
@@ -125,7 +125,7 @@ impl Shared {
         self.failure.borrow().clone().map_or(Ok(()), Err)
     }
 
-    /// The same, also where it was closed.
+    /// Also fails if the storage was closed.
     pub(crate) fn is_open(&self) -> Result<(), StorageError> {
         if *self.ended.borrow() { Err(self.stopped()) } else { self.alive() }
     }
@@ -135,7 +135,7 @@ impl Shared {
         self.failure.borrow().clone().unwrap_or(StorageError::Closed)
     }
 
-    /// Waits for room, then queues the item, if `check` agrees to it with a look at its group, in one step.
+    /// Waits for capacity, then checks the group's state with `check` and queues the item in one step.
     pub(crate) async fn submit(
         &self,
         mut item: Item,
@@ -148,7 +148,7 @@ impl Shared {
         self.queue.push(item).map_err(|_| self.stopped())
     }
 
-    /// Stops the storage for good: nothing is written any more, the callers that wait are told, and the host learns why.
+    /// Stops the storage for good: nothing more is written, waiting callers get the error, and the host learns why.
     pub(crate) fn fail(&self, error: StorageError) {
         let is_full = error.is_full();
         let error = match error {

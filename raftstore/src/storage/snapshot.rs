@@ -1,16 +1,15 @@
-//! A group's snapshots on disk: written piece by piece, current from one instant to the next, removed
-//! when no reader needs them any more.
+//! A group's snapshots on disk: written in chunks, made current atomically, and removed when no reader needs them.
 //!
-//! A snapshot is first written and made durable, then installed, in two steps: one that a peer sends is whole on
-//! this disk before the log is allowed to be replaced by it, and nothing of it remains where it is refused.
+//! A snapshot is first made durable and then installed, in two steps: one that a peer sends is complete on this disk before
+//! it may replace the log, and nothing of it remains if it is rejected.
 //!
-//! Pieces (what a machine hands out in one step of a copy, up to 4 MiB) are laid end to end, cut into values
-//! and put into tables of at most 32 MiB, the parts: `snap-g1-00000007-p0003` is part 3 of snapshot 7 of
-//! group 1. What makes a snapshot current is its **manifest**, and that is an operation in the log's own queue:
-//! it goes into the record of the next group commit, and into every segment's checkpoint. So a crash finds the
-//! old manifest or the new one, never neither and never half of one; and a purge, which comes after it in the
-//! same queue, never reaches the disk without it. Tables that no current manifest names are leftovers, and go
-//! when the storage is next opened; a superseded snapshot's go with its last reader.
+//! Chunks (the output of one step of a machine's copy, up to 4 MiB) are concatenated, split into values and stored in tables
+//! of at most 32 MiB, the parts: `snap-g1-00000007-p0003` is part 3 of snapshot 7 of group 1. A snapshot becomes current
+//! through its **manifest**, which is an operation in the log's own queue: it goes into the record of the next group commit,
+//! and into every segment's checkpoint. So a crash finds the old manifest or the new one, never neither and never half of
+//! one; and a purge, which follows it in the same queue, never reaches the disk without it. Tables that no current manifest
+//! names are leftovers, removed when the storage is next opened; a superseded snapshot's tables are removed after its last
+//! reader.
 
 mod pieces;
 mod reader;
@@ -34,13 +33,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The longest piece of a copy, in bytes: a value of 4 MiB with all that stands around it.
+/// The largest chunk of a copy, in bytes: a 4 MiB value plus its framing.
 pub const PIECE_BYTES_MAX: usize = (4 << 20) + (64 << 10);
 
-/// How often is looked whether there is room again.
+/// How often to check whether there is disk space again.
 const ROOM_PACE: Duration = Duration::from_secs(1);
 
-/// One group's snapshots, until the group is forgotten.
+/// One group's snapshots, until the group is erased.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotStore {
     handle: Arc<Handle>,
@@ -56,19 +55,18 @@ impl SnapshotStore {
         Self { handle, group, slot: Arc::default(), times_forgotten }
     }
 
-    /// Where a snapshot beside the current one may be written.
+    /// The slot for writing one snapshot beside the current one.
     pub(crate) fn slot(&self) -> &Arc<SnapshotSlot> {
         &self.slot
     }
 
-    /// Whether a snapshot still has a place to go to.
+    /// Fails if the storage has stopped or the group was erased.
     fn alive(&self) -> Result<(), StorageError> {
         self.handle.shared.alive()?;
         self.check_not_forgotten(&self.group.state())
     }
 
-    /// A copy that is under way when its group is dropped does not end with it, but where it is next written.
-    /// Never may it become current.
+    /// A copy in progress when its group is dropped ends only at its next write. It must never become current.
     fn check_not_forgotten(&self, state: &State) -> Result<(), StorageError> {
         if state.times_forgotten == self.times_forgotten {
             return Ok(());
@@ -76,16 +74,15 @@ impl SnapshotStore {
         Err(StorageError::Refused(format!("{} was dropped while its snapshot was made", self.group.id)))
     }
 
-    /// The room that is kept on the disk.
+    /// The disk space reserve.
     pub(crate) fn reserve(&self) -> &Arc<Reserve> {
         &self.handle.shared.reserve
     }
 
-    /// Starts a new snapshot, of about so much data. Dropped unfinished, it leaves nothing behind.
+    /// Starts a new snapshot of about `data_bytes`. If dropped unfinished, it leaves nothing behind.
     ///
     /// # Errors
-    /// Where the storage has stopped, or the group was forgotten; [`StorageError::NoRoom`] where the disk has not as
-    /// much room.
+    /// If the storage has stopped or the group was erased; [`StorageError::NoRoom`] if the disk lacks the space.
     pub(crate) async fn create(&self, data_bytes: u64) -> Result<SnapshotWriter, StorageError> {
         self.alive()?;
         let reserve = Arc::clone(self.reserve());
@@ -93,10 +90,10 @@ impl SnapshotStore {
         Ok(SnapshotWriter::new(self.clone(), loan))
     }
 
-    /// Waits until the disk may have room for a snapshot of as much data as there is by then.
+    /// Waits until the disk may have space for a snapshot of the data's current size.
     ///
     /// # Errors
-    /// Where the storage has stopped, or the group was forgotten.
+    /// If the storage has stopped or the group was erased.
     pub(crate) async fn wait_for_room(&self, data_bytes: impl Fn() -> u64) -> Result<(), StorageError> {
         loop {
             tokio::time::sleep(ROOM_PACE).await;
@@ -108,12 +105,11 @@ impl SnapshotStore {
         }
     }
 
-    /// Makes a finished snapshot the one that a restart finds, durably. The one before is removed with its last
-    /// reader. Where the current one is newer by its log id, it stays.
+    /// Durably makes a finished snapshot the current one. The previous one is removed after its last reader. If the current
+    /// one has a newer log id, it stays.
     ///
     /// # Errors
-    /// Where the disk fails, the storage has stopped or the group was forgotten; the snapshot that was
-    /// current stays so.
+    /// If the disk fails, the storage has stopped or the group was erased; the current snapshot then stays.
     pub(crate) async fn install(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
         let number = |snapshot: &Snapshot| snapshot.manifest().number;
         if self.current().as_ref().map(number) == Some(number(snapshot)) {
@@ -127,13 +123,13 @@ impl SnapshotStore {
         told.await.unwrap_or(Err(StorageError::Closed))
     }
 
-    /// The last indexes of snapshots that are not current any more but still read: a follower that is sent
-    /// one needs the log after it.
+    /// The last indexes of superseded snapshots that are still being read: a follower that receives one needs the log after
+    /// it.
     pub(crate) fn in_use(&self) -> Vec<u64> {
         self.retired().iter().map(|stored| stored.index()).collect()
     }
 
-    /// Has those of them be sent no further that end before `index`.
+    /// Stops sending the superseded snapshots that end before `index`.
     pub(crate) fn withdraw_before(&self, index: u64) {
         for stored in self.retired().iter().filter(|stored| stored.index() < index) {
             stored.withdraw();

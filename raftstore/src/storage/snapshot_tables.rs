@@ -15,7 +15,7 @@ use tokio::sync::watch;
 #[derive(Clone)]
 pub(crate) struct Snapshot {
     pub(crate) meta: SnapshotMeta,
-    /// The bytes of all pieces.
+    /// The bytes of all chunks.
     pub(crate) bytes: u64,
     stored: Arc<Stored>,
 }
@@ -24,7 +24,7 @@ pub(crate) struct Snapshot {
 pub(crate) struct Stored {
     manifest: Manifest,
     tables: Arc<Tables>,
-    /// Set once no peer may be sent any more of it.
+    /// Set once no more of it may be sent to peers.
     withdrawn: watch::Sender<bool>,
 }
 
@@ -34,7 +34,7 @@ impl Stored {
         self.manifest.meta.last_log_id.map_or(0, |id| id.index())
     }
 
-    /// Has it sent no further.
+    /// Stops sending it to peers.
     pub(super) fn withdraw(&self) {
         self.withdrawn.send_replace(true);
     }
@@ -55,7 +55,7 @@ impl Snapshot {
         &self.stored.tables
     }
 
-    /// Looks for every part among the names of the tables.
+    /// Checks that every part is among the tables.
     pub(crate) fn check_tables(&self, tables: &[String]) -> Result<(), StorageError> {
         let stored = &self.stored;
         let mut parts = (0..stored.manifest.parts).map(|part| stored.tables.name(part));
@@ -68,7 +68,7 @@ impl Snapshot {
         }
     }
 
-    /// Resolves once the snapshot is not to be sent any more.
+    /// Resolves once the snapshot must no longer be sent.
     pub(crate) fn withdrawn(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut withdrawn = self.stored.withdrawn.subscribe();
         async move {
@@ -84,7 +84,7 @@ impl Snapshot {
         self.stored.tables.doom(false);
     }
 
-    /// Lets the tables go with the last handle: another snapshot is current, durably.
+    /// Marks the tables for removal after the last handle: another snapshot is current, durably.
     pub(crate) fn supersede(self) -> Weak<Stored> {
         self.stored.tables.doom(true);
         Arc::downgrade(&self.stored)
@@ -97,8 +97,7 @@ impl fmt::Debug for Snapshot {
     }
 }
 
-/// The tables of one snapshot. Doomed ones are removed when this is dropped: those of a snapshot that is not
-/// finished, or not current any more.
+/// The tables of one snapshot. They are removed on drop if the snapshot is unfinished or superseded.
 pub(crate) struct Tables {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) group: GroupId,
@@ -113,8 +112,7 @@ impl Tables {
         Self { disk, group, number, made: Mutex::new(made), doomed: AtomicBool::new(false), bin }
     }
 
-    /// The next part's table. One task at a time makes parts, so no other task waits at the count while
-    /// the disk works.
+    /// Creates the next part's table. Only one task creates parts at a time, so the counter is not locked during disk I/O.
     pub(super) fn make(&self) -> Result<OpenTable, StorageError> {
         let part = self.made();
         let table = self.disk.create(&self.name(part), Syncs::Seldom)?;
@@ -154,8 +152,8 @@ impl fmt::Debug for Tables {
     }
 }
 
-/// Tables to be removed, oldest first, which the log writer sees to. What is still in here when the storage
-/// closes is removed once it is open again.
+/// Tables for the log writer to remove, oldest first. Any left here when the storage closes are removed when it is opened
+/// again.
 pub(crate) struct Bin {
     tables: Mutex<Vec<String>>,
     wake: Box<dyn Fn() + Send + Sync>,
@@ -168,7 +166,7 @@ impl fmt::Debug for Bin {
 }
 
 impl Bin {
-    /// An empty one; `wake` has the log writer look at it.
+    /// Creates an empty queue; `wake` wakes the log writer.
     pub(crate) fn new(wake: impl Fn() + Send + Sync + 'static) -> Self {
         Self { tables: Mutex::default(), wake: Box::new(wake) }
     }

@@ -1,4 +1,4 @@
-//! What the storage did so far, in numbers.
+//! Storage statistics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 /// Buckets of the sync latencies: bucket `i` counts syncs below `2^i` microseconds that the one before does not.
 pub const LATENCY_BUCKETS: usize = 26;
 
-/// Counters since the start; all only rise but for the last four.
+/// Counters since the start; the last four are gauges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StorageStats {
     /// Records written, one for each group commit.
@@ -21,7 +21,7 @@ pub struct StorageStats {
     pub bytes_carried: u64,
     /// Segments removed.
     pub segments_removed: u64,
-    /// Reads that the memory could not serve.
+    /// Reads that missed the in-memory tail.
     pub disk_reads: u64,
     /// Sync latencies, see [`LATENCY_BUCKETS`]; the last bucket has no upper end.
     pub sync_micros: [u64; LATENCY_BUCKETS],
@@ -37,7 +37,7 @@ pub struct StorageStats {
     pub tail_bytes: u64,
 }
 
-/// The same, as it is counted.
+/// The live counters behind the statistics.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) records: AtomicU64,

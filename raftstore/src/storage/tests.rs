@@ -1,4 +1,4 @@
-//! The storage as a whole, on both disks. The harness here opens storages and speaks openraft's part.
+//! Tests of the whole storage on both disks. The harness opens storages and plays openraft's role.
 
 mod conformance;
 mod crash;

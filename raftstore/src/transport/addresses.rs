@@ -1,13 +1,13 @@
-//! Where other nodes may be reached: of each, the addresses at which it was ever said to be, the likeliest first.
+//! The known addresses of every other node, the likeliest first.
 //!
-//! A node keeps its number and its disk when it comes back at another address, and the others do not learn of that at
-//! once: a membership says where its nodes were when it was written, a map or a configuration where they were later, and
-//! the node itself where it is now. None of them is believed: a node that connects says which one it means, and no other
-//! answers with a welcome (see [`super::handshake`]). So an address that is wrong costs an attempt, and the next one is
-//! tried; and no order in which addresses are heard can make a node unreachable that is at one of them.
+//! A node keeps its id and its disk when it returns at another address, and its peers do not learn that at once: a
+//! membership has the addresses from when it was written, a map or a configuration later ones, and the node itself the
+//! current one. None of them is trusted: a connecting node names the peer it wants, and no other node accepts the handshake
+//! (see [`super::handshake`]). So a wrong address costs one attempt before the next is tried, and a node that is at one of
+//! its known addresses is reachable whatever order they were learned in.
 //!
-//! Must never grow by what strangers say: what is kept of a node is bounded, and a hello adds nothing of a node
-//! that no group, map or configuration has named.
+//! Must never grow through unknown peers: the addresses per node are bounded, and a hello adds nothing for a node that no
+//! group, map or configuration has named.
 
 use crate::locks::lock;
 use proto::NodeId;
@@ -28,17 +28,17 @@ struct Known {
 pub(crate) struct Addresses(Mutex<Known>);
 
 impl Addresses {
-    /// Where others reach this node; empty where it does not say.
+    /// This node's advertised address; empty if it has none.
     pub(crate) fn own(&self) -> String {
         lock(&self.0).own.clone()
     }
 
-    /// Says where others reach this node.
+    /// Sets this node's advertised address.
     pub(crate) fn advertise(&self, own: &str) {
         lock(&self.0).own = own.to_owned();
     }
 
-    /// A node was said to be here, some time: news where it was not said before.
+    /// Adds an address that a node had at some time; it goes first unless it was known already.
     pub(crate) fn told(&self, node: NodeId, address: &str) {
         let mut known = lock(&self.0);
         let addresses = known.others.entry(node).or_default();
@@ -47,19 +47,19 @@ impl Addresses {
         }
     }
 
-    /// A node is said to be here now.
+    /// Records a node's current address.
     pub(crate) fn locate(&self, node: NodeId, address: &str) {
         first(lock(&self.0).others.entry(node).or_default(), address);
     }
 
-    /// A peer that calls itself `node` says that it is here now.
+    /// Records the current address that a peer claiming to be `node` sent, if that node is known.
     pub(crate) fn heard(&self, node: NodeId, address: &str) {
         if let Some(addresses) = lock(&self.0).others.get_mut(&node) {
             first(addresses, address);
         }
     }
 
-    /// Every node whose address was said, in order.
+    /// Every node with a recorded address, in order.
     pub(crate) fn nodes(&self) -> Vec<NodeId> {
         lock(&self.0).others.keys().copied().collect()
     }
@@ -70,11 +70,11 @@ impl Addresses {
         known.others.get(&node).and_then(|addresses| addresses.front()).cloned().unwrap_or_default()
     }
 
-    /// The node was not reached here: another address is tried before this one again.
+    /// Records that the node was not reached at this address: others are tried before it again.
     pub(crate) fn failed(&self, node: NodeId, address: &str) {
         let mut known = lock(&self.0);
         let addresses = known.others.get_mut(&node);
-        // Another of the node's lanes may have come to that before.
+        // Another of the node's lanes may have rotated the list already.
         if let Some(addresses) = addresses.filter(|of| of.front().is_some_and(|front| front == address)) {
             addresses.rotate_left(1);
         }
@@ -96,7 +96,7 @@ mod tests {
 
     const NODE: NodeId = NodeId(3);
 
-    /// What is said of now goes before what was said some time, and what was heard once is no news again.
+    /// A current address goes before earlier ones, and a known address does not move to the front when it is added again.
     #[test]
     fn news_come_first() {
         let addresses = Addresses::default();
@@ -128,7 +128,7 @@ mod tests {
         assert_eq!(tried, ["c:1", "b:1", "a:1", "c:1"]);
     }
 
-    /// Strangers' hellos leave nothing behind, and the addresses of a node are kept up to a bound.
+    /// Hellos of unknown nodes leave nothing behind, and a node's addresses are bounded.
     #[test]
     fn what_is_kept_is_bounded() {
         let addresses = Addresses::default();

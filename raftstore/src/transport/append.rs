@@ -1,23 +1,23 @@
-//! The sending side of a replication stream: requests leave as they come, answers are matched in order.
+//! The sending side of a replication stream: requests are pipelined, and replies are matched in order.
 //!
-//! openraft keeps no bound on what it has in flight, so the bounds are here: a request leaves only when it fits
-//! the window that all groups share towards the peer, the stream's own share of it, and the stream's count. What
-//! does not fit waits unread in the log: one request at most is held back beside the window.
+//! openraft does not bound what it has in flight, so this module does: a request is sent only when it fits the window that
+//! all groups share towards the peer, the stream's own share of it, and the stream's request limit. The rest stays unread in
+//! the log: at most one request is held back outside the window.
 //!
-//! Answers are awaited inside the returned stream and never before it is returned, because only there does
-//! openraft notice that the replication was cancelled.
+//! Replies are awaited inside the returned stream and never before it is returned, because only there does openraft notice
+//! that replication was cancelled.
 //!
-//! openraft purges nothing that a stream may still have to read, and a stream has no end: a follower that is slow
-//! but answers would hold its leader's log for ever. So the stream of a follower that is left below the group's
-//! [`LogFloor`] ends with an error; then openraft purges, and goes on with the snapshot.
+//! openraft purges nothing that a stream may still have to read, and streams do not end by themselves: a slow but responsive
+//! follower would pin its leader's log for ever. So the stream of a follower that falls below the group's [`LogFloor`] ends
+//! with an error; openraft then purges, and continues with the snapshot.
 //!
-//! A request without entries, a **notice**, only says how far the leader has committed. It waits a little for the next
-//! request, which says it as well.
+//! A request without entries, a **notice**, carries only the leader's commit index. It waits briefly for the next request,
+//! which carries that too.
 //!
-//! openraft takes an answer that names an index for one to every request up to it, so an answer to entries for one to
-//! a notice that it made since, and the time at which it made that for one at which the follower followed this leader:
-//! by which it confirms reads. So whatever it makes while answers are due is dated back to the oldest request that
-//! waits for one.
+//! openraft treats a reply that names an index as a reply to every request up to that index, including a notice created
+//! after the entries were sent. It then takes the notice's creation time as a time at which the follower accepted this
+//! leader, and confirms reads by it. So every request created while replies are outstanding is backdated to the oldest
+//! unanswered request.
 
 use super::batch::Hold;
 use super::config::TransportConfig;
@@ -44,8 +44,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep};
 
-/// How long a notice waits for a request that holds entries: followers, and clients that read there, learn of a lone
-/// commit that much later.
+/// How long a notice waits for a request with entries: followers, and clients that read there, learn of a lone commit that
+/// much later.
 const NOTICE_WAIT: Duration = Duration::from_millis(2);
 
 pub(crate) type AppendItem = Result<StreamAppendResult, RPCError<TypeConfig>>;
@@ -65,14 +65,14 @@ pub(crate) struct Appender {
 pub(crate) struct LogFloor(Arc<watch::Sender<u64>>);
 
 impl LogFloor {
-    /// Ends the streams that are open to followers below `index`. Those that open later are not refused: openraft
-    /// knows by then what was purged.
+    /// Closes the open streams to followers below `index`. Streams opened later are not rejected: openraft knows by then
+    /// what was purged.
     pub(crate) fn raise(&self, index: u64) {
         self.0.send_replace(index);
     }
 }
 
-/// A request on its way out, cut into frames of bounded size.
+/// Splits an outgoing request into frames of bounded size.
 struct Parts {
     head: AppendHead,
     entries: Peekable<std::vec::IntoIter<Entry>>,
@@ -117,18 +117,18 @@ fn size(entry: &Entry) -> usize {
         }
 }
 
-/// A frame that waits for room in the window.
+/// A frame that waits for capacity in the window.
 struct Ready {
     bytes: Bytes,
     room: BoxFuture<'static, Hold>,
 }
 
-/// A request under way.
+/// A request in flight.
 struct InFlight {
     bytes: usize,
-    /// When openraft made it.
+    /// When openraft created it.
     made: Instant,
-    /// Given back when the answer is there, or when the stream ends.
+    /// Released when the reply arrives or the stream ends.
     _hold: Hold,
 }
 
@@ -139,11 +139,11 @@ struct AppendStream<S> {
     /// `None` once it has ended.
     input: Option<S>,
     parts: Option<Parts>,
-    /// When openraft made the request that these are of.
+    /// When openraft created the request that is being split.
     made: Instant,
-    /// A notice that waits for another request to take its place; then there are no parts.
+    /// A delayed notice that the next request may replace; while it is set there are no parts.
     waiting: Option<AppendEntriesRequest>,
-    /// When it has waited long enough.
+    /// Fires when the notice's delay is over.
     waited: Pin<Box<Sleep>>,
     ready: Option<Ready>,
     in_flight: VecDeque<InFlight>,
@@ -153,15 +153,15 @@ struct AppendStream<S> {
     floor: watch::Receiver<u64>,
     /// The last index that the follower is known to have; `None` before the first request.
     matched: Option<u64>,
-    /// How long the stream may go without an answer while one is due.
+    /// How long the stream may go without a reply while one is outstanding.
     patience: Duration,
-    /// When an answer last came, or began to be due.
+    /// When the last reply arrived, or when one first became outstanding.
     progress: Instant,
-    /// Fires at or before `progress + patience`; moved on only when it does.
+    /// Fires at or before the progress deadline; reset only when it fires.
     alarm: Pin<Box<Sleep>>,
 }
 
-/// The answers to `input`'s requests. Ends after an answer that is not a success, an error, or the input's end.
+/// Returns the replies to `input`'s requests. Ends after an unsuccessful reply, an error, or the input's end.
 pub(crate) fn stream<'s, S>(
     appender: Appender,
     input: S,
@@ -201,7 +201,7 @@ where
 }
 
 impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
-    /// Sends what may be sent until there is an answer; `None` when all is sent and answered.
+    /// Sends as much as allowed until a reply arrives; `None` when everything is sent and answered.
     async fn next(&mut self) -> Option<AppendItem> {
         loop {
             if self.input.is_none() {
@@ -276,7 +276,7 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
             && self.in_flight_bytes < self.appender.config.stream_window_bytes
     }
 
-    /// Encodes the next part, where there is one and the stream has room for it.
+    /// Encodes the next part, if there is one and the stream has capacity for it.
     fn prepare(&mut self) -> Result<(), RPCError<TypeConfig>> {
         if self.ready.is_some() || !self.may_send() {
             return Ok(());
@@ -301,7 +301,7 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
         Ok(())
     }
 
-    /// Where nothing is under way, the next frame may use what the window keeps for that.
+    /// With nothing in flight, the next frame may use the window's reserved share.
     fn widen_room(&mut self) {
         if self.in_flight.is_empty()
             && let Some(Ready { bytes, room }) = self.ready.take()
@@ -351,7 +351,7 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
         Ok(outcome)
     }
 
-    /// The failure to end with, unless there was progress since the alarm was set.
+    /// The failure to end with, unless there was progress since the timer was set.
     fn alarmed(&mut self) -> Option<Failure> {
         let deadline = self.progress + self.patience;
         if Instant::now() >= deadline {
@@ -369,7 +369,7 @@ async fn room(ready: &mut Option<Ready>) -> Hold {
     }
 }
 
-/// The next request, which openraft takes for made at `date` where there is one; closes the input at its end.
+/// The next request, which openraft timestamps with `date` if given; closes the input at its end.
 async fn next_request<S>(input: &mut Option<S>, date: Option<Instant>) -> Option<AppendEntriesRequest>
 where
     S: Stream<Item = AppendEntriesRequest> + Unpin,

@@ -1,5 +1,5 @@
-//! Gathers the frames that wait into one write. No timer: what is there when the writer is free leaves together,
-//! so a lone frame leaves at once and many cost one system call.
+//! Batches queued frames into one write. There is no timer: whatever is queued when the writer is free is sent together, so
+//! a lone frame is sent at once and many cost one system call.
 
 use super::frame::Kind;
 use super::stats::{LaneCounters, add};
@@ -13,10 +13,10 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 /// Frames below this are copied next to each other; larger ones are written from where they are.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 
-/// Room in some bounded budget, given back when the last holder drops it.
+/// Capacity in a bounded budget, released when the last holder drops it.
 pub(crate) type Hold = Arc<OwnedSemaphorePermit>;
 
-/// A frame on its way out.
+/// A frame waiting to be sent.
 pub(crate) struct Outgoing {
     pub(crate) kind: Kind,
     pub(crate) bytes: Bytes,
@@ -24,7 +24,7 @@ pub(crate) struct Outgoing {
     pub(crate) hold: Option<Hold>,
 }
 
-/// Frames that leave in one write.
+/// Frames that are sent in one write.
 pub(crate) struct Batch {
     /// In order; ends with what `small` collects.
     segments: VecDeque<Bytes>,
@@ -101,7 +101,7 @@ impl Buf for Batch {
     }
 }
 
-/// Writes what `take` puts into batches until the connection fails; `wake` says that there is something.
+/// Writes the batches that `take` fills until the connection fails; `wake` signals queued frames.
 pub(crate) async fn write_all<W>(
     writer: &mut W,
     wake: &Notify,
@@ -117,7 +117,7 @@ where
         take(&mut batch);
         if batch.frames == 0 {
             wake.notified().await;
-            // Other tasks that are about to send do so before the write rather than into the next one.
+            // Yield so that other tasks that are about to send join this write rather than the next.
             tokio::task::yield_now().await;
             continue;
         }

@@ -1,8 +1,7 @@
-//! Calls between front ends: a batch forwarded to a leader, a follower's question for a read index.
+//! Calls between front ends, such as a batch forwarded to a leader or a follower's read index request.
 //!
-//! The caller's next step hangs on one thing: whether the call may have been carried out. It certainly was not
-//! while its frame had not been handed to a connection, and where the receiver says so; in every other failure it
-//! may have been, or may still be.
+//! The caller's next step depends on whether the call may have been executed. It certainly was not if its frame was never
+//! handed to a connection, or if the receiver says so; after any other failure it may have been, or may still be.
 
 use super::config::TransportConfig;
 use super::frame::{Frame, HEADER, Kind};
@@ -18,16 +17,16 @@ use std::time::Duration;
 /// The bytes of a request before its body.
 const REQUEST_OVERHEAD: usize = 1 + 4;
 
-/// Why a call has no reply, by whether it may have been carried out.
+/// Why a call has no reply, split by whether it may have been executed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// It was not carried out and will not be: no connection, a full queue, too large, out of time unsent.
+    /// It was not executed and will not be: no connection, a full queue, too large, or timed out unsent.
     #[error("call was not delivered: {0}")]
     NotDelivered(String),
-    /// The other node refused it before doing anything.
+    /// The other node rejected it before doing anything.
     #[error("call was refused: {0}")]
     Refused(#[from] Refusal),
-    /// The connection or the time ran out after it was sent: it may have been carried out, or may still be.
+    /// The connection failed or the call timed out after it was sent: it may have been executed, or may still be.
     #[error("call may have been delivered: {0}")]
     MaybeDelivered(String),
 }
@@ -39,7 +38,7 @@ impl CallError {
     }
 }
 
-/// Asks once.
+/// Sends one request and waits for its reply, without retries.
 pub(crate) async fn call(
     queue: &Arc<Queue>,
     config: &TransportConfig,
@@ -80,13 +79,13 @@ pub(crate) fn put_refusal(into: &mut Vec<u8>, refusal: &Refusal) {
     put_text(into, why);
 }
 
-/// Says that the call was carried out and its reply cannot be sent.
+/// Encodes the error for a call that was executed but whose reply cannot be sent.
 pub(crate) fn put_lost_reply(into: &mut Vec<u8>, bytes: usize) {
     into.put_u8(0);
     put_text(into, &format!("reply is too large for a frame: {bytes} bytes"));
 }
 
-/// `None` where the call was carried out and its reply could not be sent.
+/// `None` if the call was executed but its reply could not be sent.
 fn take_refusal(mut from: Bytes) -> Result<Option<Refusal>, Malformed> {
     let what = "refusal";
     let code = take_u8(&mut from, what)?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The most requests of one append stream that any sender may have under way; part of the protocol.
+/// The most requests of one append stream that any sender may have in flight; part of the protocol.
 pub(crate) const STREAM_REQUESTS_MAX: usize = 1_024;
 
 /// The least and the most that a lane's largest frame may be, in bytes; the latter also bounds windows and queues.

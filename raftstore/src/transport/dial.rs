@@ -1,9 +1,8 @@
-//! The way to the node at an address: the name is looked up, connections are made, and the peer is greeted. Each of the
-//! three has a time limit of its own,
+//! Connects to the node at an address: name lookup, connect, then handshake. Each of the three has its own timeout,
 //! [`TransportConfig::connect_timeout_ms`](super::TransportConfig::connect_timeout_ms).
 //!
-//! A name may give several addresses, of which some lead nowhere or to another node. They are tried in turn, the next one
-//! as soon as one has failed or has taken [`HEAD_START`], and the first to answer with a welcome is used.
+//! A name may resolve to several addresses, some unreachable or belonging to another node. They are tried in turn, the next
+//! as soon as one has failed or has taken [`HEAD_START`], and the first that completes the handshake is used.
 
 use super::frame::FrameReader;
 use super::handshake::{self, HELLO_BYTES_MAX, Hello};
@@ -22,14 +21,14 @@ use tokio::time::{sleep, timeout};
 /// How long one address is tried alone before the next is tried beside it.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// A connection that is welcome.
+/// A connection that has completed the handshake.
 pub(super) struct Connection {
     pub(super) peer: NodeId,
     pub(super) reader: FrameReader<ReadHalf<Box<dyn Stream>>>,
     pub(super) writer: WriteHalf<Box<dyn Stream>>,
 }
 
-/// Greets the node at `address` (`host:port`).
+/// Connects and handshakes with the node at `address` (`host:port`).
 ///
 /// # Errors
 /// [`GreetError`]: a refusal, where one of the name's addresses gave any.

@@ -1,4 +1,4 @@
-//! The unit of the wire: a fixed header, then a payload.
+//! The wire format's frame: a fixed header, then a payload.
 //!
 //! ```text
 //! length u32 · bytes after this field
@@ -6,9 +6,8 @@
 //! version u8 · kind u8 · group u64 · id u64 · payload        (group: a replica's mailbox)
 //! ```
 //!
-//! Integers are little-endian. TCP's own checksum lets about one damaged segment in 65,536 pass, and what a
-//! follower takes in it writes under a checksum of its own: without the CRC here a bit flipped on the way would
-//! be durable and look sound.
+//! Integers are little-endian. TCP's own checksum misses about one damaged segment in 65,536, and a follower stores what it
+//! receives under a fresh checksum: without this CRC a bit flipped in transit would become durable and look valid.
 //!
 //! A length is checked against the lane's bound before anything is allocated for it, and memory then grows only
 //! with the bytes that really arrive. Bad bytes end the connection, never the process.
@@ -20,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// The version of this layout, and of the greetings (see [`super::handshake`]) for ever.
+/// The version of this layout, and permanently that of the handshake frames (see [`super::handshake`]).
 const VERSION: u8 = 1;
 
 /// Length, CRC, version, kind, group and id.
@@ -29,10 +28,10 @@ pub(crate) const HEADER: usize = 4 + 4 + 1 + 1 + 8 + 8;
 /// What the length counts beyond the payload.
 const COUNTED: usize = HEADER - 4;
 
-/// With what a request or an answer of HTTP begins.
+/// The first bytes of an HTTP request or response.
 const HTTP: [&[u8; 4]; 8] = [b"HTTP", b"GET ", b"PUT ", b"POST", b"HEAD", b"DELE", b"PATC", b"OPTI"];
 
-/// With what TLS begins: a handshake of any of its versions.
+/// The first bytes of a TLS handshake of any version.
 const TLS: &[u8; 2] = &[0x16, 3];
 
 /// The most memory that a length alone, without its bytes, makes a reader reserve.
@@ -40,7 +39,7 @@ const RESERVE_BYTES: usize = 64 << 10;
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $byte:literal,)*) => {
-        /// What a frame says.
+        /// A frame's message type.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub(crate) enum Kind { $($(#[$doc])* $name = $byte,)* }
 
@@ -59,9 +58,9 @@ kinds! {
     Welcome = 2,
     /// The answer: not here, with the reason; the connection ends.
     Refused = 3,
-    /// Are you there?
+    /// A liveness probe.
     Ping = 4,
-    /// Yes. Also sent unasked while much is received and nothing answered.
+    /// The reply to a ping. Also sent unprompted while data arrives and no reply goes out.
     Pong = 5,
     /// One append of the stream `id`; the first opens it.
     Append = 16,
@@ -73,23 +72,23 @@ kinds! {
     Heartbeat = 32,
     /// A request for a vote.
     Vote = 33,
-    /// A question whether a vote would be granted.
+    /// A pre-vote request.
     PreVote = 34,
     /// Asks a voter to lead.
     TransferLeader = 35,
     /// The snapshot transfer `id` begins: vote and meta.
     SnapshotBegin = 48,
-    /// One piece of it.
+    /// One chunk of it.
     SnapshotPiece = 49,
-    /// All pieces were sent: install.
+    /// All chunks were sent: install.
     SnapshotEnd = 50,
-    /// How much of it was taken, or that installing goes on.
+    /// How much of it was received, or that installing continues.
     SnapshotProgress = 51,
     /// A request for a service.
     Request = 64,
-    /// The answer to whatever `id` asked.
+    /// The reply to the call `id`.
     Reply = 80,
-    /// `id` was not carried out, with the reason.
+    /// `id` was not executed, with the reason.
     Failed = 81,
 }
 
@@ -132,7 +131,7 @@ pub(crate) fn encode(
     Bytes::from(bytes)
 }
 
-/// Why a connection's bytes cannot be read on.
+/// Why no further frames can be read from a connection.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
     #[error("connection failed: {0}")]
@@ -155,13 +154,13 @@ pub(crate) enum FrameError {
     Tls,
 }
 
-/// Takes frames out of a stream of bytes.
+/// Reads frames from a byte stream.
 pub(crate) struct FrameReader<R> {
     from: R,
     buffer: BytesMut,
     /// The largest frame to accept, header included.
     bytes_max: usize,
-    /// All bytes ever read; shared with the task that watches for signs of life.
+    /// Total bytes read; shared with the task that checks the connection's liveness.
     received: Arc<AtomicU64>,
 }
 
@@ -175,7 +174,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.received.clone()
     }
 
-    /// Accepts frames up to `bytes_max` from now on: small before the greeting, the lane's own after it.
+    /// Accepts frames up to `bytes_max` from now on: small before the handshake, the lane's limit after it.
     pub(crate) fn set_bytes_max(&mut self, bytes_max: usize) {
         self.bytes_max = bytes_max;
     }
@@ -193,13 +192,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// Waits until something of the next frame is there; whether anything came before the stream ended.
-    /// Dropping the future loses nothing.
+    /// Waits for the first byte of the next frame; `false` if the stream ends first. Dropping the future loses nothing.
     pub(crate) async fn begins(&mut self) -> io::Result<bool> {
         Ok(!self.buffer.is_empty() || self.read(RESERVE_BYTES).await?)
     }
 
-    /// Reads what has arrived; whether that was anything, and not the stream's end.
+    /// Reads what has arrived; `false` at the end of the stream.
     async fn read(&mut self, reserve: usize) -> io::Result<bool> {
         self.buffer.reserve(reserve);
         let read = self.from.read_buf(&mut self.buffer).await?;
@@ -207,7 +205,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(read > 0)
     }
 
-    /// A frame that has arrived whole, or how many bytes to make room for.
+    /// A complete buffered frame, or the number of bytes to reserve.
     fn buffered(&mut self) -> Result<Result<Frame, usize>, FrameError> {
         let Some(length) = self.buffer.first_chunk::<4>() else {
             return Ok(Err(RESERVE_BYTES));

@@ -9,8 +9,8 @@ use openraft::errors::RPCError;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// As [`append::stream`], with every request answered as accepted once it is read from the log. What the peer
-/// says itself is heard only where it is no acceptance.
+/// Like [`append::stream`], but every request is acknowledged as soon as it is read from the log. The peer's own replies are
+/// passed on only if they are failures.
 pub(super) fn stream<'s, S>(
     appender: Appender,
     input: S,

@@ -1,5 +1,5 @@
-//! The greeting: who connects, from where, to whom, in which cluster, for which lane; and the refusal, where that is
-//! wrong.
+//! The handshake: which node connects, from where, to which node, in which cluster and for which lane; and the rejection if
+//! any of that is wrong.
 //!
 //! ```text
 //! hello    magic "flotilla" · protocol u16 · lane u8 · from u64 · to u64 · cluster text · at text
@@ -8,12 +8,12 @@
 //! text     length u16 · UTF-8
 //! ```
 //!
-//! A refusal, a hello up to its protocol, and the frame's header around them are fixed for ever, so that builds of
-//! different protocols can tell each other so. The rest belongs to the protocol.
+//! A rejection, a hello up to its protocol field, and the frame header around them are fixed for ever, so that builds with
+//! different protocols can report the mismatch. The rest belongs to the protocol.
 //!
-//! `to` is the node that is meant, and a node that answers under another's address (a disk swapped, a DNS record gone
-//! stale) must never be taken for it: it would vote and acknowledge in its name. `to` 0 asks who is there: the welcome
-//! names the node, and the connection ends. `at` is where the sender is reached by others, empty where it does not say.
+//! `to` is the intended node. A node that answers at another's address (a swapped disk, a stale DNS record) must never be
+//! mistaken for it: it would vote and acknowledge in its name. `to` 0 asks which node is there: the welcome names it, and
+//! the connection ends. `at` is the sender's advertised address, empty if it has none.
 
 use super::frame::{Frame, FrameError, FrameReader, Kind, encode};
 use super::lane_kind::LaneKind;
@@ -25,24 +25,24 @@ use bytes::{BufMut, Bytes};
 use proto::{GroupId, NodeId};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
-/// What is spoken after the greeting. Raised when any payload changes.
+/// The protocol version after the handshake. Raised when any payload changes.
 pub(crate) const PROTOCOL: u16 = 2;
 
 const MAGIC: &[u8; 8] = b"flotilla";
 
-/// The largest frame before a connection is welcome.
+/// The largest frame before the handshake completes.
 pub(crate) const HELLO_BYTES_MAX: usize = 1 << 10;
 
 /// The longest cluster name, in bytes: it fits the hello with room to spare.
 pub(crate) const CLUSTER_BYTES_MAX: usize = 255;
 
-/// The longest address that a node says of itself, in bytes: it fits the hello beside the longest cluster name.
+/// The longest advertised address, in bytes: it fits the hello beside the longest cluster name.
 pub(crate) const ADDRESS_BYTES_MAX: usize = 255;
 
-/// What a hello names that asks which node is there.
+/// The target of a hello that asks which node is there.
 pub(crate) const ANYBODY: NodeId = NodeId(0);
 
-/// What the maker of a connection says first.
+/// The first message of the connecting node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
     pub(crate) protocol: u16,
@@ -50,12 +50,12 @@ pub(crate) struct Hello {
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
     pub(crate) cluster: String,
-    /// Where others reach the sender; empty where it does not say.
+    /// The sender's advertised address; empty if it has none.
     pub(crate) at: String,
 }
 
 impl Hello {
-    /// What `local` says to `to`.
+    /// The hello that `local` sends to `to`.
     pub(crate) fn of(local: &Local, lane: LaneKind, to: NodeId) -> Self {
         let at = local.addresses.own();
         Self { protocol: PROTOCOL, lane, from: local.node, to, cluster: local.cluster.clone(), at }
@@ -101,7 +101,7 @@ impl Hello {
         expect_end(&from, what, Ok(Self { protocol, lane, from: sender, to, cluster, at }))
     }
 
-    /// Whether `node` of `cluster` is one that the sender means.
+    /// Checks that `node` of `cluster` is the sender's intended peer.
     fn check(&self, node: NodeId, cluster: &str) -> Result<(), Unwelcome> {
         if self.cluster != cluster {
             let why = format!(
@@ -120,7 +120,7 @@ impl Hello {
     }
 }
 
-/// Greets as the maker of a connection; who has answered.
+/// Performs the connecting side of the handshake; returns the node that answered.
 ///
 /// # Errors
 /// [`GreetError`].
@@ -183,10 +183,10 @@ fn speaks_http() -> Unwelcome {
     Unwelcome::Malformed(FrameError::Http.to_string())
 }
 
-/// Reads a hello and judges it.
+/// Reads and validates a hello.
 ///
 /// # Errors
-/// The refusal to send (see [`refuse`]) and log.
+/// The rejection to send (see [`refuse`]) and log.
 pub(crate) async fn receive<R>(
     reader: &mut FrameReader<R>,
     node: NodeId,
@@ -202,7 +202,7 @@ where
     Ok(hello)
 }
 
-/// The frame by which `node` lets the peer go on.
+/// The frame with which `node` accepts a connection.
 pub(crate) fn welcome(node: NodeId) -> Bytes {
     encode(Kind::Welcome, GroupId(0), 0, 10, |into| {
         into.put_u16_le(PROTOCOL);
@@ -210,11 +210,11 @@ pub(crate) fn welcome(node: NodeId) -> Bytes {
     })
 }
 
-/// What a client is answered that took this address for the one where it is served.
+/// The reply to a client that mistook the peer address for the client address.
 const FOR_NODES: &str = "nodes talk to each other at this address; clients are served at http_listen, which is port 7101 \
     unless it is set";
 
-/// The frame that sends the peer away; to a client that speaks HTTP, an answer that it understands.
+/// The frame that rejects a peer; for an HTTP client, an HTTP response instead.
 pub(crate) fn refuse(why: &Unwelcome) -> Bytes {
     if *why == speaks_http() {
         let problem = format!(
@@ -326,7 +326,7 @@ mod tests {
         assert!(malformed(&framed(Kind::Welcome, &whole)).await);
     }
 
-    /// A node that asks which one is there is told; one that means a certain node takes no other's welcome.
+    /// A node that asks which one is there gets its id; one that wants a certain node accepts no other's welcome.
     #[tokio::test]
     async fn the_welcome_names_the_node() {
         let anybody = Hello { to: ANYBODY, ..hello() };
@@ -336,7 +336,7 @@ mod tests {
         assert!(matches!(other, Err(GreetError::Refused(Unwelcome::Node(_)))), "{other:?}");
     }
 
-    /// The refused side learns what is wrong, and the reason in words; of a kind that it does not know, the words.
+    /// The rejected side learns the kind of error and its text; for an unknown kind, only the text.
     #[tokio::test]
     async fn the_reason_arrives() {
         let why = Unwelcome::Node("you look for n3, this is n2".into());
@@ -349,7 +349,7 @@ mod tests {
         assert_eq!(unknown, Err(GreetError::Refused(Unwelcome::Malformed("no".into()))));
     }
 
-    /// Clients and nodes that take each other's address for theirs are told so in their own language.
+    /// Clients and nodes that connect to each other's port get an error in their own protocol.
     #[tokio::test]
     async fn addresses_are_mixed_up() {
         let answer = answered(&hello(), b"HTTP/1.1 400 Bad Request\r\n\r\n").await;

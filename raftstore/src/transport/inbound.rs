@@ -1,4 +1,4 @@
-//! What a node offers to its peers: the transport decodes what they send and asks this.
+//! The interface that a node offers its peers: the transport decodes their messages and calls it.
 //!
 //! Implemented by the host over its groups, and by fakes under test.
 
@@ -19,12 +19,11 @@ pub(crate) trait Inbound: Send + Sync + 'static {
     /// This node's replica of `group`, where it has one that runs.
     fn replica(&self, group: GroupId) -> Option<Arc<dyn Replica>>;
 
-    /// Carries out a request of `from` for one of the node's services. Calls run at the same time and in any
-    /// order; the future is dropped once `deadline` has passed, for the caller no longer waits.
+    /// Executes a request of `from` for one of the node's services. Calls run concurrently and in any order; the future is
+    /// dropped once `deadline` has passed, because the caller no longer waits.
     ///
     /// # Errors
-    /// [`Refusal`] where nothing was done and nothing will be. What went wrong after that point belongs into
-    /// the reply's own bytes.
+    /// [`Refusal`] if the request had no effect and will have none. Later errors belong in the reply's own bytes.
     fn call(
         &self,
         from: NodeId,
@@ -34,29 +33,29 @@ pub(crate) trait Inbound: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Bytes, Refusal>>;
 }
 
-/// A call that was not carried out, and so had no effect.
+/// Why a call was rejected without being executed; it had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// A bounded queue is full; later it may not be.
     #[error("overloaded: {0}")]
     Overloaded(String),
-    /// The node is starting or stopping, or does not host what was asked for.
+    /// The node is starting or stopping, or does not host what was requested.
     #[error("unavailable: {0}")]
     Unavailable(String),
-    /// The service is unknown or the body malformed; asking again changes nothing.
+    /// The service is unknown or the body malformed; a retry changes nothing.
     #[error("unsupported: {0}")]
     Unsupported(String),
 }
 
-/// The replica can answer nothing any more; its reason, for logs.
+/// The replica has stopped; carries the reason, for logs.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("replica stopped: {0}")]
 pub(crate) struct Stopped(pub(crate) String);
 
 /// One group's replica, as its peers reach it.
 pub(crate) trait Replica: Send + Sync + 'static {
-    /// Whether this replica takes anything from `peer` yet, which says that it is reached `at` an address.
-    /// Asked for each message, so it must not wait.
+    /// Whether this replica accepts messages from `peer` yet, whose advertised address is `at`. Called for each message, so
+    /// it must not block.
     fn listens_to(&self, peer: NodeId, at: &str) -> bool;
 
     /// One append that stands alone: a heartbeat.
@@ -75,7 +74,7 @@ pub(crate) trait Replica: Send + Sync + 'static {
     /// A candidate's request for this replica's vote.
     fn vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, Stopped>>;
 
-    /// The question whether a vote would be granted.
+    /// A pre-vote: asks whether a vote would be granted.
     fn pre_vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, Stopped>>;
 
     /// The leader asks another replica to lead.
@@ -84,21 +83,21 @@ pub(crate) trait Replica: Send + Sync + 'static {
         request: TransferLeaderRequest,
     ) -> BoxFuture<'static, Result<TransferLeaderResponse, Stopped>>;
 
-    /// Prepares to take in a snapshot that the leader by `vote` sends. Whatever was being received before gives way:
-    /// the future waits for that.
+    /// Prepares to receive a snapshot from the leader identified by `vote`. Preempts any snapshot being received; the future
+    /// waits for that.
     fn receive_snapshot(&self, vote: Vote) -> BoxFuture<'static, io::Result<Box<dyn SnapshotSink>>>;
 }
 
 /// A snapshot that is being received; dropping it before [`install`](Self::install) discards what came.
 pub(crate) trait SnapshotSink: Send + 'static {
-    /// Takes the next piece, exactly as the sender's machine handed it out.
+    /// Appends the next chunk, exactly as the sender's machine produced it.
     fn append(&mut self, piece: Bytes) -> BoxFuture<'_, io::Result<()>>;
 
-    /// Resolves, with the reason, once there is no use in sending any more: the caller drops the sink then.
+    /// Resolves with the reason once the transfer should be aborted; the caller then drops the sink.
     fn given_up(&self) -> BoxFuture<'_, &'static str>;
 
-    /// Installs the pieces received as the replica's state, as far as the sender's vote is still current. May
-    /// take minutes; dropping the future must leave the replica with its old state or the new one.
+    /// Installs the received chunks as the replica's state, provided the sender's vote is still current. May take minutes;
+    /// dropping the future must leave the replica with its old state or the new one.
     fn install(
         self: Box<Self>,
         vote: Vote,

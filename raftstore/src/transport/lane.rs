@@ -1,13 +1,12 @@
-//! A lane: the one connection to a peer for one kind of traffic, made on demand and made again when it fails.
+//! A lane: the one connection to a peer for one kind of traffic, opened on demand and reopened when it fails.
 //!
-//! Owns the connection and the pace of attempts to make it. Every attempt that failed, and every connection that
-//! ended before it carried an answer, is followed by a pause that doubles up to a bound, with jitter; so a peer
-//! that is gone costs a few attempts a second, and one that is back is found as soon as it connects itself, and within
-//! [`TransportConfig::reconnect_ms_max`].
+//! Owns the connection and its reconnect backoff. Every failed attempt, and every connection that ended before it carried a
+//! reply, is followed by a backoff that doubles up to a bound, with jitter. So a dead peer costs a few attempts a second,
+//! and one that returns is found as soon as it connects itself, and within [`TransportConfig::reconnect_ms_max`].
 //!
-//! A peer can vanish without a word (power, partition). While an answer is due, half a silence timeout without a
-//! byte makes the lane ask with a ping, and a whole one makes it give the connection up: TCP alone would wait for
-//! minutes, and after a partition heals it may pause as long again as it was cut.
+//! A peer can vanish silently (power loss, partition). While a reply is outstanding, the lane sends a ping after half a
+//! silence timeout without a byte, and drops the connection after a whole one: TCP alone would wait for minutes, and after a
+//! partition heals it may stall as long again as the partition lasted.
 
 use super::batch;
 use super::config::TransportConfig;
@@ -28,7 +27,7 @@ use std::time::Duration;
 use tokio::io::ReadHalf;
 use tokio::task::JoinHandle;
 
-/// Keeps a lane's task; the task ends with it.
+/// One connection to a peer, with its queue and task; the task ends on drop.
 pub(crate) struct Lane {
     pub(crate) queue: Arc<Queue>,
     task: JoinHandle<()>,
@@ -43,7 +42,7 @@ impl Lane {
         Self { queue, task: tokio::spawn(driver.run()) }
     }
 
-    /// Fails whatever waits and ends the task.
+    /// Fails everything queued and ends the task.
     pub(crate) async fn shut_down(mut self) {
         self.queue.close();
         self.task.abort();
@@ -62,7 +61,7 @@ impl Drop for Lane {
     }
 }
 
-/// The pauses between attempts.
+/// The backoff between connection attempts.
 struct Pause {
     min_ms: u64,
     max_ms: u64,
@@ -78,7 +77,7 @@ impl Pause {
         }
     }
 
-    /// Between half of the present pause and all of it; the next is twice as long.
+    /// Between half of the current backoff and all of it; the next is twice as long.
     fn draw(&mut self) -> Duration {
         let ms = self.next_ms;
         self.next_ms = (ms * 2).min(self.max_ms);
@@ -142,7 +141,7 @@ impl Driver {
         Ok(connection)
     }
 
-    /// Uses the connection until it ends; says why it did, and whether it ever carried an answer.
+    /// Uses the connection until it ends; returns why, and whether it ever carried a reply.
     async fn serve(&self, connection: Connection) -> (String, bool) {
         let Connection { mut reader, mut writer, .. } = connection;
         let received = reader.received();
@@ -163,7 +162,7 @@ impl Driver {
     }
 }
 
-/// Hands out answers until the connection ends.
+/// Delivers replies until the connection ends.
 async fn read(
     reader: &mut FrameReader<ReadHalf<Box<dyn Stream>>>,
     queue: &Queue,
@@ -197,8 +196,7 @@ fn accept(queue: &Queue, frame: Frame, answered: &AtomicBool) -> Result<(), &'st
     queue.deliver(frame)
 }
 
-/// Ends when the peer has been silent for too long although an answer is due, or when nothing has happened for
-/// the idle timeout.
+/// Returns when the peer has been silent for too long while a reply is outstanding, or after the idle timeout.
 async fn watch(config: &TransportConfig, queue: &Queue, received: &AtomicU64) -> String {
     let tick = config.silence_timeout() / 4;
     let (mut heard, mut silent, mut idle) = (0, 0_u32, Duration::ZERO);

@@ -1,4 +1,4 @@
-//! This node's own part of every connection: its name, its configuration, and what it knows of the other nodes.
+//! The local side of every connection: this node's identity, its configuration, and what it knows of the other nodes.
 
 use super::addresses::Addresses;
 use super::config::TransportConfig;

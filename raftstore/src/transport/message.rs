@@ -29,10 +29,10 @@ use openraft::raft::{StreamAppendError, TransferLeaderError};
 /// The bytes of an append beyond its entries, at most.
 pub(crate) const APPEND_OVERHEAD: usize = 8 + 17 + 17 + 17 + 4;
 
-/// Texts are for people; what does not fit is cut.
+/// Texts are for people to read, and are truncated to this length.
 const TEXT_BYTES_MAX: usize = 1_000;
 
-/// What an append says beside its entries and its place in the stream.
+/// An append's fields other than its entries and its sequence in the stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AppendHead {
     pub(crate) vote: Vote,
@@ -66,7 +66,7 @@ fn take_optional_log_id(from: &mut Bytes) -> Taken<Option<LogId>> {
     take_option(from, "log id", take_log_id)
 }
 
-/// Cuts at a character's border below the longest text.
+/// Truncates at a character boundary within the length limit.
 pub(crate) fn put_text(into: &mut Vec<u8>, text: &str) {
     let end = text.floor_char_boundary(TEXT_BYTES_MAX);
     into.put_u16_le(u16::try_from(end).expect("texts are cut far below 64 KiB"));
@@ -104,7 +104,7 @@ pub(crate) fn take_append(mut from: Bytes) -> Taken<(u64, AppendEntriesRequest)>
     expect_end(from, "append", (sequence, AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }))
 }
 
-/// openraft takes the entries' order for granted, so it is made sure of here.
+/// openraft assumes that entries are in order, so this checks it.
 fn check_order(before: Option<LogId>, entries: &[Entry]) -> Taken<()> {
     let mut next = before.map_or(0, |id| id.index().saturating_add(1));
     let mut last = before;
@@ -120,7 +120,7 @@ fn check_order(before: Option<LogId>, entries: &[Entry]) -> Taken<()> {
     Ok(())
 }
 
-/// So is that the leader was elected, and that its log holds nothing of a later term than its own.
+/// openraft also assumes that the leader was elected, and that its log holds nothing of a later term than its own.
 fn check_leader(what: &'static str, vote: &Vote, last: Option<LogId>) -> Taken<()> {
     if !vote.is_committed() {
         return Err(Malformed { what, why: "the leader was not elected" });
@@ -267,13 +267,13 @@ pub(crate) fn take_snapshot_begin(mut from: Bytes) -> Taken<(Vote, SnapshotMeta)
     expect_end(&from, "snapshot begin", (vote, meta))
 }
 
-/// A lone number: the pieces that were sent, or the bytes that were taken.
+/// Decodes a single number: the chunks sent, or the bytes received.
 pub(crate) fn take_count(mut from: Bytes) -> Taken<u64> {
     let count = take_u64(&mut from, "count")?;
     expect_end(&from, "count", count)
 }
 
-/// A lone vote: what a snapshot is answered with.
+/// Decodes a single vote: the reply to a snapshot.
 pub(crate) fn take_lone_vote(mut from: Bytes) -> Taken<Vote> {
     let vote = take_vote(&mut from)?;
     expect_end(&from, "vote", vote)

@@ -1,4 +1,4 @@
-//! The answers that one connection still has to write.
+//! The replies that one connection still has to write.
 
 use super::batch::{Batch, Hold, Outgoing};
 use super::call::put_refusal;
@@ -12,14 +12,13 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
 
-/// Answers that wait to be written. An answer holds the room that its request took, so there are no more of
-/// these than the budget admits requests. What holds none is small: one pong, one end for each stream and
-/// transfer, a word at each tick of a transfer that is being stored, and refusals of calls, up to twice those
-/// that may be in progress.
+/// Replies waiting to be written. A reply holds the capacity that its request took, so the request budget bounds their
+/// number. Frames that hold none are small: one pong, one end for each stream and transfer, a progress frame at each tick of
+/// a transfer that is being stored, and rejections of calls, up to twice the calls that may be in progress.
 #[derive(Default)]
 pub(crate) struct Outbox {
     state: Mutex<Outgoings>,
-    /// Rings when there is something to write.
+    /// Notified when there is something to write.
     pub(super) wake: Notify,
     /// Frames ever handed to the writer.
     pub(super) taken: AtomicU64,
@@ -50,7 +49,7 @@ impl Outbox {
         lock(&self.state).frames.len()
     }
 
-    /// Says that something was not done, or is over.
+    /// Queues a frame that reports a failure or the end of a stream.
     pub(crate) fn fail(&self, kind: Kind, group: GroupId, id: u64, hold: Option<Hold>, why: impl Display) {
         self.push(kind, group, id, hold, |into| put_refusal(into, &Refusal::Unavailable(why.to_string())));
     }

@@ -1,5 +1,5 @@
-//! One node as this one reaches it: its lanes, each started when it is first needed, and the bounds that all
-//! groups share towards it.
+//! The outbound side of one peer: its lanes, each started when first needed, and the limits that all groups share towards
+//! it.
 
 use super::config::TransportConfig;
 use super::lane::Lane;
@@ -15,11 +15,11 @@ use tokio::sync::Semaphore;
 #[derive(Default)]
 struct Lanes {
     started: [Option<Lane>; LaneKind::ALL.len()],
-    /// No lane is kept any more; one that is asked for is closed from the start.
+    /// Once set, no lane is kept; a newly requested one starts closed.
     closed: bool,
 }
 
-/// A node, wherever it is.
+/// A remote node, independent of its address.
 pub(crate) struct Peer {
     pub(crate) id: NodeId,
     lanes: Mutex<Lanes>,
@@ -54,7 +54,7 @@ impl Peer {
         queue
     }
 
-    /// Fails whatever waits and ends the lanes' tasks.
+    /// Fails everything queued and ends the lanes' tasks.
     pub(crate) async fn shut_down(&self) {
         let started = {
             let mut lanes = lock(&self.lanes);

@@ -1,8 +1,8 @@
-//! What waits on a lane: frames to be written, and calls and streams to be answered.
+//! A lane's queue: frames to be written, and calls and streams that await replies.
 //!
-//! Owns the matching of answers to what asked. Ids are never used twice by a process, and whatever was written
-//! to a connection is failed when that connection ends: an answer can therefore only reach the call, or the very
-//! stream, that it was given to. Must never hold its lock over an await.
+//! Owns the matching of replies to requests. A process never reuses an id, and everything written to a connection fails when
+//! that connection ends: so a reply can reach only the call or stream that it was meant for. Must never hold its lock across
+//! an await.
 
 use super::batch::{Batch, Hold, Outgoing};
 use super::config::{STREAM_REQUESTS_MAX, TransportConfig};
@@ -18,25 +18,25 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-/// Answers of one stream that may wait to be taken: one for each request under way, and its end.
+/// The most buffered replies of one stream: one for each request in flight, plus its end.
 const ANSWERS_MAX: usize = STREAM_REQUESTS_MAX + 16;
 
-/// Frames that belong to no call (ends of streams, pings) and wait to be written.
+/// The most queued frames that belong to no call (stream ends, pings).
 const CONTROLS_MAX: usize = 8_192;
 
-/// Why something went unanswered.
+/// Why a call or stream got no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub(crate) struct Failure {
-    /// Whether any of it was handed to a connection: it may then have been carried out.
+    /// Whether any of it was handed to a connection: it may then have been executed.
     pub(crate) sent: bool,
-    /// Whether it was time that ran out.
+    /// Whether it timed out.
     pub(crate) timed_out: bool,
-    /// For people.
+    /// A readable reason.
     pub(crate) reason: String,
 }
 
-/// An answer, or why there will be none.
+/// A reply, or why there will be none.
 pub(crate) type Answer = Result<Frame, Failure>;
 
 enum Waiting {
@@ -64,13 +64,13 @@ struct State {
     /// Frames without an owner.
     controls: usize,
     pending: BTreeMap<u64, Pending>,
-    /// Why the peer was not reached when that was last tried; cleared by a connection.
+    /// Why the last connection attempt failed; cleared on connect.
     unreachable: Option<String>,
-    /// Nothing is taken any more.
+    /// Whether the queue rejects new calls.
     closed: bool,
 }
 
-/// The windows of appends and snapshots bound what they queue; their lanes have room for all of it.
+/// The windows of appends and snapshots bound what they queue; their lanes have capacity for all of it.
 fn bytes_max(kind: LaneKind, config: &TransportConfig) -> usize {
     match kind {
         LaneKind::Entries => config.queue_bytes_max + config.window_bytes,
@@ -82,7 +82,7 @@ fn bytes_max(kind: LaneKind, config: &TransportConfig) -> usize {
     }
 }
 
-/// One lane's queue; shared by those who ask and the task that keeps the connection.
+/// One lane's queue, shared by callers and the connection's task.
 pub(crate) struct Queue {
     pub(crate) kind: LaneKind,
     /// For logs and errors: `n2 entries`.
@@ -93,7 +93,7 @@ pub(crate) struct Queue {
     pending_max: usize,
     bytes_max: usize,
     state: Mutex<State>,
-    /// Rings when there is something to write.
+    /// Notified when there is something to write.
     pub(crate) wake: Notify,
 }
 
@@ -121,10 +121,10 @@ impl Queue {
         self.counters.lane(self.kind)
     }
 
-    /// Asks once. The answer is awaited with [`Call::answer`]; dropping the call forgets it.
+    /// Starts a call. Await its reply with [`Call::answer`]; dropping the call cancels it.
     ///
     /// # Errors
-    /// [`Failure`] where a bound is reached or the lane is closed; nothing was sent.
+    /// [`Failure`] if a bound is reached or the lane is closed; nothing was sent.
     pub(crate) fn call(
         self: &Arc<Self>,
         kind: Kind,
@@ -186,8 +186,8 @@ impl Queue {
         Ok(())
     }
 
-    /// Queues a frame that has no answer. Where too many wait already, it is dropped: pings and ends of
-    /// streams only save time and memory.
+    /// Queues a frame that has no reply. If too many are queued, it is dropped: pings and stream ends only save time and
+    /// memory.
     pub(crate) fn control(&self, kind: Kind, group: GroupId, id: u64) {
         {
             let mut state = lock(&self.state);
@@ -214,10 +214,10 @@ impl Queue {
         }
     }
 
-    /// Hands an answer to what asked; an answer whose caller has gone is dropped.
+    /// Delivers a reply to its call or stream; a reply whose caller has gone is dropped.
     ///
     /// # Errors
-    /// A sentence where the peer does not keep to the protocol; the connection must end.
+    /// A description of the peer's protocol violation; the connection must end.
     pub(crate) fn deliver(&self, frame: Frame) -> Result<(), &'static str> {
         let last = match frame.kind {
             Kind::Reply | Kind::Failed | Kind::End => true,
@@ -257,18 +257,18 @@ impl Queue {
         }
     }
 
-    /// A connection is there.
+    /// Records that a connection was made.
     pub(crate) fn connected(&self) {
         lock(&self.state).unreachable = None;
     }
 
-    /// The connection ended: what was sent on it will not be answered. What was not waits for the next.
+    /// Fails the calls sent on a connection that has ended. Unsent ones wait for the next connection.
     pub(crate) fn disconnected(&self, reason: &str) {
         self.fail(reason, |pending| pending.sent);
     }
 
-    /// The peer could not be reached. Calls of front ends fail at once, for another node may serve them; Raft's
-    /// own wait for the next attempt until their deadline.
+    /// Records that the peer could not be reached. Front-end calls fail at once, because another node may serve them; Raft's
+    /// calls wait for the next attempt until their deadline.
     pub(crate) fn unreachable(&self, reason: &str) {
         lock(&self.state).unreachable = Some(reason.to_owned());
         if self.kind == LaneKind::Request {
@@ -295,8 +295,8 @@ impl Queue {
         }
     }
 
-    /// Takes a call or stream out, with whatever of it still waits. `None` where it was answered or failed
-    /// meanwhile; otherwise whether any of it was sent.
+    /// Removes a call or stream with its queued frames. `None` if it was answered or failed meanwhile; otherwise whether any
+    /// of it was sent.
     fn forget(&self, id: u64, end_of: Option<GroupId>) -> Option<bool> {
         let sent = {
             let state = &mut *lock(&self.state);
@@ -355,8 +355,8 @@ impl State {
         });
     }
 
-    /// Drops all frames whose owner is no longer pending, and those that never had one: they spoke of a
-    /// connection that is gone.
+    /// Drops all frames whose owner is no longer pending, and all control frames: they referred to a connection that is
+    /// gone.
     fn drop_unowned(&mut self) {
         let pending = &self.pending;
         self.frames.retain(|queued| pending.contains_key(&queued.owner));
@@ -365,7 +365,7 @@ impl State {
     }
 }
 
-/// A call under way.
+/// A call in flight.
 pub(crate) struct Call {
     id: u64,
     queue: Arc<Queue>,
@@ -373,13 +373,13 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Waits for the answer, at most so long.
+    /// Waits up to `timeout` for the reply.
     ///
     /// # Errors
     /// [`Failure`], which says whether the call was sent.
     pub(crate) async fn answer(mut self, timeout: Duration) -> Answer {
         if let Ok(answer) = tokio::time::timeout(timeout, &mut self.answer).await {
-            // No call is dropped unanswered; should one be, it may have been carried out.
+            // No call is dropped unanswered; if one is, it may have been executed.
             return answer.unwrap_or_else(|_| Err(self.queue.timed_out(true, timeout)));
         }
         match self.queue.forget(self.id, None) {
@@ -396,7 +396,7 @@ impl Drop for Call {
     }
 }
 
-/// A stream under way.
+/// A stream in flight.
 pub(crate) struct StreamCall {
     id: u64,
     group: GroupId,
@@ -408,7 +408,7 @@ impl StreamCall {
     /// Sends the next frame of the stream.
     ///
     /// # Errors
-    /// [`Failure`] where the stream is over or a bound is reached.
+    /// [`Failure`] if the stream is over or a bound is reached.
     pub(crate) fn send(&self, kind: Kind, bytes: Bytes, hold: Option<Hold>) -> Result<(), Failure> {
         self.queue.send(self.id, Outgoing { kind, bytes, hold })
     }
@@ -428,7 +428,7 @@ impl StreamCall {
         self.answers.recv().await.unwrap_or_else(|| Err(closed()))
     }
 
-    /// Ends the stream for want of progress, and says what that means.
+    /// Aborts the stream for lack of progress, and returns the failure.
     pub(crate) fn give_up(&self, after: Duration) -> Failure {
         let sent = self.queue.forget(self.id, Some(self.group)).unwrap_or(true);
         self.queue.timed_out(sent, after)

@@ -1,5 +1,5 @@
-//! openraft's view of a peer: one client for one group and one target, over the lanes to that node. How openraft retries
-//! hangs on the errors, see [`super::rpc_error`].
+//! openraft's view of a peer: one client per group and target, over the lanes to that node. The errors decide how openraft
+//! retries; see [`super::rpc_error`].
 
 use super::Transport;
 use super::append::{self, AppendItem, Appender, LogFloor};
@@ -35,13 +35,12 @@ use std::time::Duration;
 
 type OpenraftSnapshot<D> = openraft::type_config::alias::SnapshotOf<TypeConfig, D>;
 
-/// The first pause of openraft's replication after `Unreachable`, and the longest; each is twice the one before.
+/// The first and the longest backoff of openraft's replication after `Unreachable`; each is twice the one before.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// Whether this node's lease as the leader of one group has expired. Another may have been elected by then,
-/// and have committed more. So followers are not told what was committed: they would take it for all that
-/// there is.
+/// Whether this node's lease as the leader of one group has expired. Another leader may have been elected by then, and have
+/// committed more. So followers are not sent the commit index: they would take it for the latest one.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LeaderLease {
     expired: Arc<AtomicBool>,
@@ -52,14 +51,14 @@ impl LeaderLease {
         self.expired.store(expired, Ordering::Relaxed);
     }
 
-    /// The request as it may be sent.
+    /// Removes the commit index from a request if the lease has expired.
     fn apply(&self, request: AppendEntriesRequest) -> AppendEntriesRequest {
         let leader_commit = request.leader_commit.filter(|_| !self.expired.load(Ordering::Relaxed));
         AppendEntriesRequest { leader_commit, ..request }
     }
 }
 
-/// Makes the clients of one group. `D` is what a snapshot's pieces are read from.
+/// Creates the clients of one group. `D` is the source of a snapshot's chunks.
 pub(crate) struct Factory<D> {
     pub(crate) transport: Arc<Transport>,
     pub(crate) group: GroupId,
@@ -69,7 +68,7 @@ pub(crate) struct Factory<D> {
 }
 
 impl<D: Pieces> Factory<D> {
-    /// What is sent to a member is for the very replica that the membership means, and reaches no other.
+    /// Messages to a member are addressed to exactly the replica that the membership names, and reach no other.
     fn client(&self, target: u64, node: &Node) -> Client<D> {
         let ReplicaDescriptor { address, replica } = &**node;
         let client = self.transport.client(replica.mailbox(self.group), NodeId(target), address);
@@ -112,7 +111,7 @@ impl<D: Pieces> Client<D> {
         RPCError::Timeout(Timeout { action, id, target, timeout })
     }
 
-    /// Asks once on the entries lane and reads the answer.
+    /// Sends one RPC, on the heartbeat lane for heartbeats and otherwise on the entries lane, and decodes the reply.
     async fn ask<T>(
         &self,
         kind: Kind,
@@ -243,7 +242,7 @@ impl<D: Pieces> NetBackoff<TypeConfig> for Client<D> {
     }
 }
 
-/// Between half of a pause and all of it, so that those who lost a peer together do not ask for it together.
+/// Jittered between half of each backoff and all of it, so that replicas that lost a peer together do not retry together.
 fn pauses() -> impl Iterator<Item = Duration> + Send + 'static {
     let pauses = std::iter::successors(Some(BACKOFF_MIN), |pause| Some((*pause * 2).min(BACKOFF_MAX)));
     pauses.map(|pause| crate::random().random_range(pause / 2..=pause))
@@ -253,7 +252,7 @@ fn pauses() -> impl Iterator<Item = Duration> + Send + 'static {
 mod tests {
     use super::*;
 
-    /// A peer that refuses or is away is asked less and less often, and once a second at least.
+    /// A peer that rejects requests or is down is retried less and less often, but at least once a second.
     #[test]
     fn pauses_grow_up_to_a_bound() {
         let pauses: Vec<Duration> = pauses().take(50).collect();

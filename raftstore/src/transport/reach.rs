@@ -1,5 +1,5 @@
-//! Which peers are reached: said in the log once when one is lost and once when it is back, whatever lanes there are to
-//! it, and told to the tasks that wait to try again.
+//! Tracks which peers are reachable: logs once when one is lost and once when it is back, however many lanes it has, and
+//! wakes the tasks that wait to retry.
 
 use super::unwelcome::GreetError;
 use crate::locks::lock;
@@ -8,18 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use tokio::sync::broadcast;
 
-/// Refusals of a peer that are remembered in order to log each once.
+/// How many of a peer's rejections are remembered in order to log each once.
 const TOLD_MAX: usize = 16;
 
-/// Nodes heard from that a subscriber has not taken notice of yet; one that is further behind tries again in its own
-/// time.
+/// The most unread notifications per subscriber; one that lags further retries after its own backoff.
 const HEARD_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 struct Peer {
     /// Whether it was ever reached.
     was_reached: bool,
-    /// Whether it was said that it is not.
+    /// Whether it was logged as unreachable.
     is_lost: bool,
     /// Why it refused connections since it was reached last.
     refusals: BTreeSet<String>,
@@ -38,18 +37,18 @@ impl Reach {
         Self { node, peers: Mutex::default(), heard: broadcast::Sender::new(HEARD_MAX) }
     }
 
-    /// A node has made a connection, or taken one.
+    /// Notifies subscribers that a peer has made or accepted a connection.
     pub(crate) fn hear(&self, peer: NodeId) {
         // An error says that no task waits for it.
         drop(self.heard.send(peer));
     }
 
-    /// The nodes that are heard from, from now on.
+    /// Subscribes to the peers that connect from now on.
     pub(crate) fn heard(&self) -> broadcast::Receiver<NodeId> {
         self.heard.subscribe()
     }
 
-    /// Resolves once a node is heard from.
+    /// Resolves once a connection with `peer` is made.
     pub(crate) async fn hears(&self, peer: NodeId) {
         let mut heard = self.heard();
         while !matches!(heard.recv().await, Ok(node) if node == peer) {}
@@ -84,7 +83,7 @@ impl Reach {
         }
     }
 
-    /// Notes a failure; whether it was not known yet that the peer is lost, or that it refuses connections so.
+    /// Records a failure; returns whether it is new, that is, the peer's loss or this rejection was not known yet.
     fn is_news(&self, peer: NodeId, address: &str, error: &GreetError) -> bool {
         let mut peers = lock(&self.peers);
         let peer = peers.entry(peer).or_default();

@@ -1,11 +1,10 @@
-//! The receiving side of one connection: takes frames, has them carried out, sends the answers.
+//! The receiving side of one connection: reads frames, dispatches them, and sends the replies.
 //!
-//! Whatever arrives takes room from the connection's budget until its answer is written (or it is known that there
-//! will be none). Where the budget is spent, reading stops and TCP holds the sender back; a sender that keeps to
-//! its windows never gets there. Calls of front ends are refused instead, because their senders can go elsewhere.
+//! Every frame takes capacity from the connection's budget until its reply is written (or it is known that there will be
+//! none). When the budget is exhausted, reading stops and TCP applies backpressure; a sender that respects its windows never
+//! gets there. Front-end calls are rejected instead, because their senders can go elsewhere.
 //!
-//! Must never await what a replica does: each stream, call and transfer is a task of its own, and a replica
-//! that stands still delays no other.
+//! Must never await a replica's work: each stream, call and transfer is its own task, so a stalled replica delays no other.
 
 use super::batch::{self, Hold};
 use super::call::{put_lost_reply, put_refusal};
@@ -44,7 +43,7 @@ const STREAMS_MAX: usize = 8_192;
 /// What a frame takes from the budget beside its bytes: the task and the tables that it needs.
 const FRAME_COST: usize = 256;
 
-/// The connection outlives its maker's idle timeout so many times.
+/// The receiver's idle timeout, as a multiple of the connecting side's.
 pub(super) const IDLE_FACTOR: u32 = 3;
 
 /// One connection's state.
@@ -52,7 +51,7 @@ pub(crate) struct Session {
     local: Arc<Local>,
     inbound: Arc<dyn Inbound>,
     from: NodeId,
-    /// Where the peer is reached, as it says.
+    /// The peer's advertised address.
     at: String,
     lane: LaneKind,
     outbox: Arc<Outbox>,
@@ -61,8 +60,7 @@ pub(crate) struct Session {
     budget_bytes: usize,
     /// Calls of front ends that may be in progress.
     calls: Arc<Semaphore>,
-    /// Streams whose task runs, by id. Frames of a stream that is not here are dropped: it has ended, and its
-    /// sender was told.
+    /// Streams whose task runs, by id. Frames of any other stream are dropped: it has ended, and its sender was notified.
     streams: BTreeMap<u64, OpenStream>,
     /// Transfers whose task runs, by id.
     transfers: BTreeMap<u64, (mpsc::UnboundedSender<Part>, AbortHandle)>,
@@ -102,7 +100,7 @@ impl Session {
         }
     }
 
-    /// Serves until the connection ends, and says why it did. What was in progress is dropped then.
+    /// Serves until the connection ends, and returns why. Work in progress is dropped then.
     pub(crate) async fn run(
         mut self,
         mut reader: FrameReader<ReadHalf<Box<dyn Stream>>>,
@@ -113,7 +111,7 @@ impl Session {
         let write = batch::write_all(&mut writer, &outbox.wake, counters, local.config.write_bytes, |b| {
             outbox.take(b)
         });
-        // Biased, here and below, for the simulation's sake: no order hangs on the runtime's own dice.
+        // Biased, here and below, so that no order depends on the runtime's randomness in a simulation.
         tokio::select! {
             biased;
             error = write => format!("connection lost: {error}"),
@@ -160,7 +158,7 @@ impl Session {
         }
     }
 
-    /// Has a frame carried out. Waits only for room in the budget.
+    /// Dispatches a frame. Waits only for capacity in the budget.
     async fn take(&mut self, frame: Frame) -> Result<(), Malformed> {
         match frame.kind {
             Kind::Ping => self.outbox.pong(),
@@ -188,8 +186,7 @@ impl Session {
         Ok(())
     }
 
-    /// This node's replica of a group; where it has none, or none that listens to the sender, that one is
-    /// told so.
+    /// This node's replica of a group; if it has none, or none that accepts the sender, replies with an error.
     fn replica(&self, frame: &Frame, kind: Kind, hold: &Hold) -> Option<Arc<dyn Replica>> {
         let (node, group) = (self.local.node, frame.group);
         let why = match self.inbound.replica(group) {
@@ -258,7 +255,7 @@ impl Session {
         Ok(())
     }
 
-    /// Parts of a transfer that has ended are dropped: its sender was told.
+    /// Parts of a transfer that has ended are dropped: its sender was notified.
     fn part(&mut self, id: u64, part: Part) {
         if let Some((parts, _)) = self.transfers.get(&id)
             && parts.send(part).is_err()
@@ -267,7 +264,7 @@ impl Session {
         }
     }
 
-    /// Spawns what answers with one frame.
+    /// Spawns a task that replies with one frame.
     fn answer<E, F>(&mut self, frame: &Frame, hold: Hold, future: F)
     where
         E: Display,
@@ -325,7 +322,7 @@ impl Session {
             .ok()
             .zip(self.calls.clone().try_acquire_owned().ok());
         let Some((hold, slot)) = room else {
-            // What is said here takes no room of the budget, so there must be room left to say it.
+            // This reply takes no budget, so it is sent only while the outbox has space for it.
             self.overloaded(id);
             return Ok(());
         };
@@ -334,7 +331,7 @@ impl Session {
         let (outbox, bytes_max) = (self.outbox.clone(), self.local.config.request_frame_bytes_max);
         let hold = Some(Arc::new(hold));
         self.tasks.spawn(async move {
-            // Out of time, the caller does not wait for an answer any more.
+            // After the deadline the caller no longer waits for a reply.
             if let Ok(result) = tokio::time::timeout(deadline, done).await {
                 match result {
                     Ok(reply) if reply.len() + HEADER <= bytes_max => {
@@ -369,7 +366,7 @@ fn written(put: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     payload
 }
 
-/// Shows signs of life while much arrives and nothing is answered, and ends a connection that the peer does not use.
+/// Sends pongs while data arrives and no reply goes out, and closes a connection that the peer does not use.
 async fn keep(config: &TransportConfig, outbox: &Outbox, received: &AtomicU64) -> String {
     let tick = config.silence_timeout() / 4;
     let (mut heard, mut said, mut idle) = (0, 0, Duration::ZERO);

@@ -1,6 +1,6 @@
-//! The receiving side of one append stream: requests go to the replica in order, its answers come back in order.
+//! The receiving side of one append stream: requests go to the replica in order, and its replies come back in order.
 //!
-//! After an answer that is not a success the stream is over here; what its sender had already sent is dropped.
+//! After an unsuccessful reply the stream ends here; requests that its sender had already sent are dropped.
 
 use super::batch::Hold;
 use super::config::STREAM_REQUESTS_MAX;
@@ -40,7 +40,7 @@ pub(crate) fn open(
 }
 
 impl OpenStream {
-    /// Passes a request on. `Some` says why the stream is over instead.
+    /// Forwards a request to the replica; returns `Some` with the reason if the stream has ended instead.
     pub(crate) fn push(
         &mut self,
         sequence: u64,
@@ -53,13 +53,13 @@ impl OpenStream {
         self.next += 1;
         match self.requests.try_send((request, hold)) {
             Ok(()) => Ok(None),
-            // Where the task has said more before, this is dropped by the sender, which has left the stream.
+            // If the task already sent its own end, the sender has left the stream and drops this one.
             Err(TrySendError::Closed(_)) => Ok(Some("the stream is over")),
             Err(TrySendError::Full(_)) => Ok(Some("too many requests are under way")),
         }
     }
 
-    /// Drops what is still to be done: the sender has left.
+    /// Aborts the remaining work: the sender has left.
     pub(crate) fn abort(self) {
         self.task.abort();
     }
@@ -68,7 +68,7 @@ impl OpenStream {
 /// What the two directions of a stream share.
 #[derive(Default)]
 struct Progress {
-    /// The room that unanswered requests hold, oldest first.
+    /// The capacity that unanswered requests hold, oldest first.
     holds: VecDeque<Hold>,
     /// Whether the sender has ended the stream.
     ended: bool,

@@ -1,7 +1,7 @@
-//! The receiving side of a snapshot: pieces go to a sink of their own, each is acknowledged once the sink has
-//! taken it, and after the last the sink is installed. While any of that takes its time, the sender hears that it
-//! goes on. A transfer that breaks off leaves nothing behind: its sink is dropped, also where its sender has vanished
-//! without a word, for until then the replica has no room for another snapshot.
+//! The receiving side of a snapshot: chunks go to a sink of their own, each is acknowledged once the sink has taken it, and
+//! after the last the sink is installed. During slow steps the sender gets progress frames. An interrupted transfer leaves
+//! nothing behind: its sink is dropped even if the sender vanished silently, because until then the replica has no slot for
+//! another snapshot.
 
 use super::batch::Hold;
 use super::config::TransportConfig;
@@ -18,25 +18,25 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// A transfer of which nothing comes for so many times its sender's own patience is over: a sender that is there has
-/// given it up by then, and said so.
+/// A transfer ends after silence of this multiple of its sender's progress timeout: a live sender would have aborted it by
+/// then, and said so.
 const SILENCE_FACTOR: u32 = 2;
 
-/// What a transfer consists of after its beginning. What waits is bounded by the room that each part holds in the
-/// connection's budget.
+/// The frames of a transfer after its first. Queued parts are bounded by the capacity that each holds in the connection's
+/// budget.
 pub(crate) enum Part {
-    /// A piece of the machine's state.
+    /// A chunk of the machine's state.
     Piece(Bytes, Hold),
-    /// The last piece has come; how many there were.
+    /// The end of the transfer, with the number of chunks.
     End(u64, Hold),
 }
 
-/// A transfer as its sender follows it.
+/// Receives one snapshot and reports progress to its sender.
 struct Receiving {
     group: GroupId,
     id: u64,
     outbox: Arc<Outbox>,
-    /// How often the sender hears that something goes on.
+    /// The interval between progress frames.
     tick: Duration,
     pieces: u64,
     bytes: u64,
@@ -81,7 +81,7 @@ impl Receiving {
     ) -> io::Result<Option<SnapshotResponse>> {
         let silence = config.progress_timeout() * SILENCE_FACTOR;
         let mut sink = self.going_on(replica.receive_snapshot(vote)).await?;
-        // The last part's room is held until the answer is on its way.
+        // The last part's capacity is held until the reply is queued.
         let _room = loop {
             let part = tokio::select! {
                 biased;
@@ -113,7 +113,7 @@ impl Receiving {
             .push(Kind::SnapshotProgress, self.group, self.id, hold, |into| into.put_u64_le(self.bytes));
     }
 
-    /// Waits for `future` and tells the sender every now and then that it is not in vain.
+    /// Waits for `future`, sending periodic progress frames meanwhile.
     async fn going_on<T>(&self, future: impl Future<Output = T>) -> T {
         tokio::pin!(future);
         loop {

@@ -1,9 +1,9 @@
-//! Accepts connections, greets, and keeps at most one for each peer and lane.
+//! Accepts connections, performs the handshake, and keeps at most one connection per peer and lane.
 //!
-//! A peer that uses a new connection has given up the one before, whatever this side still believes of it:
-//! the newer one takes its place, so that what was in flight on the older is not carried out beside it for
-//! longer than it takes to notice. To greet is not to use: a peer that finds several addresses under this
-//! node's name may greet at each, and goes on where it was answered first.
+//! A peer that uses a new connection has abandoned the previous one, even if this side still sees it as open: the new one
+//! replaces it, so that requests in flight on the old one stop executing as soon as that is noticed. A handshake alone is
+//! not use: a peer that resolves several addresses for this node may handshake at each, and continues on the first that
+//! answers.
 
 use super::frame::FrameReader;
 use super::handshake::{self, ANYBODY, HELLO_BYTES_MAX, Hello};
@@ -24,7 +24,7 @@ use tokio::io::{AsyncWriteExt, WriteHalf};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 
-/// The pause after an accept that failed, which is mostly for want of descriptors.
+/// The pause after a failed accept, which is mostly caused by running out of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Refusals that are remembered in order to log each once.
@@ -51,8 +51,7 @@ impl Server {
         &self.address
     }
 
-    /// Ends the listening and every connection, and waits until their tasks are gone. What was being carried out
-    /// is dropped.
+    /// Closes the listener and every connection, and waits until their tasks are gone. Work in progress is dropped.
     pub(crate) async fn shutdown(&self) {
         let mut task = self.task.lock().await;
         // Dropping the sender stops the task.
@@ -121,7 +120,7 @@ fn report(done: Result<(), tokio::task::JoinError>) {
 }
 
 impl Shared {
-    /// Logs a refusal, the same one once.
+    /// Logs a rejection, unless the same one was logged before.
     fn tell(&self, name: &str, why: Unwelcome) {
         let mut registry = lock(&self.registry);
         if registry.told.contains(&why) {
@@ -146,16 +145,16 @@ impl Shared {
                 let welcome = say(&mut into, handshake::welcome(local.node), timeout).await;
                 local.addresses.heard(hello.from, &hello.at);
                 local.reach.hear(hello.from);
-                // A peer that only asks which node is here is told, and takes no place of a lane's connection.
+                // A peer that only asks which node is here gets the welcome, and does not displace a lane's connection.
                 if welcome && hello.to != ANYBODY {
                     reader.set_bytes_max(hello.lane.frame_bytes_max(&local.config));
                     self.serve(hello, reader, into).await;
                 }
             }
             Err(why) => {
-                // The peer may be gone; whether it hears the reason changes nothing here.
+                // The peer may be gone; whether it receives the reason changes nothing here.
                 if !say(&mut into, handshake::refuse(&why), timeout).await {
-                    tracing::debug!(node = %local.node, peer = %name, "refusal was not heard");
+                    tracing::debug!(node = %local.node, peer = %name, "could not send the rejection");
                 }
                 self.tell(&name, why);
             }

@@ -1,6 +1,6 @@
-//! The sending side of a snapshot: pieces over the bulk lane, no more under way than the window, each
-//! acknowledged once the receiver has taken it. While the receiver installs, it says so every now and then: a
-//! snapshot of a gibibyte may take longer than any silence would be borne.
+//! The sending side of a snapshot: chunks go over the bulk lane, at most a window in flight, each acknowledged once the
+//! receiver has taken it. While the receiver installs, it sends periodic progress frames: installing a gibibyte may take
+//! longer than any silence timeout.
 
 use super::config::TransportConfig;
 use super::frame::{Frame, HEADER, Kind, encode};
@@ -18,18 +18,18 @@ use std::io;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Something that a snapshot's pieces can be read from.
+/// A source of a snapshot's chunks.
 pub(crate) trait Pieces: Send + Sync + 'static {
-    /// Starts to read from the first piece.
+    /// Starts reading from the first chunk.
     fn pieces(&self) -> Box<dyn PieceReader>;
 }
 
 /// Reads a snapshot.
 pub(crate) trait PieceReader: Send {
-    /// The next piece, `None` after the last.
+    /// The next chunk, `None` after the last.
     fn next(&mut self) -> BoxFuture<'_, io::Result<Option<Bytes>>>;
 
-    /// Resolves once the snapshot is not to be read any further: its sender needs the room for another.
+    /// Resolves once the snapshot must not be read any further: its sender needs the space for another.
     fn withdrawn(&self) -> BoxFuture<'static, ()>;
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Transfer {
     pub(crate) slots: Arc<Semaphore>,
 }
 
-/// A transfer under way.
+/// A transfer in progress.
 struct Sending {
     transfer: Transfer,
     call: StreamCall,
@@ -67,7 +67,7 @@ impl Transfer {
     ) -> Sent<SnapshotResponse> {
         let mut withdrawn = pieces.withdrawn();
         let slots = self.slots.clone();
-        // Others may take minutes, and until then this snapshot would keep room that a newer one needs.
+        // Other transfers may take minutes, during which this snapshot would hold space that a newer one needs.
         let _slot = tokio::select! {
             biased;
             () = &mut withdrawn => return Err(was_withdrawn()),
@@ -76,7 +76,7 @@ impl Transfer {
         let call = self.queue.stream(self.group).map_err(|failure| rpc_error(&failure))?;
         let mut sending = Sending { transfer: self, call, sent_bytes: 0, taken_bytes: 0 };
         sending.put(Kind::SnapshotBegin, 128, |into| put_snapshot_begin(into, vote, meta))?;
-        // The snapshot is let go of with its last piece: installing it may take longer than sending it.
+        // The snapshot is released after its last chunk: installing it may take longer than sending it.
         let count = tokio::select! {
             biased;
             () = withdrawn => return Err(was_withdrawn()),
@@ -100,7 +100,7 @@ impl Sending {
         self.call.send(kind, bytes, None).map_err(|failure| rpc_error(&failure).into())
     }
 
-    /// Sends all pieces; returns how many there were.
+    /// Sends all chunks; returns how many there were.
     async fn pieces(&mut self, mut pieces: Box<dyn PieceReader>) -> Sent<u64> {
         let mut count = 0;
         while let Some(piece) = pieces.next().await.map_err(|error| unreadable(&error))? {
@@ -110,8 +110,7 @@ impl Sending {
         Ok(count)
     }
 
-    /// Sends a piece once the window has room. A piece larger than the window goes when nothing else is under
-    /// way.
+    /// Sends a chunk once the window has capacity. A chunk larger than the window is sent when nothing else is in flight.
     async fn piece(&mut self, piece: &Bytes) -> Sent<()> {
         let (length, config) = (piece.len() as u64, self.transfer.config.clone());
         if piece.len() + HEADER > config.frame_bytes_max {
@@ -141,7 +140,7 @@ impl Sending {
         }
     }
 
-    /// Reads how much was taken; any other frame says that the transfer is over before its time.
+    /// Records how much was acknowledged; any other frame means that the transfer ended early.
     fn progress(&mut self, kind: Kind, payload: Bytes) -> Sent<()> {
         if kind != Kind::SnapshotProgress {
             return Err(rpc_refusal(reason(payload)).into());

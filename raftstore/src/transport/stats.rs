@@ -59,26 +59,26 @@ pub struct TransportStats {
     pub bulk: LaneStats,
     /// Calls between front ends.
     pub request: LaneStats,
-    /// Raft's remote calls sent, by what they ask.
+    /// Raft RPCs sent, by kind.
     pub sent: RaftCalls,
 }
 
-/// Raft's remote calls.
+/// Counts of Raft RPCs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RaftCalls {
-    /// Appends with entries, or with news of the commit index.
+    /// Appends with entries or with a new commit index.
     pub appends: u64,
     /// Heartbeats.
     pub heartbeats: u64,
     /// Requests for votes.
     pub votes: u64,
-    /// Questions whether a vote would be granted.
+    /// Pre-vote requests.
     pub pre_votes: u64,
-    /// Requests to a voter that it lead.
+    /// Leadership transfer requests.
     pub transfers: u64,
     /// Snapshot transfers begun.
     pub snapshots: u64,
-    /// Pieces of snapshots.
+    /// Snapshot chunks.
     pub snapshot_pieces: u64,
 }
 

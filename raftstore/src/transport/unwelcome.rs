@@ -1,8 +1,8 @@
-//! Why a greeting does not end in a welcome.
+//! Why a handshake fails.
 
 use crate::codec::Malformed;
 
-/// Why a node refuses a connection, each with a sentence for people.
+/// Why a node rejects a connection, each with a readable reason.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Unwelcome {
     /// It speaks another protocol.
@@ -11,30 +11,30 @@ pub enum Unwelcome {
     /// It is of another cluster.
     #[error("cluster does not match: {0}")]
     Cluster(String),
-    /// It is not the node that is meant.
+    /// It is not the intended node.
     #[error("node does not match: {0}")]
     Node(String),
-    /// It has enough to do; later it may not refuse.
+    /// It is overloaded; a later attempt may succeed.
     #[error("node takes no connection: {0}")]
     Busy(String),
-    /// It cannot read the greeting.
+    /// It cannot decode the hello.
     #[error("greeting is malformed: {0}")]
     Malformed(String),
-    /// It goes by the sender's own number.
+    /// It has the sender's own node id.
     #[error("number is in use: {0}")]
     NumberInUse(String),
 }
 
-/// Why a greeting did not end in a welcome, by what the greeter does next.
+/// Why a handshake failed, split by what the connecting node does next.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GreetError {
-    /// Correct the address, or what this node calls itself: the node that is there will not have it.
+    /// Correct the address or this node's identity: the node there rejects the connection.
     #[error(transparent)]
     Refused(#[from] Unwelcome),
     /// Correct the address: clients are served there.
     #[error("clients are served there, and not other nodes")]
     ForClients,
-    /// Try again: there was no answer, or not one of a node.
+    /// Retry: there was no reply, or not one from a node.
     #[error("{0}")]
     Unreached(String),
 }

@@ -1,21 +1,20 @@
-//! The bytes of appends that may be under way to one peer, all groups together.
+//! Limits the bytes of appends in flight to one peer, for all groups together.
 //!
-//! A few groups whose replicas there stand still fill the window between them. So a part of it is kept for
-//! streams that have nothing under way and little to send: those of the other groups go on, a small request
-//! at a time.
+//! A few groups whose replicas on that peer are stalled can fill the window. So part of it is reserved for streams with
+//! nothing in flight and little to send: the other groups continue, one small request at a time.
 
 use super::batch::Hold;
 use futures_util::future::{BoxFuture, FutureExt};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// The part that is kept: one byte in so many.
+/// The reserved fraction: one byte in this many.
 const KEPT_SHARE: usize = 8;
 
 /// The largest frame that may use it.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 
-/// See the [module](self). Clones are one.
+/// See the [module](self). Clones share the window.
 #[derive(Clone, Debug)]
 pub(crate) struct SendWindow {
     common: Arc<Semaphore>,
@@ -36,13 +35,12 @@ impl SendWindow {
         }
     }
 
-    /// Room for a frame, once there is some. One that is larger than the window goes when little else is
-    /// under way.
+    /// Waits for capacity for a frame. One that is larger than the window is sent when little else is in flight.
     pub(crate) fn room(&self, bytes: usize) -> BoxFuture<'static, Hold> {
         acquire(self.common.clone(), bytes.min(self.common_bytes)).boxed()
     }
 
-    /// The `room` that a frame waits for, or some of the kept part: for the only one of its stream.
+    /// Waits for `room` or for reserved capacity, whichever comes first; for the only in-flight frame of a stream.
     pub(crate) fn room_for_one(
         &self,
         bytes: usize,

@@ -1,7 +1,7 @@
-//! How much new data may still come in until the room is measured again.
+//! How much new data may be admitted until free space is next measured.
 //!
-//! What is under way stands nowhere yet, so it is counted from when it is let in until its write has ended; the rest is
-//! dealt out once. Costs a write two additions, and none where there is plenty.
+//! Data in flight is not on disk yet, so it is counted from admission until its write ends; the rest is granted once. Costs
+//! a write two additions, and none if space is ample.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -18,7 +18,7 @@ pub(super) struct Budget {
     drawn_max: AtomicU64,
 }
 
-/// New data on its way into a log: dropped once its write has ended.
+/// A permit for new data in flight to a log; dropped once its write has ended.
 #[derive(Debug)]
 pub struct Admitted<'a> {
     budget: Option<&'a Budget>,
@@ -44,7 +44,7 @@ impl Budget {
         }
     }
 
-    /// Lets so many bytes in, where they fit into what is left.
+    /// Admits `bytes` if they fit into the remaining budget.
     pub(super) fn take(&self, bytes: u64) -> Option<Admitted<'_>> {
         let admitted_max = self.admitted_max.load(Ordering::Relaxed);
         if admitted_max == u64::MAX {
@@ -54,7 +54,7 @@ impl Budget {
         self.count(bytes, admitted_max).then(|| Admitted { budget: Some(self), bytes })
     }
 
-    /// Lets so many bytes in that the reserve can bear. They count until the caller has them [settled](Self::settle).
+    /// Admits `bytes` if the reserve can bear them. They count until the caller has them [settled](Self::settle).
     pub(super) fn draw(&self, bytes: u64) -> bool {
         self.count(bytes, self.drawn_max.load(Ordering::Relaxed))
     }
@@ -67,23 +67,23 @@ impl Budget {
         fits
     }
 
-    /// The write of so many bytes that were let in has ended.
+    /// Records that the write of `bytes` admitted earlier has ended.
     pub(super) fn settle(&self, bytes: u64) {
         self.settled.fetch_add(bytes, Ordering::Release);
     }
 
-    /// What has ended by now: to be asked before the room is measured, for [`allow`](Self::allow).
+    /// The bytes settled so far; read this before measuring, for [`allow`](Self::allow).
     pub(super) fn settled(&self) -> u64 {
         self.settled.load(Ordering::Acquire)
     }
 
-    /// Whether anything is under way.
+    /// Whether no admitted write is in flight.
     pub(super) fn is_idle(&self) -> bool {
         self.settled() >= self.admitted.load(Ordering::Relaxed)
     }
 
-    /// Room for `bytes` was measured after `settled` had ended, and the reserve can bear `drawn_bytes`. Whatever else was
-    /// let in takes its part of both.
+    /// Sets the limits: space for `bytes` was measured after `settled` had ended, and the reserve can bear `drawn_bytes`.
+    /// Everything else that was admitted counts against both.
     pub(super) fn allow(&self, settled: u64, bytes: u64, drawn_bytes: u64) {
         self.admitted_max.store(settled.saturating_add(bytes), Ordering::Relaxed);
         self.drawn_max.store(settled.saturating_add(drawn_bytes), Ordering::Relaxed);
@@ -94,7 +94,7 @@ impl Budget {
 mod tests {
     use super::*;
 
-    /// What is let in counts until it has ended, and until the room was measured after that.
+    /// Admitted data counts until its write has ended and space was measured after that.
     #[test]
     fn nothing_is_dealt_out_twice() {
         let budget = Budget::unlimited();
@@ -113,7 +113,7 @@ mod tests {
         assert!(budget.is_idle());
     }
 
-    /// What a follower draws from the reserve counts until it is written, and until the room was measured after that.
+    /// What a follower draws from the reserve counts until it is written and space was measured after that.
     #[test]
     fn the_reserve_is_not_drawn_twice() {
         let budget = Budget::unlimited();

@@ -1,4 +1,4 @@
-//! What the room on a disk comes to: how large a ballast it takes, and how much new data there is room for. Pure.
+//! Computes from a disk's free space the ballast size and the space left for new data. Pure.
 //!
 //! ```text
 //!  room     = free + ballast
@@ -17,38 +17,38 @@ use crate::disk::Space;
 const RESERVE_SHARE: u64 = 16;
 const RESERVE_BYTES_MIN: u64 = 8 << 20;
 
-/// What a snapshot's tables take beyond the bytes put into them: a part of these, and so much for a table.
+/// The overhead of a snapshot's tables: a fraction of their contents, plus a fixed size for a table.
 const TABLE_SHARE: u64 = 32;
 const TABLE_BYTES: u64 = 4 << 20;
 
-/// The part of a device at which a word about it is due, where the configured bytes are more.
+/// The fraction of a device below which to warn, if the configured threshold is larger.
 const WARNING_SHARE: u64 = 10;
 
-/// What a snapshot of so much data takes on disk.
+/// The disk space that a snapshot of `data_bytes` takes.
 pub(super) fn copy_bytes(data_bytes: u64) -> u64 {
     data_bytes.saturating_add(data_bytes / TABLE_SHARE).saturating_add(TABLE_BYTES)
 }
 
-/// What is asked of the room.
+/// The space that snapshots need.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Needs {
     /// The data of the largest group.
     pub(super) data_bytes: u64,
-    /// What is left to be written of the snapshots under way; `None` where there are none.
+    /// Bytes still to write for the snapshots in progress; `None` if there are none.
     pub(super) lent_bytes: Option<u64>,
 }
 
-/// What follows.
+/// How a disk's space is divided among reserve, ballast and new data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
-    /// What is kept to go on with beside the snapshots.
+    /// Space reserved to keep running, in addition to the snapshots.
     pub(super) reserve_bytes: u64,
     /// What must not be taken by new data.
     pub(super) needed_bytes: u64,
     /// What new data may take.
     pub(super) spare_bytes: u64,
     pub(super) ballast_bytes: u64,
-    /// Whether it is time for a word, and for making room before it is short.
+    /// Whether to warn, and to free space before it runs out.
     pub(super) is_low: bool,
 }
 
@@ -56,7 +56,7 @@ impl Plan {
     pub(super) fn new(config: &StorageConfig, space: Space, needs: Needs) -> Self {
         let reserve_bytes = reserve_bytes(config, space);
         let (copy, lent) = match needs.lent_bytes {
-            // They are written first, and make room when they are done.
+            // Snapshots in progress are written first, and free space when they are done.
             Some(lent) => (0, lent),
             None => (copy_bytes(needs.data_bytes), 0),
         };
@@ -74,20 +74,20 @@ impl Plan {
         }
     }
 
-    /// Whether there is too little room for new data. It takes more of it to be taken again than to be refused, so that
-    /// a disk at its edge does not change its mind with every write.
+    /// Whether there is too little space for new data. Resuming needs more space than rejecting, so that a nearly full disk
+    /// does not flap with every write.
     pub(super) fn is_short(&self, refuses: bool) -> bool {
         self.spare_bytes < self.reserve_bytes / if refuses { 2 } else { 8 }
     }
 
-    /// What a follower may take of the reserve for entries of its leader, until the room is measured again: down to half
-    /// of the reserve, each byte twice, for the log and for the next snapshot; and no more than the log finds free.
+    /// How much of the reserve a follower may use for its leader's entries until the next measurement: down to half of the
+    /// reserve, counting each byte twice (log and next snapshot), and no more than is free for the log.
     pub(super) fn drawn_bytes(&self, space: Space) -> u64 {
         let kept_bytes = self.needed_bytes - self.reserve_bytes / 2;
         space.room().saturating_sub(kept_bytes).min(space.free) / 2
     }
 
-    /// Whether the ballast must change: where the log lacks room, or where it is far from what it should be.
+    /// Whether the ballast must be resized: the log lacks space, or the size is far from its target.
     pub(super) fn is_off(&self, space: Space, lent_bytes: Option<u64>) -> bool {
         let lacks =
             space.free < (free_bytes_min(self.reserve_bytes) / 2).saturating_add(lent_bytes.unwrap_or(0));
@@ -101,7 +101,7 @@ pub(super) fn reserve_bytes(config: &StorageConfig, space: Space) -> u64 {
     config.reserve_bytes.min((space.total / RESERVE_SHARE).max(RESERVE_BYTES_MIN))
 }
 
-/// What is kept free for the log, which may need it before the room is measured again.
+/// The space kept free for the log, which may need it before the next measurement.
 pub(super) fn free_bytes_min(reserve_bytes: u64) -> u64 {
     reserve_bytes / 2
 }
@@ -129,8 +129,8 @@ mod tests {
         assert_eq!(plan(50_000 - 366, 366, 320, None), first);
     }
 
-    /// As the room goes, first there is a word, then new data is refused, and then the ballast makes way: the log has
-    /// its part free as long as there is any.
+    /// As space shrinks, the node first warns, then rejects new data, then shrinks the ballast: the log keeps its share free
+    /// as long as there is any.
     #[test]
     fn a_disk_that_fills_up() {
         let low = plan(1_000, 366, 320, None);

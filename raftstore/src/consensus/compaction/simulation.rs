@@ -153,7 +153,7 @@ impl Node {
     }
 }
 
-/// Purges what may be, and sends those a snapshot whom the leader's log has left behind.
+/// Purges the logs, and sends a snapshot to followers that the leader's log has left behind.
 fn purge([leader, followers @ ..]: &mut [Node; 3], rules: &Rules) {
     // A compactor that waits for its copy purges nothing.
     if leader.copy.is_none() {
@@ -305,7 +305,7 @@ fn the_bound_holds_whatever_the_load() {
     }
 }
 
-/// Why a copy gives way to a snapshot that comes in: the bound has room for one beside the last.
+/// Why an incoming snapshot preempts a copy: the bound allows only one beside the last.
 #[test]
 fn beside_a_copy_there_is_no_room_for_what_comes_in() {
     let load = Load { disk_mib_s: 400, writes_mib_s: 40, worst: false, slow_mib_s: Some(60) };
@@ -315,8 +315,8 @@ fn beside_a_copy_there_is_no_room_for_what_comes_in() {
     assert!(one.third_mib <= bound_mib() + 8 && one.received > 5, "{one:?}");
 }
 
-/// Why a snapshot is withdrawn that is still being sent when the leader needs the room for the next but one: there is
-/// no room for three. Nothing is lost by it: the log that would have to follow it is gone by then.
+/// Why a snapshot still being sent is withdrawn when the leader needs the space for the next but one: three do not fit.
+/// Nothing is lost: the log that would have to follow it is gone by then.
 #[test]
 fn a_leader_has_no_room_for_three_snapshots() {
     let load = Load { disk_mib_s: 400, writes_mib_s: 100, worst: false, slow_mib_s: Some(60) };

@@ -21,8 +21,7 @@ const GROUPS: u64 = 12;
 /// More than a heartbeat and its answers take on this network.
 const BEAT: Duration = Duration::from_millis(5);
 
-/// A machine that holds nothing. With a barrier it takes its time with each command: from when that is passed until
-/// it is passed again.
+/// An empty machine. With a barrier, each command blocks from the first wait on it until the second.
 #[derive(Default)]
 pub(crate) struct StubMachine(pub(crate) Option<Arc<Barrier>>);
 

@@ -40,8 +40,8 @@ impl Ballast {
         }
     }
 
-    /// Has it take so many bytes, or as many as there are. Returns what it takes then: nothing on a file system that
-    /// cannot allocate what is not written.
+    /// Resizes the ballast to `bytes`, or as many as are free. Returns its new size: 0 on a file system that cannot
+    /// preallocate.
     pub(super) fn set(&self, bytes: u64) -> Result<u64, DiskError> {
         if bytes == 0 {
             return match fs::remove_file(&self.path) {
@@ -87,7 +87,7 @@ impl Ballast {
 mod tests {
     use super::*;
 
-    /// It takes what it is told to, in blocks that are really there, and gives them back.
+    /// The ballast grows to the requested size in allocated blocks, and releases them.
     #[test]
     fn it_grows_and_shrinks() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,5 +1,4 @@
-//! The data directory: made durably, and closed to all users but its owner, for keys and values stand in it as
-//! they are.
+//! Creates the data directory durably and restricts it to its owner, because it holds keys and values unencrypted.
 
 use super::{failed, sync_folder};
 use crate::disk::DiskError;
@@ -9,13 +8,13 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
-/// The bits that let others in.
+/// The permission bits for group and others.
 const OTHERS: u32 = 0o077;
 
 const FOLDER_MODE: u32 = 0o700;
 
-/// Makes a folder where there is none, with all that lead to it, and their names durable. Only its owner has access to
-/// it; to those that lead to it, whichever users the process's mask allows.
+/// Durably creates a directory and its missing parents. Only the owner can access the directory; the parents follow the
+/// process's umask.
 pub(super) fn make(syncer: &dyn Syncer, path: &Path) -> Result<(), DiskError> {
     if path.is_dir() { Ok(()) } else { create_with_mode(syncer, path, FOLDER_MODE) }
 }
@@ -37,8 +36,8 @@ fn made(path: &Path, outcome: io::Result<()>) -> Result<(), DiskError> {
     }
 }
 
-/// Closes to others what stands open: a data directory that an earlier build has made. Says so once, and also where it
-/// cannot be done, which keeps no node from starting: the directory may be a mount that belongs to another user.
+/// Removes group and other permissions from a data directory that an earlier build created. Logs that once, and logs
+/// failure, which does not prevent startup: the directory may be a mount owned by another user.
 pub(super) fn close(root: &Path) {
     let mut closed = 0;
     let own = ["lock", "mark", "ballast", "cells", "tables"].map(|name| root.join(name));
@@ -63,7 +62,7 @@ fn close_all(path: &Path, closed: &mut u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Closes a file or folder itself; whatever a link leads to is not ours.
+/// Restricts one file or directory; symlink targets are not ours and are left alone.
 pub(super) fn close_one(path: &Path, closed: &mut u64) -> io::Result<()> {
     let metadata = fs::symlink_metadata(path)?;
     let mode = metadata.permissions().mode();

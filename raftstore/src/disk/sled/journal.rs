@@ -1,4 +1,5 @@
-//! Values of a table that is synced often, until sled has them. Two take turns, see [`super::newest`].
+//! A write-ahead journal for the values of a frequently synced table, until sled has them. Two journals alternate; see
+//! [`super::newest`].
 //!
 //! A flush of sled wakes every thread of its pool, writes, and waits for the device before our own sync does. Here a
 //! sync is one write and one `fdatasync` of a file whose length and blocks never change. sled gets the values when they
@@ -9,15 +10,14 @@
 //! frame   CRC-32 of all that follows u32 · lap u32 · bytes of the value u32 · number u64 · value
 //! ```
 //!
-//! Crash points. A lap begins anew once sled has all values of the one before, durably; until then they stand here.
-//! So a crash finds each value whose sync has returned here, or in sled, or in both. A frame that was cut short ends
-//! the lap, and so does one of an earlier lap; no caller was told that those values were durable. What was never synced
-//! may be found all the same: as much as was written, from the first on. The file is durable before the table counts
-//! as made, so one that does not begin as it should is damaged.
+//! Crash points. A new lap begins once all values of the previous one are durable in sled; until then they stay here. So
+//! after a crash each value whose sync has returned is here, in sled, or in both. A torn frame ends the lap, and so does a
+//! frame of an earlier lap; those values were never acknowledged as durable. A prefix of the unsynced values may survive
+//! too. The file is durable before the table counts as created, so a wrong header means damage.
 //!
-//! A journal is removed by the process that wrote it, once it has closed the table and nothing has failed, or with its
-//! table. The process that opens the table after a kill leaves it where it is: a sync of sled's file that failed for the
-//! process before would succeed for this one, and prove nothing.
+//! A journal is removed by the process that wrote it, after closing the table without any failure, or together with its
+//! table. A process that opens the table after a kill leaves it in place: a sync of sled's file that failed for the previous
+//! process would succeed for this one, and prove nothing.
 
 use super::Root;
 use crate::disk::{DiskError, VALUE_BYTES_MAX};
@@ -50,7 +50,7 @@ pub(super) struct Journal {
     frames: Vec<u8>,
     /// How many of their bytes are in the file.
     written: usize,
-    /// Where the values of this lap stand in the frames.
+    /// The positions of this lap's values in the frames.
     values: BTreeMap<u64, Range<usize>>,
 }
 
@@ -76,7 +76,7 @@ impl Journal {
         FORMAT.len() + self.frames.len() + HEADER_BYTES + value.len() <= JOURNAL_BYTES
     }
 
-    /// Adds a value, for which there is room, to what the next sync writes.
+    /// Buffers a value for the next sync; the journal must have space for it.
     pub(super) fn put(&mut self, key: u64, value: &[u8]) {
         let start = self.frames.len();
         self.frames.extend_from_slice(&[0; 4]);
@@ -112,7 +112,7 @@ impl Journal {
         self.written == self.frames.len()
     }
 
-    /// Sled has the values of this lap, durably.
+    /// Starts a new lap, once this lap's values are durable in sled.
     pub(super) fn begin_lap(&mut self) {
         self.lap += 1;
         self.frames.clear();

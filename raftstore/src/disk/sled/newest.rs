@@ -1,12 +1,11 @@
-//! The newest values of a table that is synced often, on their way to sled: two journals that take turns.
+//! Two alternating journals that hold the newest values of a frequently synced table until sled has them.
 //!
-//! One takes what is put. Once it is full the other does, and sled is given what the first holds beside the writing, so
-//! that no sync waits for sled's. Where the second is full before that is done, the writer waits for it. Where it has
-//! not begun, or what is put between two syncs is more than both hold, sled is given everything at once, and the next
-//! sync is sled's.
+//! The active journal receives puts. When it is full the two swap, and the sealed one's values go to sled in the background,
+//! so that no sync waits for sled's. If the second fills before that is done, the writer waits. If that has not begun, or
+//! the puts between two syncs exceed both journals, everything goes to sled at once, and the next sync is sled's.
 //!
-//! Crash points. A journal takes turns anew once sled has all its values, durably. What was put later is never written
-//! before what was put earlier is durable, so that of what was not synced a prefix survives, as for every table.
+//! Crash points. A journal is reused once all its values are durable in sled. Later puts are never written before earlier
+//! ones are durable, so a prefix of the unsynced values survives, as for every table.
 
 use super::Root;
 use super::journal::Journal;
@@ -23,24 +22,24 @@ const NAMES: [&str; 2] = ["journal", "journal.2"];
 /// See the [module](self).
 #[derive(Debug)]
 pub(super) struct Newest {
-    /// Takes what is put.
+    /// Receives new puts.
     pub(super) filling: Journal,
-    /// Took it before; empty once sled has its values, durably.
+    /// The previously active journal; empty once its values are durable in sled.
     pub(super) filled: Journal,
-    /// Whether sled was given all that stands in both since the last sync, and is given all that follows until the next.
+    /// Whether both journals' values went to sled since the last sync, and all puts go directly to sled until the next.
     direct: bool,
-    /// What failed first: then it is unknown what sled's file holds, and the journals stay.
+    /// The first failure; after it the contents of sled's file are unknown, and the journals are kept.
     failure: Option<DiskError>,
 }
 
 impl Newest {
-    /// Makes the files, durably but for their names.
+    /// Creates the files durably, except for their directory entries.
     pub(super) fn create(folder: &Path, root: &Root) -> Result<Self, DiskError> {
         let [filling, filled] = NAMES.map(|name| Journal::create(folder.join(name), root));
         Ok(Self { filling: filling?, filled: filled?, direct: false, failure: None })
     }
 
-    /// Whether there was room for a value, which then is as good as put.
+    /// Puts a value if there is space for it; returns whether there was.
     pub(super) fn take(&mut self, key: u64, value: &[u8]) -> bool {
         if self.direct {
             return false;
@@ -60,25 +59,24 @@ impl Newest {
         self.direct
     }
 
-    /// Begins to give sled everything itself: all that stands here, and what follows.
+    /// Switches to writing directly to sled: the journals' values and all that follow.
     pub(super) fn go_direct(&mut self) {
         self.direct = true;
     }
 
-    /// Sled has everything, durably.
+    /// Resets both journals, once everything is durable in sled.
     pub(super) fn begin_laps(&mut self) {
         self.direct = false;
         self.filling.begin_lap();
         self.filled.begin_lap();
     }
 
-    /// Whether sled may be given the values of the journal that was filled: a sync has begun for them, and returned for
-    /// whatever was put before.
+    /// Whether the sealed journal's values may go to sled: a sync has begun for them, and has returned for all earlier puts.
     pub(super) fn is_behind(&self) -> bool {
         !self.direct && self.failure.is_none() && !self.filled.is_empty() && self.filled.is_written()
     }
 
-    /// Sled has the values of the journal that was filled, durably.
+    /// Resets the sealed journal, once its values are durable in sled.
     pub(super) fn caught_up(&mut self) {
         self.filled.begin_lap();
     }
@@ -91,13 +89,13 @@ impl Newest {
         self.failure.as_ref()
     }
 
-    /// Copies of as many of the values that stand here as [`Table::scan`](crate::Table::scan) returns.
+    /// Copies as many of the journalled values as [`Table::scan`](crate::Table::scan) returns.
     pub(super) fn newest(&self, from: u64, bytes_max: usize) -> Vec<(u64, Bytes)> {
         let values = self.filled.values(from).chain(self.filling.values(from));
         up_to(bytes_max, values).map(|(key, value)| (key, Bytes::copy_from_slice(value))).collect()
     }
 
-    /// What the journals of an earlier process hold, by number, the one with the older values first.
+    /// Reads the journals of an earlier process, the one with the older values first.
     pub(super) fn read(folder: &Path) -> Result<Vec<BTreeMap<u64, Vec<u8>>>, DiskError> {
         let mut journals = Vec::new();
         for name in NAMES {
@@ -107,8 +105,8 @@ impl Newest {
         Ok(journals)
     }
 
-    /// Removes the journals of a table that has everything in sled, durably. None is left behind by a crash in between:
-    /// what one holds sled has.
+    /// Removes the journals of a table whose values are all durable in sled. A crash in between is harmless: sled has
+    /// whatever a remaining journal holds.
     pub(super) fn remove(folder: &Path, root: &Root) -> Result<(), DiskError> {
         for name in NAMES {
             let path = folder.join(name);

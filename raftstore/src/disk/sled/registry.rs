@@ -1,8 +1,8 @@
-//! Which tables are open, and which names a thread is working on.
+//! Tracks which tables are open and which names a thread has claimed.
 //!
-//! sled must never open one directory twice, and opening one makes it anew where it is not there. So a name
-//! is claimed while its folder is made, opened or renamed, and it is listed from then until its database is
-//! closed. The lock is held for looking at these lists alone, never while the disk works.
+//! sled must never open one directory twice, and opening creates the directory if it is missing. So a name is claimed while
+//! its directory is created, opened or renamed, and is listed from then until its database is closed. The lock protects only
+//! these lists and is never held during disk I/O.
 
 use super::super::Table;
 use crate::locks::lock;
@@ -25,21 +25,21 @@ impl<T> Default for Registry<T> {
 
 #[derive(Debug)]
 struct Names<T> {
-    /// A table is here from before anyone has it until after its database is closed.
+    /// A table is listed from before its first handle is returned until after its database is closed.
     open: BTreeMap<String, Weak<T>>,
     claimed: BTreeSet<String>,
-    /// Tables that were let go of and are not closed yet.
+    /// The number of tables that were released and are not closed yet.
     releasing: usize,
 }
 
-/// The right to make, open or rename a table's folder.
+/// The exclusive right to create, open or rename a table's directory.
 #[derive(Debug)]
 pub(super) struct Claim<'a, T> {
     registry: &'a Registry<T>,
     table: &'a str,
 }
 
-/// A table on its way to be closed.
+/// A released table that is waiting to be closed.
 #[derive(Debug)]
 pub(super) struct Releasing<T> {
     registry: Arc<Registry<T>>,
@@ -57,7 +57,7 @@ impl<T> Registry<T> {
         changed
     }
 
-    /// Waits for the right to do something to the folder of a table, whether or not it is open.
+    /// Waits for the exclusive right to a table's directory, whether or not the table is open.
     pub(super) fn claim<'a>(&'a self, table: &'a str) -> Claim<'a, T> {
         let mut names = lock(&self.names);
         while names.claimed.contains(table) {
@@ -67,7 +67,7 @@ impl<T> Registry<T> {
         Claim { registry: self, table }
     }
 
-    /// The table where it is open, the right to open it where it is not.
+    /// Returns the table if it is open, otherwise the right to open it.
     pub(super) fn find<'a>(&'a self, table: &'a str) -> Result<Arc<T>, Claim<'a, T>> {
         let mut names = lock(&self.names);
         loop {
@@ -85,18 +85,18 @@ impl<T> Registry<T> {
         Err(Claim { registry: self, table })
     }
 
-    /// Says that the database of a table is closed.
+    /// Records that a table's database is closed.
     pub(super) fn closed(&self, table: &str) {
         self.change(|names| names.open.remove(table));
     }
 
-    /// Counts a table as let go of until what this returns is dropped, and the table with it.
+    /// Counts a table as being released until the returned guard, and the table with it, is dropped.
     pub(super) fn release(registry: &Arc<Self>, table: Arc<dyn Table>) -> Releasing<T> {
         registry.change(|names| names.releasing += 1);
         Releasing { registry: Arc::clone(registry), table: Some(table) }
     }
 
-    /// Waits until every table that was let go of is closed, as far as no other holder has it open.
+    /// Waits until every released table is closed, unless another handle keeps it open.
     pub(super) fn settle(&self) {
         let mut names = lock(&self.names);
         while names.releasing > 0 {

@@ -1,5 +1,5 @@
-//! What makes bytes durable on the real disk: every sync of a file or a folder goes through here, so that a
-//! test can count them, look at the file meanwhile, and let them fail.
+//! Every sync of a file or directory on the real disk goes through here, so that a test can count syncs, inspect the file
+//! meanwhile, and inject failures.
 
 use std::fmt;
 use std::fs::File;
@@ -15,7 +15,7 @@ pub(crate) trait Syncer: fmt::Debug + Send + Sync {
     fn sync_all(&self, file: &File, path: &Path) -> io::Result<()>;
 }
 
-/// Asks the operating system.
+/// Syncs through the operating system.
 #[derive(Debug)]
 pub(super) struct SystemSyncer;
 

@@ -36,9 +36,10 @@ pub(super) struct SledTable {
     file: File,
     path: PathBuf,
     folder: PathBuf,
-    /// Takes the newest values, where the table is synced often.
+    /// The journals for the newest values, if the table is synced often.
     newest: Option<Mutex<Newest>>,
-    /// Held while sled is given what stands there: one at a time, in order. Taken before `newest` is locked.
+    /// Held while journalled values are copied to sled, so that copies run one at a time, in order. Taken before `newest` is
+    /// locked.
     handing_on: Mutex<()>,
     /// The tree that takes the next value, and the bytes in it. New trees only ever follow it.
     last_tree: Mutex<Option<(u64, usize)>>,
@@ -46,8 +47,8 @@ pub(super) struct SledTable {
     root: Arc<Root>,
 }
 
-/// Removes the notes on its file that sled was writing when its process was killed, in the middle of opening it: sled
-/// takes them for finished ones, the newest even, and then for damaged. Those that are finished have another name.
+/// Removes the snapshot files that sled was writing when its process was killed while opening: sled would take them for
+/// complete, even for the newest, and then for damaged. Complete ones have another name.
 fn remove_unfinished_notes(folder: &Path) -> Result<(), DiskError> {
     for entry in fs::read_dir(folder).map_err(failed("list", folder))? {
         let entry = entry.map_err(failed("list", folder))?;
@@ -62,14 +63,14 @@ fn remove_unfinished_notes(folder: &Path) -> Result<(), DiskError> {
 }
 
 impl SledTable {
-    /// Opens a database, or makes a `new` one, durably. One that was journalled has all its values in sled after that,
+    /// Opens a database, or durably creates a `new` one. An existing journalled table has all its values in sled afterwards,
     /// and no journal of its own.
     pub(super) fn open(disk: &SledDisk, name: &str, new: Option<Syncs>) -> Result<Arc<Self>, DiskError> {
         let (folder, root) = (disk.folder(name), &disk.root);
         let path = folder.join("db");
         if new.is_none() && path.exists() {
-            // Wait for a straggler's lock; and make durable what an earlier process may have left in the
-            // system's cache, before sled writes notes that rely on it.
+            // Wait for a straggler's lock, and sync what an earlier process may have left in the page cache before sled
+            // writes snapshots that rely on it.
             let file = open_file(&path)?;
             file.lock().map_err(failed("lock", &path))?;
             root.sync_data(&file, &path)?;
@@ -93,7 +94,7 @@ impl SledTable {
             let conf = folder.join("conf");
             root.sync_all(&open_file(&conf)?, &conf)?;
             root.sync_folder(&folder)?;
-            // sled makes its files readable by whichever users the process's mask allows.
+            // sled creates its files with the permissions that the process's umask allows.
             for made in [&path, &conf] {
                 close_one(made, &mut 0).map_err(failed("close", made))?;
             }
@@ -115,7 +116,7 @@ impl SledTable {
             root: Arc::clone(root),
         };
         let last = table.trees().last().copied();
-        // How full an old tree is was not kept: it takes no more values beyond replacements.
+        // An existing tree's size was not recorded, so it takes only replacements.
         *lock(&table.last_tree) = last.map(|tree| (tree, TREE_BYTES_MAX));
         if new.is_none() {
             Newest::read(&table.folder)?.iter().try_for_each(|values| table.restore(values))?;
@@ -123,7 +124,7 @@ impl SledTable {
         Ok(Arc::new(table))
     }
 
-    /// Gives sled what a journal holds and sled has not got, durably.
+    /// Durably inserts the journalled values that sled lacks.
     fn restore(&self, values: &BTreeMap<u64, Vec<u8>>) -> Result<(), DiskError> {
         let greatest = self.greatest()?;
         let mut missing = false;
@@ -140,7 +141,7 @@ impl SledTable {
             }
             missing = true;
             match tree.filter(|_| Some(key) < greatest) {
-                // No tree begins among the numbers of another.
+                // No tree may start within the key range of another.
                 Some(tree) => self.insert_into(tree, key, value)?,
                 None => self.insert(key, value)?,
             }
@@ -204,18 +205,18 @@ impl SledTable {
         })
     }
 
-    /// Makes durable what sled was given.
+    /// Makes sled's inserts durable.
     fn flush(&self) -> Result<(), DiskError> {
         guarded(&self.name, || self.database().flush())?;
         self.root.sync_data(&self.file, &self.path)
     }
 
-    /// Gives sled values, in their order.
+    /// Inserts values into sled, in order.
     fn hand_on<'v>(&self, mut values: impl Iterator<Item = (u64, &'v [u8])>) -> Result<(), DiskError> {
         values.try_for_each(|(key, value)| self.insert(key, value))
     }
 
-    /// Gives sled all values of both journals. Not more than one holds before it syncs: see
+    /// Inserts the values of both journals into sled, at most one journal's worth between syncs: see
     /// [`super::journal::JOURNAL_BYTES`].
     fn hand_on_all(&self, newest: &Newest) -> Result<(), DiskError> {
         if !newest.filled.is_empty() {
@@ -229,7 +230,7 @@ impl SledTable {
         if lock(newest).take(key, value) {
             return Ok(());
         }
-        // There is room again where sled was just being given some of it.
+        // There may be space again if a journal was just being copied to sled.
         let _alone = lock(&self.handing_on);
         let mut newest = lock(newest);
         if let Some(error) = newest.failure() {
@@ -264,7 +265,7 @@ impl SledTable {
         sync(written)
     }
 
-    /// Gives sled, durably, what stands in the journal that was filled.
+    /// Durably copies the sealed journal's values to sled.
     fn catch_up_with(&self, newest: &Mutex<Newest>) -> Result<(), DiskError> {
         let values: Vec<(u64, Vec<u8>)> = {
             let newest = lock(newest);
@@ -279,7 +280,7 @@ impl SledTable {
         Ok(())
     }
 
-    /// Says that something failed, where it did.
+    /// Records the failure, if `outcome` is one.
     fn noting<T>(&self, outcome: Result<T, DiskError>) -> Result<T, DiskError> {
         if let (Err(error), Some(newest)) = (&outcome, &self.newest) {
             lock(newest).fail(error);
@@ -309,7 +310,7 @@ impl SledTable {
         Ok(found)
     }
 
-    /// Leaves everything to sled, where there are journals and nothing has failed, and removes them for good.
+    /// Moves all journalled values to sled and removes the journals, unless something has failed.
     fn close_journals(&self) -> Result<(), DiskError> {
         let Some(newest) = &self.newest else { return Ok(()) };
         let newest = lock(newest);
@@ -336,7 +337,7 @@ impl Table for SledTable {
     }
 
     fn scan(&self, from: u64, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, DiskError> {
-        // The newest first: what is handed on to sled meanwhile is then found twice, not missed.
+        // Read the journals first: values copied to sled meanwhile are then found twice, not missed.
         let newest = self.newest.as_ref().map(|newest| lock(newest).newest(from, bytes_max));
         let found = self.scan_sled(from, bytes_max)?;
         let Some(newest) = newest.filter(|newest| !newest.is_empty()) else { return Ok(found) };
@@ -360,7 +361,7 @@ impl Table for SledTable {
 
     fn catch_up(&self) -> Result<(), DiskError> {
         let Some(newest) = &self.newest else { return Ok(()) };
-        // Held until a failure was noted: sled must be given nothing after it.
+        // Held until a failure is recorded: nothing may be written to sled after one.
         let _alone = lock(&self.handing_on);
         self.noting(self.catch_up_with(newest))
     }
@@ -369,7 +370,7 @@ impl Table for SledTable {
 impl Drop for SledTable {
     fn drop(&mut self) {
         if let Err(error) = self.close_journals() {
-            tracing::error!(table = self.name, %error, "the table's newest values were not handed on");
+            tracing::error!(table = self.name, %error, "could not flush the table's journals to sled");
         }
         let database = self.database.take();
         // sled syncs while it closes, and panics where that fails.
@@ -386,7 +387,7 @@ impl fmt::Debug for SledTable {
     }
 }
 
-/// Calls into sled, whose panics at damage become errors.
+/// Calls into sled, converting its panics on damage into errors.
 fn guarded<T>(table: &str, work: impl FnOnce() -> ::sled::Result<T>) -> Result<T, DiskError> {
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(Ok(value)) => Ok(value),

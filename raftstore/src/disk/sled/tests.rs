@@ -1,4 +1,4 @@
-//! What the real disk makes durable, and when; and who waits for whom.
+//! Tests of what the real disk makes durable and when, and of which operations block each other.
 
 use super::*;
 use crate::disk::OpenTable;
@@ -20,7 +20,7 @@ struct Synced {
     bytes: Vec<u8>,
 }
 
-/// Writes down every sync, and fails those of one path on demand.
+/// Records every sync, and fails those of one path on demand.
 #[derive(Debug, Default)]
 struct Witness {
     syncs: Mutex<Vec<Synced>>,
@@ -77,7 +77,7 @@ fn contains(bytes: &[u8], value: &[u8]) -> bool {
     bytes.windows(value.len()).any(|window| window == value)
 }
 
-/// What a disk takes does not change with what it sets aside.
+/// A disk's reported size excludes its ballast.
 #[test]
 fn the_ballast_is_not_counted() {
     let (_folder, _, disk) = witnessed();
@@ -247,7 +247,7 @@ fn after_a_failed_sync_the_journal_stays() {
     }
 }
 
-/// A table that is removed while a reader has it open is closed without a word.
+/// A table that is removed while a reader has it open closes without an error.
 #[test]
 fn a_journalled_table_may_be_removed_while_it_is_open() {
     let (_folder, _witness, disk) = witnessed();
@@ -474,8 +474,8 @@ impl Syncer for Gate {
     }
 }
 
-/// While one table is being made, which takes several syncs, others are made, opened and removed; only who
-/// wants the same one waits.
+/// While one table is being created, which takes several syncs, others can be created, opened and removed; only callers that
+/// want the same table wait.
 #[test]
 fn nobody_waits_for_the_making_of_another_table() {
     let folder = TempDir::new().unwrap();
@@ -509,7 +509,7 @@ fn with_the_blocking_thread_busy(test: impl AsyncFnOnce(Arc<SledDisk>, Box<dyn F
     });
 }
 
-/// Whoever has work done as the runtime ends, which takes none any more, is not told that the disk has failed.
+/// Work that is offloaded while the runtime shuts down does not report a disk failure.
 #[test]
 fn the_end_of_a_runtime_is_no_failure() {
     let (_folder, _, disk) = witnessed();
@@ -526,8 +526,8 @@ async fn until_closed(disk: &SledDisk, table: &str) {
     }
 }
 
-/// A task that lets go of a table on a worker of the runtime does not wait until it is closed, which is left to a
-/// thread where that may block; and the directory is not free before it was.
+/// A task that releases a table on a runtime worker does not wait for it to close, which happens on a blocking thread; the
+/// directory stays locked until then.
 #[test]
 fn letting_go_of_a_table_blocks_no_worker() {
     with_the_blocking_thread_busy(async |disk, free| {

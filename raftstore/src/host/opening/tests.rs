@@ -1,4 +1,4 @@
-//! A replica that is opened on what a process left behind that ended half-way.
+//! Tests of opening a replica on the state left by an interrupted process.
 
 use crate::consensus::ticker::tests::StubMachine;
 use crate::disk::SimulatedDisk;
@@ -50,8 +50,8 @@ async fn propose(group: &Group<StubMachine>) {
     timeout(PATIENCE, group.propose(Bytes::from_static(b"command"))).await.unwrap().unwrap();
 }
 
-/// A replica goes on after the snapshot that it took in last, where its process ended before the log was
-/// purged, though the log ends in a later term than the snapshot.
+/// A replica resumes from its last installed snapshot if its process died before the log was purged, even though the log
+/// ends in a later term than the snapshot.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_outlasts_the_log_that_it_has_replaced() {
     crate::seed(8);

@@ -1,4 +1,4 @@
-//! What the simulation promises to those who test on it.
+//! Tests of the simulated network's guarantees.
 
 use super::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -53,8 +53,8 @@ async fn order_is_kept_and_seeds_repeat() {
     assert!(elapsed[0] > Duration::ZERO);
 }
 
-/// A cut link loses bytes without a word, one way; healed, the connection that lost some is reset, and others go
-/// on.
+/// A cut link drops bytes silently in one direction; after healing, a connection that lost bytes is reset, and others
+/// continue.
 #[tokio::test(start_paused = true)]
 async fn a_cut_loses_silently() {
     let network = SimulatedNetwork::new();

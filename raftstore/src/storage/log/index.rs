@@ -1,8 +1,7 @@
-//! Where a group's entries stand on disk: for each record that holds some of them, one run.
+//! Locates a group's entries on disk, with one run for each record that holds some of them.
 //!
-//! The log writer keeps the index, in the order in which it writes; it lags behind what a replica
-//! sees. A ledger counts, over all groups, what each segment still holds, so that segments that hold nothing
-//! can go.
+//! The log writer updates the index in write order, so it lags behind the replica's view. A usage table counts each
+//! segment's live entries over all groups, so that empty segments can be removed.
 
 use super::record::entry_bytes;
 use crate::types::Entry;
@@ -18,7 +17,7 @@ pub(crate) struct Run {
     pub(crate) segment: u64,
     /// The record that holds them.
     pub(crate) sequence: u64,
-    /// About what they take; exact until the run is cut.
+    /// Their approximate size; exact until the run is sliced.
     pub(crate) bytes: u64,
 }
 
@@ -27,7 +26,7 @@ impl Run {
         self.last - self.first + 1
     }
 
-    /// The same, only from `first` to `last`.
+    /// The part of this run from `first` to `last`.
     fn cut(self, first: u64, last: u64) -> Self {
         let part = last - first + 1;
         let bytes = u128::from(self.bytes) * u128::from(part) / u128::from(self.entries());
@@ -35,7 +34,7 @@ impl Run {
     }
 }
 
-/// The runs of the entries of one record, by terms.
+/// Splits one record's entries into runs by term.
 pub(crate) fn runs_of(entries: &[Entry], segment: u64, sequence: u64) -> Vec<Run> {
     let mut runs: Vec<Run> = Vec::new();
     for entry in entries {
@@ -52,13 +51,13 @@ pub(crate) fn runs_of(entries: &[Entry], segment: u64, sequence: u64) -> Vec<Run
     runs
 }
 
-/// What each segment holds that is still needed.
+/// The live data in each segment.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     segments: BTreeMap<u64, Usage>,
 }
 
-/// What one segment holds that is still needed.
+/// The live data in one segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
     pub(crate) runs: u64,
@@ -107,7 +106,7 @@ impl Index {
         self.runs.back()
     }
 
-    /// About what all entries take.
+    /// The approximate size of all entries.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -125,24 +124,24 @@ impl Index {
         runs.map(move |run| run.cut(run.first.max(start), run.last.min(end - 1)))
     }
 
-    /// The runs that stand in a segment.
+    /// The runs stored in a segment.
     pub(crate) fn in_segment(&self, segment: u64) -> impl Iterator<Item = Run> {
         self.runs.iter().filter(move |run| run.segment == segment).copied()
     }
 
-    /// What of a run still stands where it says.
+    /// The parts of a run that are still live at the location it names.
     pub(crate) fn standing(&self, run: &Run) -> Vec<Run> {
         let place = |run: &Run| (run.segment, run.sequence, run.term);
         self.range(run.first, run.last + 1).filter(|found| place(found) == place(run)).collect()
     }
 
-    /// Adds a run at the end. Where entries stand there already they are replaced, with all that follow.
+    /// Appends a run. Existing entries at its indexes are replaced, and all that follow them are dropped.
     pub(crate) fn append(&mut self, run: Run, ledger: &mut Ledger) {
         self.truncate(run.first, ledger);
         self.replace(self.runs.len()..self.runs.len(), &[run], ledger);
     }
 
-    /// Says that entries stand elsewhere from now on; adds them where they are not known yet.
+    /// Records a new location for entries; adds them if they are not indexed yet.
     pub(crate) fn carry(&mut self, run: Run, ledger: &mut Ledger) {
         let from = self.runs.partition_point(|old| old.last < run.first);
         let to = self.runs.partition_point(|old| old.first <= run.last);

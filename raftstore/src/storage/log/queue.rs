@@ -1,8 +1,8 @@
-//! What waits for the log writer: bounded in bytes and in number, in one order for all groups.
+//! The log writer's queue: bounded in bytes and in length, with one order for all groups.
 //!
-//! A caller with something to write first takes room, waiting where there is none, and then adds it without waiting.
-//! Room is given back when the work is done, so the bound covers what is under way as well. Commit marks
-//! take no room and do not wake the writer; they leave with whatever is written next.
+//! A writer first acquires capacity, waiting if there is none, and then enqueues without waiting. Capacity is released when
+//! the write is done, so the bound covers writes in flight too. Commit marks take no capacity and do not wake the writer;
+//! they go out with the next write.
 
 use super::index::Run;
 use super::record::{OPERATION_OVERHEAD, Operation, entry_bytes};
@@ -16,19 +16,19 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
-/// The most operations that wait or are under way, of all groups; each takes at least this share of the bytes.
+/// The most queued or in-flight operations of all groups; each takes at least this share of the bytes.
 const OPERATIONS_MAX: usize = 65_536;
 
-/// The most commit marks that wait. Further ones are left out: a mark only saves a restart some waiting.
+/// The most queued commit marks. Further ones are dropped: a mark only shortens a restart's wait.
 const MARKS_MAX: usize = 4_096;
 
-/// About what a manifest takes: its membership is the most of it.
+/// A manifest's approximate size, most of which is its membership.
 const MANIFEST_BYTES: usize = 1024;
 
-/// At most what votes and log ids take.
+/// The maximum size of a vote or log id.
 const SMALL_BYTES: usize = 32;
 
-/// Where the log writer says that an operation is durable, or that it never will be.
+/// How the log writer reports that an operation is durable, or never will be.
 pub(crate) enum Done {
     /// No caller waits for it.
     Unawaited,
@@ -52,26 +52,26 @@ impl Done {
     }
 }
 
-/// An operation with what belongs to it.
+/// A queued operation with its context.
 pub(crate) struct Item {
     pub(crate) group: Arc<Group>,
     pub(crate) operation: Operation,
     /// The group's count of truncations when this was added, see [`super::state::View`].
     pub(crate) truncations: u64,
-    /// How often the group had been forgotten by then, see [`super::state::State`].
+    /// How often the group had been erased by then; see [`super::state::State`].
     pub(crate) times_forgotten: u64,
     pub(crate) bytes: usize,
     pub(crate) done: Done,
-    /// What the manifest of a snapshot operation is about.
+    /// The snapshot that a snapshot operation's manifest describes.
     pub(crate) snapshot: Option<Box<Snapshot>>,
-    /// Where the entries of a carry operation stood when it was added.
+    /// Where a carry operation's entries were stored when it was queued.
     pub(crate) origin: Option<Box<Run>>,
-    /// Given back when the item is dropped.
+    /// Queue capacity, released when the item is dropped.
     pub(crate) room: Option<OwnedSemaphorePermit>,
 }
 
 impl Item {
-    /// An item that has no room yet.
+    /// Creates an item that holds no capacity yet.
     pub(crate) fn new(group: &Arc<Group>, operation: Operation, done: Done) -> Self {
         let bytes = OPERATION_OVERHEAD
             + match &operation {
@@ -139,8 +139,7 @@ impl Queue {
         }
     }
 
-    /// Waits for room for `bytes`; `None` once the queue is closed. What exceeds the queue altogether takes all
-    /// of it.
+    /// Waits for capacity for `bytes`; `None` once the queue is closed. An operation larger than the queue takes all of it.
     pub(crate) async fn room(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         let share = self.bytes_max / u32::try_from(OPERATIONS_MAX).unwrap_or(u32::MAX);
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).max(share).clamp(1, self.bytes_max);
@@ -150,7 +149,7 @@ impl Queue {
     /// Adds an item.
     ///
     /// # Errors
-    /// The item, where the queue is closed.
+    /// The item, if the queue is closed.
     pub(crate) fn push(&self, item: Item) -> Result<(), Box<Item>> {
         let mut waiting = lock(&self.waiting);
         if waiting.closed {
@@ -193,14 +192,14 @@ impl Queue {
         }
     }
 
-    /// Lets nothing more in.
+    /// Rejects further items.
     pub(crate) fn close(&self) {
         lock(&self.waiting).closed = true;
         self.room.close();
         self.arrived.notify_one();
     }
 
-    /// Closes, and takes out whatever waits.
+    /// Closes the queue and returns everything in it.
     pub(crate) fn abandon(&self) -> Vec<Item> {
         self.close();
         lock(&self.waiting).items.drain(..).collect()

@@ -1,4 +1,4 @@
-//! The bytes of the log on disk: one record for each sync, carrying what all groups had to write.
+//! The log's on-disk format: one record per sync, holding the writes of all groups.
 //!
 //! ```text
 //! part       version u8 (1) · sequence u64 · part u16 · parts u16 · CRC-32 u32 · body
@@ -18,8 +18,8 @@
 //!      9  forget      the group has left this node
 //! ```
 //!
-//! A part is one value of the segment's table, under the number `sequence · 65,536 + part`. The CRC covers the
-//! part but for itself. Sequences rise by one over all segments, so a lost record shows.
+//! A part is one value of the segment's table, under the key `sequence · 65,536 + part`. The CRC covers the whole part
+//! except itself. Sequences rise by one across all segments, so a lost record is detected.
 
 use crate::codec::{
     ENTRY_OVERHEAD, Malformed, expect_end, put_entry, put_log_id, put_option, put_vote, take_bytes,
@@ -42,17 +42,17 @@ pub(crate) const OPERATION_OVERHEAD: usize = 8 + 1 + 4;
 /// The most bytes of operations that a record can hold: 65,535 parts.
 const RECORD_BYTES_MAX: usize = BODY_BYTES_MAX * u16::MAX as usize;
 
-// One operation may exceed what a record gathers and still must fit it.
+// One operation may exceed the batch limit and must still fit in a record.
 const _: () = assert!(2 * crate::config::QUEUE_BYTES_MAX <= RECORD_BYTES_MAX);
 
-/// Something that a group had to write. Most are entries, which lie elsewhere: what is rare and large does too.
+/// One write of a group. Most are entries, which are on the heap; rare large variants are boxed too.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Operation {
     /// This is the first record of the segment.
     Begin(u64),
-    /// Entries follow the last one.
+    /// Appends entries after the last one.
     Append(Vec<Entry>),
-    /// The vote is this.
+    /// Sets the vote.
     Vote(Vote),
     /// Entries after this one are gone.
     Truncate(Option<LogId>),
@@ -60,13 +60,13 @@ pub(crate) enum Operation {
     Purge(LogId),
     /// Entries up to this one are committed.
     Commit(Option<LogId>),
-    /// The current snapshot is this.
+    /// Sets the current snapshot.
     Snapshot(Box<Manifest>),
-    /// Entries that stood in an old segment now stand here as well.
+    /// Entries from an old segment are now stored here too.
     Carry(Vec<Entry>),
     /// All of a group's state but for its entries.
     Checkpoint(Box<Checkpoint>),
-    /// The group has left.
+    /// The group has left this node.
     Forget,
 }
 
@@ -84,7 +84,8 @@ pub(crate) struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Has the purged entry be the last one where no other follows it: it may be of an earlier term than those that it has replaced.
+    /// Makes the purged entry the last one if no other follows it: it may be of an earlier term than the entries it has
+    /// replaced.
     pub(crate) fn end_with_purged(&mut self) {
         if next_index(self.last.as_ref()) <= next_index(self.purged.as_ref()) {
             self.last = self.purged;
@@ -162,7 +163,7 @@ fn take_entries(from: &mut Bytes) -> Result<Vec<Entry>, Malformed> {
     Ok(entries)
 }
 
-/// The bytes that an entry takes in a record; a good guess for the rare memberships.
+/// An entry's size in a record; an estimate for the rare membership entries.
 pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     const MEMBERSHIP_BYTES: usize = 1024;
     ENTRY_OVERHEAD
@@ -173,7 +174,7 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
         }
 }
 
-/// A record being put together.
+/// Builds one record.
 #[derive(Debug, Default)]
 pub(crate) struct RecordWriter {
     body: Vec<u8>,
@@ -227,7 +228,7 @@ fn part_crc(value: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// A part, checked.
+/// A verified part of a record.
 #[derive(Debug)]
 pub(crate) struct Part {
     pub(crate) part: u16,
@@ -235,10 +236,10 @@ pub(crate) struct Part {
     pub(crate) body: Bytes,
 }
 
-/// Checks a value of a segment's table.
+/// Decodes and verifies a value of a segment's table.
 ///
 /// # Errors
-/// [`Malformed`] where it is not the part that its number says, whole.
+/// [`Malformed`] if it is damaged, or is not the part that its key names.
 pub(crate) fn take_part(key: u64, mut value: Bytes) -> Result<Part, Malformed> {
     let refuse = |why| Err(Malformed { what: "record", why });
     if value.len() < PART_HEADER {
@@ -272,7 +273,7 @@ impl Operations {
         Self { body }
     }
 
-    /// Only the entries of one group; other operations are stepped over unread.
+    /// Decodes only the entries of one group, skipping other operations.
     pub(crate) fn entries_of(mut self, group: GroupId) -> Result<Vec<Entry>, Malformed> {
         let mut entries = Vec::new();
         while !self.body.is_empty() {

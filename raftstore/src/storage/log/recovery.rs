@@ -1,16 +1,14 @@
-//! Reads the log when a node starts, and says whether it is all there.
+//! Replays the log when a node starts, and verifies that it is complete.
 //!
-//! Segments are read in order, record by record, and nothing is held but the indexes and the tail. A node
-//! starts only if
+//! Segments are read in order, record by record, keeping only the indexes and the tail in memory. A node starts only if
 //! - the sequences of the records rise by one, over all segments;
 //! - each segment's first record names the segment, and its checkpoints agree with what was read before;
 //! - in each group the entries follow one another up to the last that is known;
 //! - the mark, the last record known to have been durable, is among the records.
 //!
-//! The one thing that may be damaged is the last record, if it lies beyond the mark: a write that was cut short
-//! and never acknowledged. The writer begins a new segment after every start, at the sequence of the record
-//! that was cut; so such damage may also stand at the end of an older segment, and is recognised by what
-//! follows.
+//! Only the last record may be damaged, and only if it lies beyond the mark: a torn write that was never acknowledged. After
+//! every start the writer begins a new segment at the torn record's sequence; so such damage may also be at the end of an
+//! older segment, and is recognised by what follows it.
 
 use super::index::Ledger;
 use super::record::{Operation, Operations, next_index};
@@ -25,7 +23,7 @@ use proto::GroupId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// What was found.
+/// The result of recovery.
 #[derive(Debug)]
 pub(crate) struct Recovered {
     pub(crate) groups: BTreeMap<GroupId, Arc<Group>>,
@@ -33,7 +31,7 @@ pub(crate) struct Recovered {
     pub(crate) log: LogEnd,
 }
 
-/// Where the log writer goes on.
+/// Where the log writer resumes.
 #[derive(Debug, Default)]
 pub(crate) struct LogEnd {
     /// The sequence of the last record.
@@ -46,11 +44,11 @@ pub(crate) struct LogEnd {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Segment {
     pub(crate) number: u64,
-    /// What its records take.
+    /// The size of its records.
     pub(crate) bytes: u64,
 }
 
-/// Reads everything; changes nothing but to remove leftovers, at the very end.
+/// Replays the whole log. Its only change to the disk is to remove leftovers, at the very end.
 pub(crate) fn recover(
     disk: &Arc<dyn Disk>,
     bin: &Arc<Bin>,
@@ -75,7 +73,7 @@ struct Replay {
     end: LogEnd,
     /// The sequence that comes next, once one is known.
     expected: Option<u64>,
-    /// Whether a whole record was read: from then on the records say what a checkpoint must say.
+    /// Whether a complete record was read: from then on, checkpoints must agree with the records before them.
     based: bool,
     /// The damage at the end of the last segment that was read.
     damage: Option<StorageError>,
@@ -102,7 +100,7 @@ impl Replay {
         }
     }
 
-    /// A damaged record is borne with only where nothing follows it in its segment.
+    /// Tolerates a damaged record only if nothing follows it in its segment.
     fn damaged(
         &mut self,
         sequence: u64,
@@ -212,7 +210,7 @@ impl Replay {
                 let snapshot = Snapshot::new(manifest.clone(), Arc::new(owned));
                 snapshot.check_tables(tables)?;
                 current.insert((group.id, manifest.number));
-                // An empty snapshot has no tables that would tell.
+                // An empty snapshot has no tables that would reveal its number.
                 next_snapshot = next_snapshot.max(manifest.number + 1);
                 durable.snapshot = Some(snapshot);
             }
@@ -230,7 +228,7 @@ impl Replay {
     }
 }
 
-/// Lets the tail follow an operation. Returns the bytes of new entries.
+/// Applies an operation to the tail. Returns the bytes of new entries.
 fn follow(view: &mut View, operation: Operation) -> usize {
     match operation {
         Operation::Append(entries) => {
@@ -254,14 +252,14 @@ fn follow(view: &mut View, operation: Operation) -> usize {
     0
 }
 
-/// Shows the replica what the disk has.
+/// Initializes the replica's view from the durable state.
 fn show(view: &mut View, durable: &Durable) {
     let checkpoint = &durable.checkpoint;
     view.vote = checkpoint.vote;
     view.purged = checkpoint.purged;
     view.last = checkpoint.last;
     view.log_bytes = durable.index.bytes();
-    // A mark is queued after the entries that it covers, so it can only exceed the log where these were
-    // replaced by a snapshot that did not come to be.
+    // A commit mark is queued after the entries it covers, so it exceeds the log only if those were replaced by a snapshot
+    // that never became durable.
     view.committed = checkpoint.committed.min(checkpoint.last);
 }

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 /// How much is read ahead: records that follow one another are mostly wanted together.
 const READ_AHEAD_BYTES: usize = 256 << 10;
 
-/// Old segments that are kept open for readers: one for those who catch up, one for those who restart.
+/// How many old segments stay open for readers: one for lagging followers, one for restarting replicas.
 const OPEN_MAX: usize = 2;
 
 /// A segment that no replica read for this long is closed.
@@ -34,14 +34,14 @@ pub(crate) fn parse_segment_name(name: &str) -> Option<u64> {
 #[derive(Clone, Debug)]
 pub(crate) enum Unreadable {
     Disk(DiskError),
-    /// The record of this sequence is not whole.
+    /// The record with this sequence is damaged.
     Damaged {
         sequence: u64,
         why: String,
     },
 }
 
-/// A record, whole.
+/// A complete record.
 #[derive(Debug)]
 pub(crate) struct Record {
     pub(crate) sequence: u64,
@@ -114,7 +114,7 @@ impl RecordReader {
         let record = record.ok_or_else(|| damaged("it is missing".into()))?;
         let mut entries =
             Operations::new(record.body).entries_of(group).map_err(|error| damaged(error.to_string()))?;
-        // A record may hold entries that it takes back itself, but never two of one term and index.
+        // A record may hold entries that it also truncates, but never two with the same term and index.
         entries.retain(|entry| {
             let (term, index) = (entry.log_id.committed_leader_id().term, entry.log_id.index());
             term == run.term && (run.first..=run.last).contains(&index)
@@ -152,7 +152,7 @@ impl RecordReader {
 }
 
 impl Unreadable {
-    /// The same, with the place where it happened.
+    /// Converts to a storage error that names the segment.
     pub(crate) fn at(self, segment: u64) -> StorageError {
         match self {
             Self::Disk(error) => error.into(),
@@ -168,7 +168,7 @@ impl Unreadable {
 #[derive(Debug)]
 pub(crate) struct OpenSegments {
     disk: Arc<dyn Disk>,
-    /// The one used last comes last.
+    /// In least recently used order.
     open: Mutex<VecDeque<OpenSegment>>,
 }
 
@@ -208,7 +208,7 @@ impl OpenSegments {
             open.push_back(OpenSegment { used, ..found });
             return Ok(table);
         }
-        // Opening takes a while: others may go on meanwhile.
+        // Opening is slow, so release the lock meanwhile.
         drop(open);
         let table = self.disk.open(&segment_name(segment))?;
         let mut open = lock(&self.open);
@@ -219,8 +219,8 @@ impl OpenSegments {
         Ok(table)
     }
 
-    /// Takes out the segments before `oldest` and those that no reader used for a while. The caller
-    /// drops them where that may block: it closes them.
+    /// Evicts the segments before `oldest` and those that have been idle for a while. Dropping them closes them, so the
+    /// caller must drop them where it may block.
     pub(crate) fn tidy(&self, oldest: u64) -> Vec<Arc<dyn Table>> {
         let now = Instant::now();
         let stale = |segment: &mut OpenSegment| segment.number < oldest || now - segment.used > IDLE_TIME;

@@ -1,5 +1,5 @@
-//! One group's log state, twice: as its replica sees it, where each accepted call has taken effect, and as the
-//! disk has it, where only what was synced has.
+//! One group's log state in two versions: the replica's view, in which every accepted call has taken effect, and the durable
+//! state, in which only synced ones have.
 //!
 //! The view is changed by the group's own calls, the durable side only by the log writer (and by recovery,
 //! before it starts), in the order of the records.
@@ -13,7 +13,7 @@ use crate::types::{Entry, LogId, Vote};
 use proto::GroupId;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
-/// A group on this node.
+/// One group's storage on this node.
 #[derive(Debug)]
 pub(crate) struct Group {
     pub(crate) id: GroupId,
@@ -25,12 +25,12 @@ pub(crate) struct Group {
 pub(crate) struct State {
     pub(crate) view: View,
     pub(crate) durable: Durable,
-    /// How often the group was forgotten since this process started. What was begun before that must not
-    /// reach the disk behind it, or a group that was dropped would come back.
+    /// How often the group was erased since this process started. A write begun before an erasure must not reach the disk
+    /// after it, or a dropped group would come back.
     pub(crate) times_forgotten: u64,
 }
 
-/// What the replica sees.
+/// The log as the replica sees it.
 #[derive(Debug, Default)]
 pub(crate) struct View {
     /// The last vote that was saved; durable before it shows here.
@@ -40,20 +40,20 @@ pub(crate) struct View {
     /// The last entry, or `purged` where there is none.
     pub(crate) last: Option<LogId>,
     pub(crate) tail: Tail,
-    /// How often the log was cut back. Entries that were queued before a cut may not be in it any more.
+    /// How often the log was truncated. Entries queued before a truncation may no longer be in it.
     pub(crate) truncations: u64,
     /// About what the entries take on disk, each once.
     pub(crate) log_bytes: u64,
 }
 
-/// What the disk has.
+/// The log state that is synced to disk.
 #[derive(Debug, Default)]
 pub(crate) struct Durable {
     pub(crate) checkpoint: Checkpoint,
     pub(crate) index: Index,
     /// The snapshot that the checkpoint names.
     pub(crate) snapshot: Option<Snapshot>,
-    /// Those that it named before and a reader may still hold.
+    /// Earlier snapshots that a reader may still hold.
     pub(crate) retired: Vec<Weak<Stored>>,
 }
 
@@ -68,18 +68,18 @@ impl Group {
 }
 
 impl State {
-    /// Whether the group has nothing here, and nothing on its way.
+    /// Whether the group has no stored state and no writes in flight.
     pub(crate) fn is_empty(&self) -> bool {
         let Self { view, durable, .. } = self;
         durable.checkpoint == Checkpoint::default() && view.last.is_none() && view.vote.is_none()
     }
 
-    /// What the last snapshot and the log after it hold, as far as they are not on their way to the disk.
+    /// The size of the last snapshot and the log after it.
     pub(crate) fn bytes(&self) -> u64 {
         self.durable.snapshot.as_ref().map_or(0, |snapshot| snapshot.bytes) + self.view.log_bytes
     }
 
-    /// Appends to the view. Says what is wrong where the entries do not follow the last one.
+    /// Appends to the view. Fails with a description if the entries do not follow the last one.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) -> Result<(), String> {
         let view = &mut self.view;
         // The first entry of an empty log may have any index: a snapshot may have gone before it.
@@ -142,14 +142,14 @@ fn bytes_of(view: &View, index: &Index, start: u64, end: u64) -> u64 {
 }
 
 impl Durable {
-    /// Puts another snapshot, or none, in the place of the one that the checkpoint named before.
+    /// Replaces the checkpoint's snapshot with another, or with none.
     pub(crate) fn replace_snapshot(&mut self, snapshot: Option<Snapshot>) {
         let old = std::mem::replace(&mut self.snapshot, snapshot);
         self.retired.retain(|retired| retired.strong_count() > 0);
         self.retired.extend(old.map(Snapshot::supersede));
     }
 
-    /// Takes in an operation that a record in `segment` has made durable.
+    /// Applies an operation that a record in `segment` has made durable.
     pub(crate) fn apply(&mut self, operation: &Operation, segment: u64, sequence: u64, ledger: &mut Ledger) {
         let Self { checkpoint, index, .. } = self;
         match operation {
@@ -193,7 +193,7 @@ impl Durable {
         }
     }
 
-    /// What is missing between the checkpoint and the entries found, or contradicts it, in words.
+    /// Describes any gap or contradiction between the checkpoint and the entries found.
     pub(crate) fn gap(&self) -> Option<String> {
         let Self { checkpoint, index, .. } = self;
         if let Some((last, next)) = index.hole() {
@@ -213,8 +213,8 @@ impl Durable {
         first.or_else(|| self.contradiction())
     }
 
-    /// Where the log has an entry of another term than the commit mark or the snapshot says, in words: what is
-    /// committed is never replaced, and what contradicts a snapshot is truncated before it is installed.
+    /// Describes any log entry whose term differs from that in the commit mark or the snapshot. Committed entries are never
+    /// replaced, and entries that conflict with a snapshot are truncated before it is installed.
     fn contradiction(&self) -> Option<String> {
         let Self { checkpoint, index, .. } = self;
         let is_other = |(what, id): (&str, LogId)| {
@@ -231,9 +231,9 @@ impl Durable {
     }
 }
 
-/// Lets go of entries where the groups' tails together exceed `bytes_max`, down to seven eighths of it, so that
-/// the next time is some way off. The largest tails give first, down to a common level: a quiet group keeps
-/// its few entries beside a busy one. Returns what remains.
+/// Evicts entries if the groups' tails together exceed `bytes_max`, down to seven eighths of it so that evictions are spaced
+/// out. The largest tails shrink first, to a common level: a quiet group keeps its few entries beside a busy one. Returns
+/// the remaining bytes.
 pub(crate) fn level_tails<'a>(groups: impl Iterator<Item = &'a Arc<Group>>, bytes_max: usize) -> usize {
     let mut tails: Vec<(usize, &Arc<Group>)> =
         groups.map(|group| (group.state().view.tail.bytes(), group)).collect();

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 /// Consecutive entries, up to the last of the log.
 ///
-/// Invariant: every entry that the disk may not have yet is here; such entries are never let go.
+/// Invariant: every entry that may not be durable yet is here; such entries are never evicted.
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
     entries: VecDeque<Entry>,
@@ -65,12 +65,12 @@ impl Tail {
         }
     }
 
-    /// Says that the entries before `end` are durable.
+    /// Records that the entries before `end` are durable.
     pub(crate) fn set_durable(&mut self, end: u64) {
         self.durable = self.durable.max(end);
     }
 
-    /// Lets go of the oldest durable entries, until `bytes` were freed or none is left. Returns what was freed.
+    /// Evicts the oldest durable entries until `bytes` are freed or none is left. Returns the bytes freed.
     pub(crate) fn evict(&mut self, bytes: usize) -> usize {
         let before = self.bytes;
         while before - self.bytes < bytes {

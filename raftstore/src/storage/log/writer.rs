@@ -1,19 +1,17 @@
-//! The log writer: one for a node, the only one that writes the log.
+//! The log writer: one per node, and the only task that writes the log.
 //!
-//! It takes everything that waits, puts it into one record, syncs once, and then tells everyone. Between two
-//! records it keeps house: it levels the tails in memory and has others do the rest, beside its own work: have the
-//! segment's table catch up with what was put, make the next segment's table before it is needed and close the last
-//! one's, remove segments that hold nothing any more, empty old ones (see [`super::carry`]), remove old snapshots'
-//! tables, sync the mark. The first error of any of them is its last act. Where the disk has little room, it begins
-//! another segment as soon as most of what the present one holds is not needed any more, so that this one can go.
+//! It takes everything queued, writes it as one record, syncs once, and then notifies the callers. Between records it does
+//! maintenance: it trims the in-memory tails, and starts background tasks that let the segment's table catch up, preallocate
+//! the next segment's table and close the last one's, remove empty segments, compact old ones (see [`super::carry`]), remove
+//! old snapshots' tables, and sync the mark. The first error in any of them stops the writer. When disk space is low, it
+//! rotates to a new segment as soon as most of the current one is dead, so that this one can be removed.
 //!
-//! Crash points. A record counts once it is whole, so a crash before or during its sync leaves it or leaves
-//! it not; no caller was told. The mark is written after the sync, so it never names a record that is not
-//! durable. A segment is removed after the record that made it superfluous (a purge, a carry, and in any case
-//! the checkpoint that begins a later segment) was synced; a crash in between leaves a segment too many,
-//! which recovery reads like any other. Segments go oldest first, so what remains has no gap. A table that
-//! was made in advance and never written to is an empty segment to recovery. It goes like any other, once
-//! those before it have.
+//! Crash points. A record counts once it is complete, so a crash before or during its sync may or may not keep it; no caller
+//! was acknowledged. The mark is written after the sync, so it never names a record that is not durable. A segment is
+//! removed only after the record that made it obsolete (a purge, a carry, and in any case the checkpoint that begins a later
+//! segment) was synced; a crash in between leaves an extra segment, which recovery reads like any other. Segments are
+//! removed oldest first, so the remaining ones have no gap. Recovery treats a preallocated table that was never written as
+//! an empty segment. It is removed like any other, after those before it.
 
 use super::carry::carry;
 use super::queue::{Done, Item};
@@ -41,16 +39,16 @@ use tokio::time::Instant;
 /// While records are written, the mark is synced this often.
 const MARK_SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A sync that takes this long is worth a word: every write of the node waits for it.
+/// A sync that takes this long is logged: every write of the node waits for it.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 
-/// Slow syncs are spoken of this often: on a disk that is slow for good, each of them is one.
+/// The minimum interval between slow-sync warnings: on a permanently slow disk every sync is slow.
 const SLOW_SYNC_SAID: Duration = Duration::from_secs(1);
 
-/// A segment is not left early for less than this: the next one's table takes as much.
+/// The smallest segment that is rotated early: the next segment's table takes this much.
 const LEFT_BYTES_MIN: u64 = 4 << 20;
 
-/// Slow syncs since they were last spoken of.
+/// Slow syncs since the last warning.
 #[derive(Debug, Default)]
 struct SlowSyncs {
     count: u64,
@@ -59,8 +57,7 @@ struct SlowSyncs {
 }
 
 impl SlowSyncs {
-    /// Counts a sync that ended `now`. How many slow ones there were and how long the longest took, where it
-    /// is time to say so.
+    /// Records a sync that ended `now`. If a warning is due, returns the number of slow syncs and the longest duration.
     fn note(&mut self, took: Duration, now: Instant) -> Option<(u64, Duration)> {
         if took < SLOW_SYNC {
             return None;
@@ -83,7 +80,7 @@ pub(crate) struct Writer {
     /// The table of the last segment, once this writer has begun it. A segment of an earlier start is never
     /// written again.
     active: Option<Arc<dyn Table>>,
-    /// The next segment's table, once it was made in advance: that takes several syncs.
+    /// The next segment's table, once preallocated: creating it takes several syncs.
     spare: Arc<Mutex<Option<Arc<dyn Table>>>>,
     /// Whether the next record begins another segment, though this one is not full.
     leaves: bool,
@@ -91,7 +88,7 @@ pub(crate) struct Writer {
     fresh: usize,
     mark_synced: Instant,
     slow_syncs: SlowSyncs,
-    /// What is done beside the writing, where blocking the log for it would be a pity.
+    /// Background tasks for work that should not block the log.
     catching_up: Chore,
     making_spare: Chore,
     retiring: Chore,
@@ -100,11 +97,11 @@ pub(crate) struct Writer {
     syncing_mark: Chore,
 }
 
-/// Disk work beside the writing; at most one of a kind at a time.
+/// Background disk work; at most one task of each kind runs at a time.
 #[derive(Debug, Default)]
 struct Chore {
     task: Option<JoinHandle<()>>,
-    /// Cleared by the task before it has the writer look again.
+    /// Cleared by the task before it wakes the writer.
     busy: Arc<AtomicBool>,
 }
 
@@ -113,7 +110,7 @@ impl Chore {
         !self.busy.load(Ordering::Acquire)
     }
 
-    /// Starts work; its error stops the storage. Has the writer look again afterwards.
+    /// Starts work whose error stops the storage. Wakes the writer afterwards.
     fn start(
         &mut self,
         shared: &Arc<Shared>,
@@ -123,7 +120,7 @@ impl Chore {
         busy.store(true, Ordering::Release);
         self.task = Some(tokio::spawn(async move {
             match offload(&shared.disk, work).await.map_err(StorageError::from).flatten() {
-                // Closing: it is done another time.
+                // The storage is closing; the work is done another time.
                 Ok(()) | Err(StorageError::Closed) => {
                     busy.store(false, Ordering::Release);
                     shared.queue.nudge();
@@ -134,7 +131,7 @@ impl Chore {
     }
 
     async fn end(&mut self) {
-        // What the end of the runtime cuts off is done after the next start.
+        // Work that the runtime's shutdown cancels is done after the next start.
         if let Some(work) = self.task.take()
             && let Err(error) = work.await
             && !error.is_cancelled()
@@ -144,7 +141,7 @@ impl Chore {
     }
 }
 
-/// Says, however the writer ends, that it has.
+/// Reports on drop that the writer has ended, however it ends.
 struct End {
     shared: Arc<Shared>,
     orderly: bool,
@@ -190,7 +187,7 @@ impl Writer {
         if let Err(error) = outcome {
             end.shared.fail(error);
         }
-        // Before the tables are closed: one that has failed may take for ever.
+        // Release the ballast before closing the tables: closing a failed one may hang.
         if end.shared.alive().is_err_and(|error| error.is_full()) {
             end.shared.reserve.give_up();
         }
@@ -218,7 +215,7 @@ impl Writer {
         if lock(&self.spare).take().is_some() {
             self.shared.disk.remove(&segment_name(self.next_segment()))?;
         }
-        // What goes wrong with the mark alone harms nothing that was acknowledged, but says that the disk is ill.
+        // A failure of the mark alone harms no acknowledged write, but indicates a failing disk.
         if self.active.is_some() {
             self.shared.disk.sync_mark()?;
         }
@@ -230,13 +227,13 @@ impl Writer {
         let written = match self.shared.alive() {
             Ok(()) if items.is_empty() => Ok(()),
             Ok(()) => self.write_record(&items).await,
-            // A chore failed, or other work on the disk.
+            // A background task or other disk work failed.
             stopped => stopped,
         };
         match &written {
             Ok(()) => self.take_effect(items),
             Err(error) => {
-                // First the storage stops, then the callers hear of it: none of them may find it still open.
+                // Stop the storage before notifying the callers: none of them may find it still open.
                 self.shared.fail(error.clone());
                 items.into_iter().for_each(|item| item.done.tell(Err(error.clone())));
             }
@@ -245,7 +242,7 @@ impl Writer {
         written
     }
 
-    /// Begins another segment where that gives much room back, and there is little.
+    /// Starts a new segment if space is low and that frees much of it.
     async fn leave_early(&mut self) -> Result<(), StorageError> {
         let Some(active) = self.log.segments.back().filter(|_| self.active.is_some()) else { return Ok(()) };
         let needed = self.log.ledger.usage(active.number).bytes;
@@ -257,8 +254,8 @@ impl Writer {
         self.write_record(&[]).await
     }
 
-    /// What of a batch is still to be written, carries first: they speak of the log as it stands before the
-    /// batch. Also returns whom to tell of snapshots that were overtaken by newer ones.
+    /// The items of a batch that must still be written, carries first, because they describe the log before the batch. Also
+    /// returns the completions of snapshots that newer ones have superseded.
     fn admit(&self, batch: Vec<Item>) -> (Vec<Item>, Vec<Done>) {
         let mut newest: BTreeMap<GroupId, Option<LogId>> = BTreeMap::new();
         let (mut carries, mut others, mut overtaken) = (Vec::new(), Vec::new(), Vec::new());
@@ -288,7 +285,7 @@ impl Writer {
         items.iter().for_each(|item| record.push(item.group.id, &item.operation));
         let sequence = self.log.sequence + 1;
         let mut bytes = 0;
-        // What is put may have to wait for what was put before.
+        // A put may have to wait for earlier puts.
         let (pauses, started) = (PauseWatch::start(), Instant::now());
         for (key, part) in record.parts(sequence) {
             self.shared.reserve.make_way(part.len() as u64);
@@ -314,7 +311,7 @@ impl Writer {
         Ok(())
     }
 
-    /// The table to write to. Where it is new, its first operations are put into the record.
+    /// The table to write to. If it is new, adds the segment's first operations to the record.
     async fn table(&mut self, record: &mut RecordWriter) -> Result<Arc<dyn Table>, StorageError> {
         if let (Some(table), Some(segment)) = (&self.active, self.log.segments.back())
             && segment.bytes < self.shared.config.segment_bytes
@@ -350,8 +347,7 @@ impl Writer {
         self.log.segments.back().map_or(0, |segment| segment.number) + 1
     }
 
-    /// Closes a full segment's table, which leaves its newest values to sled as soon as no replica reads it, and makes
-    /// durable that it was full.
+    /// Closes a full segment's table, which flushes its journals to sled once no replica reads it, and syncs the mark.
     async fn retire(&mut self, full: Arc<dyn Table>) {
         self.retiring.end().await;
         let disk = Arc::clone(&self.shared.disk);
@@ -361,7 +357,7 @@ impl Writer {
         });
     }
 
-    /// Has the active segment's table do what a later sync would wait for.
+    /// Starts the work on the active segment's table that a later sync would otherwise wait for.
     fn catch_up(&mut self) {
         let Some(table) = self.active.as_ref().filter(|_| self.catching_up.is_idle()) else { return };
         if table.is_behind() {
@@ -373,7 +369,7 @@ impl Writer {
         }
     }
 
-    /// Has the next segment's table made while the active one is filling.
+    /// Preallocates the next segment's table while the active one fills.
     fn make_spare(&mut self) {
         let Some(active) = self.log.segments.back().filter(|_| self.active.is_some()) else { return };
         let half_full = active.bytes >= self.shared.config.segment_bytes / 2;
@@ -388,7 +384,7 @@ impl Writer {
         });
     }
 
-    /// The record is durable: notes what it changed, then tells the callers that wait.
+    /// Applies a durable record's changes, then notifies the waiting callers.
     fn take_effect(&mut self, items: Vec<Item>) {
         let segment = self.log.segments.back().map_or(0, |segment| segment.number);
         let sequence = self.log.sequence;
@@ -407,7 +403,7 @@ impl Writer {
                     }
                 }
                 Operation::Carry(_) => count(&counters.bytes_carried, bytes as u64),
-                // The next replica of the group has not given it.
+                // A vote of an erased replica must not show in the group's next one.
                 Operation::Vote(vote) if state.times_forgotten == times_forgotten => {
                     state.view.vote = Some(vote);
                 }
@@ -446,7 +442,7 @@ impl Writer {
         self.gauge();
     }
 
-    /// Throws away the oldest segments as long as they hold nothing, never the active one.
+    /// Discards the oldest segments while they are empty, but never the active one.
     fn remove_segments(&mut self) {
         while self.log.segments.len() > 1
             && let Some(oldest) = self.log.segments.front().copied()
@@ -459,7 +455,7 @@ impl Writer {
         }
     }
 
-    /// Has the segments closed that readers need no more.
+    /// Closes the segments that readers no longer need.
     fn close_idle_segments(&mut self) {
         let Some(oldest) = self.log.segments.front().filter(|_| self.retiring.is_idle()) else { return };
         let closed = self.shared.open_segments.tidy(oldest.number);
@@ -471,7 +467,7 @@ impl Writer {
         }
     }
 
-    /// Has the oldest segment emptied where the log takes much more than what is needed of it.
+    /// Compacts the oldest segment if the log is much larger than its live entries.
     fn empty_oldest(&mut self) {
         let total: u64 = self.log.segments.iter().map(|segment| segment.bytes).sum();
         let slack_bytes = if self.shared.reserve.is_low() { 0 } else { self.shared.config.slack_bytes };
@@ -482,7 +478,7 @@ impl Writer {
         }
     }
 
-    /// Has the tables removed that were thrown away, in the order in which they were.
+    /// Removes the discarded tables, in the order in which they were discarded.
     fn empty_bin(&mut self) {
         if !self.removing.is_idle() || self.shared.bin.is_empty() {
             return;
@@ -506,7 +502,7 @@ fn current_snapshot(group: &Group) -> Option<LogId> {
     group.state().durable.snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id)
 }
 
-/// The entries of a carry that still stand where they stood when it was queued; `None` where none does.
+/// Keeps the entries of a carry that are still where they were when it was queued; `None` if none is.
 fn still_standing(mut item: Item) -> Option<Item> {
     let (Operation::Carry(entries), Some(origin)) = (&mut item.operation, &item.origin) else { return None };
     let standing = item.group.state().durable.index.standing(origin);
@@ -518,8 +514,7 @@ fn still_standing(mut item: Item) -> Option<Item> {
 mod tests {
     use super::*;
 
-    /// The first slow sync is spoken of at once, those within a second of it together with the next after
-    /// that, and none twice.
+    /// The first slow sync is logged at once, those within a second of it together with the next after that, and none twice.
     #[tokio::test(start_paused = true)]
     async fn slow_syncs_are_spoken_of_once_a_second() {
         let (start, ms) = (Instant::now(), Duration::from_millis);

@@ -1,12 +1,12 @@
-//! Pieces to values and back.
+//! Converts snapshot chunks to table values and back.
 //!
 //! ```text
 //! stream   per piece: length u32 · bytes; piece after piece
 //! value    version u8 (1) · CRC-32 u32 · up to 96 KiB less these five bytes of the stream
 //! ```
 //!
-//! The CRC also covers the group, the snapshot's number and the value's number within the snapshot, so that a
-//! value where another belongs is as bad as a damaged one.
+//! The CRC also covers the group, the snapshot's number and the value's number within the snapshot, so a misplaced value is
+//! detected like a damaged one.
 
 use crate::disk::VALUE_BYTES_MAX;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -17,7 +17,7 @@ const VERSION: u8 = 1;
 const HEADER: usize = 1 + 4;
 const STREAM_BYTES_MAX: usize = VALUE_BYTES_MAX - HEADER;
 
-/// What distinguishes a value from all others.
+/// Uniquely identifies a snapshot value.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ValueId {
     pub(super) group: GroupId,
@@ -65,7 +65,7 @@ fn take_value(id: ValueId, mut value: Bytes) -> Result<Bytes, String> {
     Ok(value)
 }
 
-/// Lays pieces end to end and cuts them into values.
+/// Concatenates chunks and splits them into values.
 #[derive(Debug)]
 pub(super) struct Packer {
     next: ValueId,
@@ -88,12 +88,12 @@ impl Packer {
         self.bytes += piece.len() as u64;
     }
 
-    /// What waits to be cut.
+    /// The bytes not yet split into values.
     pub(super) fn waiting(&self) -> usize {
         self.stream.len()
     }
 
-    /// The full values; at the `end`, all.
+    /// Returns the full values; at the `end`, also the last partial one.
     pub(super) fn cut(&mut self, end: bool) -> Vec<(u64, Vec<u8>)> {
         let mut values = Vec::new();
         while self.stream.len() >= STREAM_BYTES_MAX || (end && !self.stream.is_empty()) {
@@ -104,13 +104,13 @@ impl Packer {
         values
     }
 
-    /// How many values were cut.
+    /// How many values were produced.
     pub(super) fn values(&self) -> u64 {
         self.next.value
     }
 }
 
-/// Puts values together to pieces again.
+/// Reassembles chunks from values.
 #[derive(Debug)]
 pub(super) struct Unpacker {
     next: ValueId,
@@ -124,7 +124,7 @@ impl Unpacker {
         Self { next, stream: BytesMut::new(), whole: VecDeque::new() }
     }
 
-    /// Takes the value that follows.
+    /// Adds the next value.
     pub(super) fn push(&mut self, number: u64, value: Bytes) -> Result<(), String> {
         if number != self.next.value {
             return Err(format!("value {} is missing", self.next.value));
@@ -144,7 +144,7 @@ impl Unpacker {
         Ok(())
     }
 
-    /// The next whole piece.
+    /// The next complete chunk.
     pub(super) fn pop(&mut self) -> Option<Bytes> {
         self.whole.pop_front()
     }

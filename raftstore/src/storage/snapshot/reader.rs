@@ -1,4 +1,4 @@
-//! Reads a snapshot's pieces in order.
+//! Reads a snapshot's chunks in order.
 
 use super::Snapshot;
 use super::pieces::Unpacker;
@@ -9,11 +9,11 @@ use bytes::Bytes;
 /// How much is read ahead in one trip to the disk's thread.
 const READ_BYTES: usize = 1 << 20;
 
-/// Reads pieces in order; memory is bounded by what is read ahead, and one piece.
+/// Reads chunks in order; memory is bounded by the read-ahead plus one chunk.
 #[derive(Debug)]
 pub(crate) struct SnapshotReader {
     snapshot: Snapshot,
-    /// Away while it is being used: a call that was given up half-way leaves the reader unusable.
+    /// Taken while in use: a cancelled call leaves the reader unusable.
     progress: Option<Progress>,
 }
 
@@ -26,7 +26,7 @@ struct Progress {
 }
 
 impl Snapshot {
-    /// Reads the pieces in order, from the first.
+    /// Reads the chunks in order, from the first.
     pub(crate) fn read(&self) -> SnapshotReader {
         let unpacker = Unpacker::new(self.tables().group, self.manifest().number);
         let progress = Progress { unpacker, pieces: 0, part: 0, table: None };
@@ -35,10 +35,10 @@ impl Snapshot {
 }
 
 impl SnapshotReader {
-    /// The next piece; `None` after the last, once everything was found to be there.
+    /// The next chunk; `None` after the last, once the snapshot is verified to be complete.
     ///
     /// # Errors
-    /// [`StorageError::Snapshot`] where a piece is damaged or missing, or where the disk fails.
+    /// [`StorageError::Snapshot`] if a chunk is damaged or missing, or if the disk fails.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, StorageError> {
         let given_up = || StorageError::Refused("an earlier read of the snapshot was given up".into());
         let mut progress = self.progress.take().ok_or_else(given_up)?;

@@ -1,9 +1,9 @@
-//! Beside the snapshot that is current, a replica's disk has a slot for one more: one that its own machine is copied
-//! into or one that its leader sends, never both, for the disk's bound has room for one.
+//! Beside its current snapshot, a replica's disk has a slot for one more: either a copy of its own machine or one that its
+//! leader sends, never both, because the disk bound allows only one.
 //!
-//! The leader's goes first: it is newer than what the copy would end with, and its log goes where it is taken in. So a
-//! copy gives way to it, and none begins before it is installed or has failed. A snapshot that is taken in replaces
-//! the machine, too, and a copy must not find its machine exchanged.
+//! The leader's snapshot has priority: it is newer than the copy would be, and installing it purges the log. So it preempts
+//! a copy, and no copy starts until it is installed or has failed. Installing also replaces the machine, which must not
+//! happen during a copy.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,32 +13,31 @@ use tokio::sync::watch;
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotSlot(watch::Sender<Holders>);
 
-/// What holds the slot, or waits for it.
+/// The slot's holders and waiters.
 #[derive(Debug, Default)]
 struct Holders {
     copying: bool,
-    /// Snapshots that are being received, by the order in which they began. The first holds the slot, the others
-    /// wait for it to leave.
+    /// Snapshots being received, in the order in which they began. The first holds the slot, the others wait for it.
     receiving: BTreeSet<u64>,
-    /// How many ever were.
+    /// How many receives ever began.
     received: u64,
-    /// Snapshots that take the machine's place.
+    /// Snapshots being installed into the machine.
     installing: u64,
 }
 
 impl Holders {
-    /// Whether a copy must give way.
+    /// Whether an incoming snapshot preempts a copy.
     fn comes_in(&self) -> bool {
         !self.receiving.is_empty() || self.installing > 0
     }
 }
 
 impl SnapshotSlot {
-    /// Waits until nothing comes in and no other copy is under way.
+    /// Waits until no snapshot is incoming and no other copy is in progress.
     pub(crate) async fn copy(self: &Arc<Self>) -> CopySlot {
         let mut holders = self.0.subscribe();
         while !self.try_copy() {
-            // The sender is in here.
+            // `self` owns the sender.
             holders.changed().await.expect("the slot is there as long as a task waits for it");
         }
         CopySlot(self.clone())
@@ -52,7 +51,7 @@ impl SnapshotSlot {
         })
     }
 
-    /// Has a copy, and what is being received, give way, and waits until they have.
+    /// Preempts a copy and any earlier receive, and waits until they have ended.
     pub(crate) async fn receive(self: &Arc<Self>) -> ReceiveSlot {
         let mut number = 0;
         self.0.send_modify(|holders| {
@@ -65,7 +64,7 @@ impl SnapshotSlot {
         slot
     }
 
-    /// Has a copy give way, and waits until it has.
+    /// Preempts a copy, and waits until it has ended.
     pub(crate) async fn install(self: &Arc<Self>) -> InstallSlot {
         self.0.send_modify(|holders| holders.installing += 1);
         let slot = InstallSlot(self.clone());
@@ -84,7 +83,7 @@ impl SnapshotSlot {
 pub(crate) struct CopySlot(Arc<SnapshotSlot>);
 
 impl CopySlot {
-    /// Resolves once the copy must give way.
+    /// Resolves once the copy is preempted.
     pub(crate) async fn wanted(&self) {
         self.0.reached(Holders::comes_in).await;
     }
@@ -96,7 +95,7 @@ impl Drop for CopySlot {
     }
 }
 
-/// Held while a snapshot's pieces are taken in, until it is installed.
+/// Held while a snapshot's chunks are received, until it is installed.
 #[derive(Debug)]
 pub(crate) struct ReceiveSlot {
     slot: Arc<SnapshotSlot>,
@@ -118,7 +117,7 @@ impl Drop for ReceiveSlot {
     }
 }
 
-/// Held while a snapshot takes the machine's place.
+/// Held while a snapshot replaces the machine.
 #[derive(Debug)]
 pub(crate) struct InstallSlot(Arc<SnapshotSlot>);
 
@@ -139,7 +138,7 @@ mod tests {
         pin!(future).now_or_never().is_none()
     }
 
-    /// What comes in has a copy give way, and no other begins before it has been taken in, or has failed.
+    /// An incoming snapshot preempts a copy, and no other copy starts until it is installed or has failed.
     #[tokio::test]
     async fn a_copy_gives_way() {
         let slot = Arc::new(SnapshotSlot::default());

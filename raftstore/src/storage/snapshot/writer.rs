@@ -1,4 +1,4 @@
-//! Writes a snapshot: pieces in, a finished snapshot out.
+//! Writes a snapshot from its chunks.
 
 use super::pieces::Packer;
 use super::{PIECE_BYTES_MAX, Snapshot, SnapshotStore};
@@ -10,17 +10,17 @@ use crate::storage::snapshot_tables::Tables;
 use crate::types::SnapshotMeta;
 use std::sync::Arc;
 
-/// Pieces gather to this before they are written: 1 MiB for each trip to the disk's thread.
+/// Chunks are buffered up to this size: 1 MiB for each trip to the disk's thread.
 const GATHER_BYTES: usize = 1 << 20;
 
-/// A snapshot being written. Memory is bounded by what gathers, and one piece.
+/// A snapshot being written. Memory is bounded by the buffer plus one chunk.
 #[derive(Debug)]
 pub(crate) struct SnapshotWriter {
     store: SnapshotStore,
     tables: Arc<Tables>,
     packer: Packer,
-    /// The part that takes the next value, and the bytes in it. Away while a piece is being written: a call
-    /// that was given up half-way leaves the snapshot unusable.
+    /// The part that takes the next value, and its size. Taken during a write: a cancelled call leaves the snapshot
+    /// unusable.
     part: Option<Part>,
     loan: Arc<Loan>,
 }
@@ -41,11 +41,11 @@ impl SnapshotWriter {
         Self { store, tables: Arc::new(tables), packer, part: Some(Part::default()), loan: Arc::new(loan) }
     }
 
-    /// Adds a piece of up to [`PIECE_BYTES_MAX`].
+    /// Adds a chunk of up to [`PIECE_BYTES_MAX`].
     ///
     /// # Errors
-    /// Where the piece is too large, the disk fails or is full, the storage has stopped or the group was forgotten. The
-    /// writer is of no use then.
+    /// If the chunk is too large, the disk fails or is full, the storage has stopped or the group was erased. The writer is
+    /// then unusable.
     pub(crate) async fn append(&mut self, piece: impl AsRef<[u8]> + Send) -> Result<(), StorageError> {
         let piece = piece.as_ref();
         if piece.len() > PIECE_BYTES_MAX {
@@ -64,7 +64,7 @@ impl SnapshotWriter {
     /// [`SnapshotStore::install`]: super::SnapshotStore::install
     ///
     /// # Errors
-    /// Where the disk fails, the storage has stopped or the group was forgotten.
+    /// If the disk fails, the storage has stopped or the group was erased.
     pub(crate) async fn finish(mut self, meta: SnapshotMeta) -> Result<Snapshot, StorageError> {
         self.write(true).await?;
         let manifest = Manifest {
@@ -78,14 +78,14 @@ impl SnapshotWriter {
         Ok(Snapshot::new(manifest, self.tables))
     }
 
-    /// Writes what gathered; at the `end`, all of it, and syncs.
+    /// Writes the buffered values; at the `end`, all of them, and syncs.
     async fn write(&mut self, end: bool) -> Result<(), StorageError> {
         self.store.alive()?;
         let shared = &self.store.handle.shared;
         let broken = || StorageError::Refused("an earlier piece of the snapshot was not written".into());
         let mut part = self.part.take().ok_or_else(broken)?;
         let values = self.packer.cut(end);
-        // The work holds the tables, so that they outlive it, should this call be given up.
+        // The work owns the tables, so that they outlive it even if this call is cancelled.
         let (tables, part_bytes_max) = (Arc::clone(&self.tables), shared.config.snapshot_part_bytes);
         let loan = Arc::clone(&self.loan);
         let work = async move {
@@ -107,8 +107,8 @@ impl SnapshotWriter {
             Ok::<_, StorageError>(part)
         };
         let written = offload(&shared.disk, work).await.map_err(StorageError::from).flatten();
-        // A disk that fails here fails for the log as well, sooner or later: better now, and with the reason. One that is
-        // full has told what became of this snapshot, and nothing else stands in its tables.
+        // A disk that fails here will fail for the log too, so stop now, with the reason. A full disk affects only this
+        // snapshot, whose tables hold nothing else.
         let fail = |error: &StorageError| {
             if !error.is_full() {
                 shared.fail(error.clone());

@@ -11,7 +11,7 @@ use openraft::type_config::alias::ErrorSourceOf;
 
 type OpenraftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, Snapshot>;
 
-/// A machine that remembers only how far it came.
+/// A machine that remembers only its last applied entry and membership.
 #[derive(Clone)]
 struct Follower {
     applied: Option<LogId>,
@@ -110,13 +110,13 @@ impl StoreBuilder<TypeConfig, GroupLog, Follower, (Storage, TempDir)> for Real {
     }
 }
 
-/// openraft finds nothing to object to on the simulated disk.
+/// openraft's storage suite passes on the simulated disk.
 #[test]
 fn openraft_suite_simulated() {
     simulated(|_| async { Suite::test_all(Simulated).await.unwrap() });
 }
 
-/// openraft finds nothing to object to on the real disk.
+/// openraft's storage suite passes on the real disk.
 #[test]
 fn openraft_suite_real() {
     real(|_| async { Suite::test_all(Real).await.unwrap() });

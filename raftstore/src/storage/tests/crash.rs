@@ -1,10 +1,10 @@
-//! Crashes at every point: what was acknowledged is there afterwards, and what is there makes sense.
+//! Crashes at every point: acknowledged writes survive, and the recovered state is consistent.
 
 use super::*;
 use crate::disk::Effect;
 use crate::types::SnapshotMeta;
 
-/// What a group was promised, and the most it asked for.
+/// What was acknowledged to a group, and the most that it requested.
 #[derive(Clone, Debug, Default)]
 struct Promised {
     vote: u64,

@@ -7,8 +7,8 @@ async fn refused(disk: &SimulatedDisk) -> StorageError {
     open(disk, tiny()).await.map(|_| ()).unwrap_err()
 }
 
-/// The first failed write or sync ends everything: callers that waited and callers that come later get the reason, the
-/// host is told, and nothing more is written, though the disk would take it.
+/// The first failed write or sync stops the storage: waiting and later callers get the reason, the host is notified, and
+/// nothing more is written, though the disk would accept it.
 #[test]
 fn the_first_failure_is_the_last_act() {
     for fault in [Fault::Failed, Fault::Full] {
@@ -52,7 +52,7 @@ fn the_first_failure_is_the_last_act() {
     }
 }
 
-/// A caller that waits for room in the queue when the storage fails is told, too.
+/// A caller that waits for queue capacity when the storage fails gets the error too.
 #[test]
 fn callers_that_wait_for_room_are_told() {
     simulated(|disk| async move {
@@ -93,7 +93,7 @@ fn a_flipped_bit_is_found() {
     });
 }
 
-/// Segments that vanish are missed: the last by its mark, one in between by the gap, the first by the entries.
+/// Lost segments are detected: the last by the mark, one in between by the gap, the first by its entries.
 #[test]
 fn a_lost_segment_is_missed() {
     simulated(|disk| async move {

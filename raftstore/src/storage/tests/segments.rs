@@ -195,8 +195,8 @@ fn carried(log: &GroupLog, moved: Vec<Entry>) -> Item {
     Item { origin: Some(Box::new(origin)), ..item }
 }
 
-/// A carry speaks of the log as it stood before the batch that it leaves with, wherever it stood in the queue;
-/// and what was cut by an earlier batch it leaves out.
+/// A carry describes the log before its batch, wherever it was in the queue, and omits entries that an earlier batch
+/// truncated.
 #[test]
 fn a_carry_yields_to_a_truncation_beside_it_and_before_it() {
     for beside in [true, false] {

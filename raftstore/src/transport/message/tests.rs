@@ -1,4 +1,4 @@
-//! Layouts held fast, and hostile payloads.
+//! Tests of the wire layouts and of hostile payloads.
 
 use super::*;
 use crate::codec::take_text;

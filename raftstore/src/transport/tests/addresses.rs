@@ -1,4 +1,4 @@
-//! Nodes that are asked who they are, and that come back elsewhere.
+//! Tests of identifying nodes, and of nodes that return at another address.
 
 use super::*;
 use crate::transport::{GreetError, Unwelcome};
@@ -34,7 +34,7 @@ async fn a_node_says_who_it_is() {
     assert!(matches!(nobody, Err(GreetError::Unreached(_))), "{nobody:?}");
 }
 
-/// A node that came back elsewhere is found by the nodes that it speaks to, with what waits for it.
+/// A node that returned at another address is found by the nodes that it connects to, which then send what is queued for it.
 #[tokio::test(start_paused = true)]
 async fn a_node_tells_where_it_is() {
     let mut pair = Pair::simulated().await;

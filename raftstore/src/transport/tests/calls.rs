@@ -83,7 +83,7 @@ async fn refusals_arrive() {
     assert!(!error.may_have_happened());
 }
 
-/// More calls than may be in progress are refused as overloaded, and the rest are carried out.
+/// Calls beyond the concurrency limit are rejected as overloaded, and the rest are executed.
 #[tokio::test(start_paused = true)]
 async fn excess_is_refused_by_the_receiver() {
     let config = TransportConfig { calls_in_progress_max: 3, ..TransportConfig::default() };
@@ -99,7 +99,7 @@ async fn excess_is_refused_by_the_receiver() {
     assert_eq!((refused, results.iter().filter(|r| r.is_ok()).count()), (2, 3));
 }
 
-/// More calls than the sender may have under way, and bodies larger than a frame, are refused unsent.
+/// Calls beyond the sender's in-flight limit, and bodies larger than a frame, are rejected unsent.
 #[tokio::test(start_paused = true)]
 async fn excess_is_refused_by_the_sender() {
     let config =

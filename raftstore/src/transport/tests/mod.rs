@@ -57,7 +57,7 @@ pub(super) fn heartbeat() -> AppendEntriesRequest {
     AppendEntriesRequest { entries: Vec::new(), ..append(1, 0) }
 }
 
-/// A replica that notes what it is given and answers as it is told.
+/// A replica that records its input and replies as configured.
 pub(super) struct FakeReplica {
     /// Answers to streamed appends that may be given; unlimited unless taken away.
     pub(super) gate: Arc<Semaphore>,

@@ -1,4 +1,4 @@
-//! Names that come to nothing, to several addresses, or to one that does not answer.
+//! Tests of names that resolve to nothing, to several addresses, or to one that does not answer.
 
 use super::*;
 use crate::network::{Link, Listener, Stream};

@@ -74,8 +74,8 @@ async fn a_dead_peer_costs_little() {
     );
 }
 
-/// A peer that vanishes without a word is given up within the silence timeout and a quarter, and found again soon
-/// after the partition heals, whatever TCP would still wait for.
+/// A peer that vanishes silently is disconnected within 1.25 silence timeouts, and found again soon after the partition
+/// heals, whatever TCP would still wait for.
 #[tokio::test(start_paused = true)]
 async fn a_partition_is_noticed_and_its_end_too() {
     let pair = Pair::simulated().await;
@@ -116,8 +116,8 @@ async fn a_one_way_cut_is_noticed() {
     beat(&mut heartbeats).await.unwrap().unwrap();
 }
 
-/// On a link slower than its data takes the silence timeout to carry, the receiver's signs of life keep the
-/// connection, and everything arrives.
+/// On a link so slow that its data takes longer than the silence timeout, the receiver's pongs keep the connection alive,
+/// and everything arrives.
 #[tokio::test(start_paused = true)]
 async fn a_slow_link_is_not_a_dead_one() {
     let pair = Pair::simulated().await;

@@ -79,7 +79,7 @@ async fn the_window_holds_the_sender() {
     assert_eq!(pair.node.replica.installed.borrow()[0].len(), 100);
 }
 
-/// Installing may take far longer than any silence is borne.
+/// Installing may take far longer than the silence timeout.
 #[tokio::test(start_paused = true)]
 async fn installing_takes_its_time() {
     let pair = Pair::simulated().await;
@@ -137,8 +137,8 @@ async fn a_cancelled_transfer_leaves_nothing() {
     assert!(pair.node.replica.installed.borrow().is_empty());
 }
 
-/// A sender that has vanished without a word does not keep the room of its snapshot: the receiver discards what it has
-/// long before it would give up the connection.
+/// A sender that vanished silently does not keep the snapshot slot: the receiver discards what it has long before it would
+/// drop the connection.
 #[tokio::test(start_paused = true)]
 async fn a_silent_sender_is_not_waited_for() {
     let pair = Pair::simulated().await;

@@ -45,7 +45,7 @@ async fn appends_are_ordered_and_pipelined_when_simulated() {
     ordered_and_pipelined(World::simulated()).await;
 }
 
-/// A receiver that stands still stops the sender at the stream's window; what does not fit is not even read.
+/// A stalled receiver stops the sender at the stream's window; what does not fit is not even read.
 #[tokio::test(start_paused = true)]
 async fn a_stalled_receiver_stops_the_sender() {
     let config = TransportConfig {
@@ -87,7 +87,7 @@ async fn a_stalled_receiver_stops_the_sender() {
     assert_eq!(replica.bytes.load(Ordering::SeqCst), 40_000_000);
 }
 
-/// Groups whose replicas stand still do not hold up another that writes little to the same peer.
+/// Groups with stalled replicas do not block another that writes little to the same peer.
 #[tokio::test(start_paused = true)]
 async fn stalled_groups_leave_room_for_others() {
     let config = TransportConfig {
@@ -140,8 +140,7 @@ fn notice(index: u64, committed: u64) -> AppendEntriesRequest {
     AppendEntriesRequest { prev_log_id, leader_commit, entries: Vec::new(), ..append(index, 0) }
 }
 
-/// That something was committed is said by the next entries, where they come soon; by itself where none do, and at
-/// once where the stream ends.
+/// The commit index travels with the next entries if they come soon, alone if none do, and at once when the stream ends.
 #[tokio::test(start_paused = true)]
 async fn notices_travel_with_entries() {
     let pair = Pair::simulated().await;
@@ -167,8 +166,8 @@ async fn notices_travel_with_entries() {
     assert_eq!(*replica.appended.borrow(), [1, 2, 2, 2]);
 }
 
-/// What openraft makes while answers are due is dated back to the oldest request that waits for one: it would take the
-/// answer to that for one to a notice, too.
+/// Requests created while replies are outstanding are backdated to the oldest unanswered one: openraft would take that reply
+/// for a reply to a notice, too.
 #[tokio::test(start_paused = true)]
 async fn requests_are_dated_back_to_the_oldest_unanswered() {
     let pair = Pair::simulated().await;
@@ -221,7 +220,7 @@ async fn a_conflict_ends_the_stream() {
     assert_eq!(pair.one.stats().entries.in_flight, 0);
 }
 
-/// Answers to a stream that was given up do not reach the one that took its place.
+/// Replies to an abandoned stream do not reach its replacement.
 #[tokio::test(start_paused = true)]
 async fn stale_answers_find_nobody() {
     let pair = Pair::simulated().await;
@@ -286,8 +285,7 @@ async fn a_stream_that_was_ended_leaves_nothing_in_its_lane() {
     }
 }
 
-/// A replica that stands still while its node lives ends the stream after the progress timeout and not before; the
-/// connection stays.
+/// A stalled replica on a live node ends the stream after the progress timeout and not before; the connection stays.
 #[tokio::test(start_paused = true)]
 async fn no_progress_ends_the_stream() {
     let pair = Pair::simulated().await;
