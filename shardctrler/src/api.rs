@@ -1,4 +1,4 @@
-//! What nodes ask each other about the controller, on the request lane.
+//! The controller's RPC messages between nodes, on the request lane.
 //!
 //! ```text
 //!   Execute{command} ─▶ group 0's leader ─▶ Executed{answer}, or NotLeader{leader}
@@ -20,25 +20,25 @@ use std::collections::BTreeSet;
 /// The number of this service on the request lane.
 pub const CONTROLLER_SERVICE: u8 = 17;
 
-/// The number under which nodes ask each other how much spaces hold. By it the controller's handle tells builds that know
-/// spaces from the first release, which answers no question of that number.
+/// The service number for space usage requests. The controller's handle probes it to distinguish builds that support spaces
+/// from the first release, which does not answer it.
 pub const SPACE_USAGE_SERVICE: u8 = 20;
 
-/// A question about the controller.
+/// A request to the controller.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Question {
-    /// Carry out a command.
+    /// Executes a command.
     Execute(ControllerCommand),
-    /// Tell the map as soon as its epoch is above this one.
+    /// Returns the map as soon as its epoch exceeds `above`.
     Follow {
-        /// The epoch that the asker knows.
+        /// The epoch that the sender knows.
         above: Epoch,
         /// How long to wait for it, in milliseconds.
         wait_ms: u32,
     },
     /// Which group served which shard at an epoch, or does now.
     History(Option<Epoch>),
-    /// A node lives.
+    /// A node's heartbeat.
     Alive(Sign),
     /// Is the node a member of the group? For that group's leader.
     Member {
@@ -47,77 +47,77 @@ pub(crate) enum Question {
         /// The node.
         node: NodeId,
     },
-    /// Which moves would a command bring about? It is not carried out.
+    /// Returns the moves that a command would cause, without executing it.
     Plan(ControllerCommand),
-    /// For how long was nothing heard of a node?
+    /// Returns the time since a node's last heartbeat.
     Silence {
         /// The node.
         node: NodeId,
-        /// On which disk.
+        /// The sender's incarnation.
         incarnation: Incarnation,
-        /// Whether a node that does not lead passes the question on to the leader: the asker may have the
-        /// leader's own number, and would reach no node there.
+        /// Whether a follower forwards the request to the leader. The sender may have the leader's node id and so be unable
+        /// to address it.
         relay: bool,
     },
     /// Which build does the node run?
     Build,
 }
 
-/// What a node says of its build.
+/// A node's build information.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Build {
-    /// The release; empty for a build that does not tell.
+    /// The release; empty if the build does not report it.
     pub version: String,
     /// The number of the highest [`Level`] that it reads, which this build may not know.
     pub latest: u16,
-    /// The number of the level that it takes the cluster to be at; 0 until it has found out.
+    /// The cluster's level according to the node; 0 until it is known.
     pub level: u16,
 }
 
 impl Build {
-    /// That of this node, with the cluster's level once it has found out.
+    /// This node's build, with the cluster's level if known.
     pub(crate) fn own(level: Option<Level>) -> Self {
         let level = level.map_or(0, |level| level.0);
         Self { version: env!("CARGO_PKG_VERSION").to_owned(), latest: Level::LATEST.0, level }
     }
 
-    /// One that does not know the question, and spaces or not. Neither reads that a level was raised.
+    /// A build that predates this request, with or without support for spaces. Neither can read a level raise.
     pub(crate) fn earlier(knows_spaces: bool) -> Self {
         let level = if knows_spaces { Level::SPACES } else { Level::FIRST };
         Self { version: String::new(), latest: Level::FIRST.0, level: level.0 }
     }
 }
 
-/// What a command would bring about.
+/// The moves that a command would cause.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Plan {
-    /// The epoch of the map by which it was planned: expect it, and the command brings about just this.
+    /// The epoch of the map used for planning. A command that expects this epoch causes exactly these moves.
     pub epoch: Epoch,
     /// The moves, by shard.
     pub moves: Vec<PlannedMove>,
 }
 
-/// A sign of life.
+/// A node's heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Sign {
-    /// Who.
+    /// The sender.
     pub(crate) node: NodeId,
-    /// On which disk.
+    /// The sender's incarnation.
     pub(crate) incarnation: Incarnation,
     /// The groups of which the disk holds a replica.
     pub(crate) groups: BTreeSet<GroupId>,
 }
 
-/// An answer.
+/// A response from the controller.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Word {
-    /// The command was carried out, or refused.
+    /// The command was executed or rejected.
     Executed(ControllerAnswer),
-    /// The command may have been carried out.
+    /// The command may have been executed.
     Unknown(String),
     /// Ask the leader.
     NotLeader(Option<NodeId>),
-    /// Not now: ask again later; nothing was done.
+    /// Nothing was done; retry later.
     Busy(String),
     /// The map.
     Map(Box<ClusterMap>),
@@ -125,16 +125,15 @@ pub(crate) enum Word {
     Nothing,
     /// The map of an epoch.
     History(Result<ShardMap, ControllerError>),
-    /// The sign was heard.
+    /// The heartbeat was received.
     Heard,
-    /// Whether the node is a member, as a leader knows that a quorum has just confirmed.
+    /// Whether the node is a member, according to a leader that a quorum has just confirmed.
     Member(bool),
-    /// What the command would bring about, or why it would be refused.
+    /// The moves that the command would cause, or why it would be rejected.
     Planned(Result<Plan, ControllerError>),
-    /// For how long nothing was heard of a node, in milliseconds; `None` where the leader has not heard it at
-    /// all.
+    /// Milliseconds since the node's last heartbeat; `None` if the leader has received none.
     Silent(Option<u64>),
-    /// The map of a cluster of which there is more to tell than the first release knows.
+    /// The map, with state that the first release does not know.
     ExtendedMap(Box<ClusterMap>, Extension),
     /// The node's build.
     Build(Build),

@@ -1,9 +1,9 @@
 //! The numbers that are part of the machine's format.
 //!
-//! Owns every constant on which the controller's state depends. All of its replicas must agree on them for
-//! ever, so they are constants and never settings; changing one of them is a change of format. Together they
-//! bound the state: at most about 20 MiB, half of which only where 65,536 shards failed to move. A cluster of
-//! 256 shards, 16 groups and 5 nodes takes less than 8 KiB, with hundreds of epochs in its history.
+//! Every constant on which the controller's state depends. All replicas must always agree on them, so they are not settings,
+//! and changing one changes the format. Together they bound the state to about 20 MiB, half of which is used only if 65,536
+//! shards failed to move. A cluster of 256 shards, 16 groups and 5 nodes takes less than 8 KiB, with hundreds of epochs of
+//! history.
 
 pub use proto::SHARDS_MAX;
 
@@ -16,12 +16,11 @@ pub const GROUPS_MAX: usize = 1024;
 /// The highest id that a group may be given: the next free one must not run out.
 pub const GROUP_ID_MAX: u64 = 1 << 48;
 
-/// How far above the highest id that was ever used a group may be given its own: ids between are never used, and one
-/// at the very end would leave none. The controller's leader holds commands to it; the machine does not, for logs are
-/// older than this bound.
+/// How far a new group's id may exceed the highest id ever used. Skipped ids are never used, so a very high id would exhaust
+/// them. The controller's leader enforces this; the state machine does not, because logs predate the bound.
 pub const GROUP_IDS_AHEAD: u64 = GROUPS_MAX as u64;
 
-/// No epoch of a copy may be above this: counting does not get there, damage does.
+/// The highest epoch in a snapshot. Only corruption can exceed it.
 pub const EPOCH_MAX: u64 = 1 << 62;
 
 /// The most replicas of one group.
@@ -39,33 +38,31 @@ pub use proto::{SPACE_NAME_BYTES_MAX, SPACES_MAX};
 /// The longest name of a zone, in bytes.
 pub const ZONE_BYTES_MAX: usize = 64;
 
-/// How much is kept of the reason why a move was given up, in bytes.
+/// The most bytes kept of the reason for an aborted move.
 pub const WHY_BYTES_MAX: usize = 128;
 
 /// How many lost disks of a node are remembered, so that a late message from one of them is not taken for
 /// another loss.
 pub const FORMER_MAX: usize = 8;
 
-/// The most moves at once that can be allowed.
+/// The upper limit of the setting for concurrent moves.
 pub const MOVES_MAX: u32 = 256;
 
-/// The moves that one group may give, and those that it may take, at once: a group that is slow or dead
-/// leaves room for the others.
+/// The most concurrent moves out of one group, and the most into it, so that a slow or dead group cannot block the others.
 pub const MOVES_PER_SIDE_MAX: u32 = 2;
 
 /// The most moves at once, unless set otherwise.
 pub const MOVES_DEFAULT: u32 = 4;
 
-/// What all copies together take, in bytes a second, unless set otherwise: it leaves those who use the shards
-/// what they need: `docs/architecture/shards.md` has the figures.
+/// The default total bandwidth of shard copies, in bytes per second. It leaves enough for clients; see
+/// `docs/architecture/shards.md`.
 pub const COPY_BYTES_PER_SECOND_DEFAULT: u64 = 8 << 20;
 
 /// How long a node may be silent before it counts as dead, unless set otherwise, in milliseconds.
 pub const DEAD_AFTER_DEFAULT_MS: u64 = 60_000;
 
-/// The shortest such time, in milliseconds. Nodes give a sign of life each second, and may take three more to
-/// notice that the node that hears it does not lead any more: less than this would take many for dead with
-/// every change of leaders.
+/// The minimum of that timeout, in milliseconds. Nodes send a heartbeat each second and may need three more to notice a
+/// leader change, so a lower value would mark many dead at each election.
 pub const DEAD_AFTER_MIN_MS: u64 = 5_000;
 
 /// The most epochs back that the map is known, beside the present one.

@@ -1,13 +1,12 @@
 //! The controller's state and the one way to change it.
 //!
-//! Owns nodes, groups, the shard map, moves, settings and their history. A command is tried on a copy of the
-//! state, which replaces it only if nothing was refused and something changed; so a refusal changes nothing,
-//! and the epoch rises with each change and only then. Relies on [`placement`](crate::placement) for what
-//! belongs where. Must never see a clock, a socket or a random number: all replicas must come to the same
-//! state.
+//! Owns nodes, groups, the shard map, moves, settings and their history. A command runs on a copy of the state, which
+//! replaces the original only if the command succeeded and changed something. The epoch therefore rises with each change and
+//! only then. Uses [`placement`](crate::placement) for assignments. Must be deterministic: no clocks, sockets or random
+//! numbers.
 //!
-//! Copying is cheap enough: a cluster of 256 shards takes some 20 KiB, and commands come by
-//! hand, or with a move's end, or where a group's members change.
+//! Copying is cheap enough: a cluster of 256 shards takes about 20 KiB, and commands come only from operators, finished
+//! moves and membership changes.
 
 mod birth;
 mod check;
@@ -35,36 +34,36 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Controller {
     state: State,
-    /// For each group that was reported, who led it and how new the report was. Beside the state, because
-    /// leaders change without a new epoch.
+    /// Each reported group's leader and the report's position. Outside the state, because leaders change without a new
+    /// epoch.
     hints: BTreeMap<GroupId, Hint>,
     history: History,
-    /// Beside the state, because it must be the last part of a picture; see [`Extension`].
+    /// Outside the state, because it must be the last part of a snapshot; see [`Extension`].
     extension: Extension,
 }
 
 impl Controller {
-    /// A controller whose cluster is not born yet.
+    /// A controller whose cluster is not bootstrapped yet.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The version of the map; 0 before the cluster is born.
+    /// The version of the map; 0 before bootstrap.
     pub fn epoch(&self) -> Epoch {
         self.state.epoch
     }
 
-    /// What the cluster's nodes read.
+    /// The format level that all nodes can read.
     pub fn level(&self) -> Level {
         self.extension.level
     }
 
-    /// What there is beside the map of the first release.
+    /// The state added since the first release.
     pub fn extension(&self) -> &Extension {
         &self.extension
     }
 
-    /// Carries out one command.
+    /// Executes one command.
     ///
     /// # Errors
     /// [`ControllerError`]; then nothing has changed.
@@ -91,7 +90,7 @@ impl Controller {
         }
     }
 
-    /// Takes `next` for the state, unless it and what there is beside it differ by nothing but the epoch.
+    /// Replaces the state with `next`, unless state and extension differ only in the epoch.
     fn adopt(&mut self, mut next: State, extension: Extension) {
         let epoch = std::mem::replace(&mut next.epoch, self.state.epoch);
         if next != self.state || extension != self.extension {
@@ -101,9 +100,9 @@ impl Controller {
         }
     }
 
-    /// Whether a node may join at the HTTP address that it says it has. [`execute`](Self::execute) does not
-    /// ask: what a command does never changes, and logs are older than this rule. The leader asks before it
-    /// proposes the command, and has it carried out at this very epoch alone.
+    /// Checks that a node may join with its HTTP address. [`execute`](Self::execute) does not check this, because logs
+    /// predate the rule and a command's effect must never change. The leader checks before proposing and fences the command
+    /// to the current epoch.
     ///
     /// # Errors
     /// [`ControllerError::Invalid`] where the address is another's.
@@ -111,12 +110,11 @@ impl Controller {
         self.state.check_http(node, spec)
     }
 
-    /// Whether the ids that a command names for new groups leave the next ones free. [`execute`](Self::execute) does not
-    /// ask, as with [`check_http`](Self::check_http); the highest id that was used only rises, so that the
-    /// leader, which proposes the command, asks once.
+    /// Checks that the ids of new groups do not exhaust the id space. As with [`check_http`](Self::check_http),
+    /// [`execute`](Self::execute) does not check this. The highest used id only rises, so one check by the leader suffices.
     ///
     /// # Errors
-    /// [`ControllerError::Invalid`] with the range that is taken.
+    /// [`ControllerError::Invalid`] with the allowed range.
     pub(crate) fn check_group_ids(&self, change: &ControllerChange) -> Result<(), ControllerError> {
         match change {
             ControllerChange::GroupAdd { groups: NewGroups::Ids(ids), .. } => self.state.check_group_ids(ids),
@@ -124,8 +122,7 @@ impl Controller {
         }
     }
 
-    /// The moves that a command would bring about, without carrying it out: shards that it sends elsewhere
-    /// than they are, and were not sent there before.
+    /// The moves that a command would cause, without executing it: shards that get a new target other than their owner.
     ///
     /// # Errors
     /// [`ControllerError`], as the command itself would be refused.

@@ -1,28 +1,28 @@
-//! The places at which tests hold the controller's leader, or end its node: just before it proposes a
-//! command, and once the command is committed and the caller has no answer.
+//! Failpoints at which tests pause or kill the controller's leader: just before it proposes a command, and after the commit
+//! but before the reply.
 //!
 //! Nothing without the feature `failpoints`. With it, the leader calls the installed hook at each of them,
 //! and the answer waits for as long as the hook does.
 
-/// Where a command stands.
+/// The stage that a command has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failpoint {
-    /// The leader was asked, and has not proposed it.
+    /// The leader has received the command and not proposed it.
     Asked,
-    /// It is carried out, and the caller does not know it.
+    /// The command is applied, and the caller has no reply yet.
     Committed,
 }
 
 #[cfg(feature = "failpoints")]
 pub use enabled::*;
 
-/// Tells the hook that `node`, which leads, has come to a point with a change.
+/// Calls the hook when the leader `node` reaches `point` with a change.
 #[cfg(feature = "failpoints")]
 pub(crate) async fn reach(node: proto::NodeId, change: &proto::ControllerChange, point: Failpoint) {
     enabled::hold(node, change, point).await;
 }
 
-/// Nothing: there is no test.
+/// Does nothing without the feature.
 #[cfg(not(feature = "failpoints"))]
 pub(crate) async fn reach(_: proto::NodeId, _: &proto::ControllerChange, _: Failpoint) {}
 
@@ -33,16 +33,16 @@ mod enabled {
     use std::pin::Pin;
     use std::sync::{Arc, PoisonError, RwLock};
 
-    /// What is waited for at a point.
+    /// The future that the leader awaits at a failpoint.
     pub type Hold = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-    /// What is done at a point.
+    /// The callback for each failpoint.
     pub type FailpointHook = Arc<dyn Fn(NodeId, &ControllerChange, Failpoint) -> Hold + Send + Sync>;
 
     /// One for the whole process.
     static HOOK: RwLock<Option<FailpointHook>> = RwLock::new(None);
 
-    /// Has all nodes of this process call `hook` at every point.
+    /// Installs `hook` for all nodes of this process.
     pub fn set_hook(hook: FailpointHook) {
         *HOOK.write().unwrap_or_else(PoisonError::into_inner) = Some(hook);
     }

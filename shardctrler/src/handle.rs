@@ -1,9 +1,8 @@
-//! A node's handle on the controller: it [follows](follow) the map, sends commands to the [leader](ask) of
-//! group 0, answers other nodes, [gives signs of life](life), and, while its own replica leads, judges those
-//! of the others.
+//! A node's handle on the controller. It [follows](follow) the map, sends commands to the [leader](ask) of group 0, answers
+//! other nodes, [sends heartbeats](life) and, while its replica leads, detects failed nodes.
 //!
-//! Owns what the rest of the node sees of that. Relies on the controller's machine to refuse what is stale. Must never
-//! send a command again of which it does not know the outcome: that is its caller's to decide.
+//! Relies on the controller's state machine to reject stale commands. Must never resend a command whose outcome is unknown;
+//! the caller decides that.
 
 mod ask;
 mod builds;
@@ -38,46 +37,45 @@ const ATTEMPT_TIME_MAX: Duration = Duration::from_secs(2);
 /// The pause before the handle asks another node.
 const ATTEMPT_PACE: Duration = Duration::from_millis(50);
 
-/// How often a node that joins is looked for on the map, where other changes come first each time.
+/// The most attempts at a fenced command when concurrent changes keep raising the epoch.
 const ADMISSIONS_MAX: usize = 16;
 
-/// How often a node gives a sign of life, and the leader judges: several times in the shortest silence that
-/// may count as death.
+/// The interval of heartbeats and of the leader's failure checks: several per minimum failure timeout.
 const LIFE_PACE: Duration = Duration::from_secs(1);
 
-/// For how long a replica may be out of touch with its leader before others are asked for the map.
+/// How long a replica may lack leader contact before the node fetches the map from other nodes.
 const TOUCH_TIME: Duration = Duration::from_secs(3);
 
 /// Why a command was not answered.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExecuteError {
-    /// The controller refused it; nothing has changed.
+    /// The controller rejected it; nothing has changed.
     #[error(transparent)]
     Refused(#[from] ControllerError),
     /// No leader of the controller was reached; nothing has changed and nothing will.
     #[error("the controller was not reached: {0}")]
     Unreached(String),
-    /// It was sent, and no answer came: look at the map before saying it again.
+    /// It was sent, but no response came. Check the map before retrying.
     #[error("outcome of the command is unknown: {0}")]
     Unknown(String),
 }
 
-/// What a handle is started with.
+/// The configuration of a handle.
 pub struct Settings {
-    /// The cluster's other nodes as far as this one was told, where the controller is looked for.
+    /// The configured peers through which this node finds the controller.
     pub seeds: BTreeMap<NodeId, Address>,
-    /// The epoch of a map that named this node, as its disk remembers; 0 for a node that never joined.
+    /// The persisted epoch of a map that included this node; 0 if it never joined.
     pub named: Epoch,
-    /// What this node says of itself.
+    /// This node's description of itself.
     pub spec: NodeSpec,
-    /// With what the cluster is born, where this node is among its first.
+    /// The layout to bootstrap the cluster with, if this node is an initial member.
     pub birth: Option<Shape>,
 }
 
-/// The shape of a cluster at its birth; its nodes are the first members of group 0.
+/// A cluster's layout at bootstrap. Its nodes are the initial members of group 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shape {
-    /// How many shards, for ever.
+    /// The number of shards; it never changes.
     pub shards: u32,
     /// How many groups of data.
     pub groups: u32,
@@ -85,8 +83,7 @@ pub struct Shape {
     pub replicas: u32,
 }
 
-/// A node's handle on the controller: the map as it follows it, and the way for commands to the leader of
-/// group 0.
+/// A node's handle on the controller: follows the map and sends commands to the leader of group 0.
 pub struct ControllerHandle {
     host: Arc<Host>,
     /// This node's replica of group 0, while it has one.
@@ -96,33 +93,32 @@ pub struct ControllerHandle {
     map: watch::Sender<Option<Arc<ClusterMap>>>,
     /// Those of `map`, or of a later one.
     spaces: watch::Sender<Arc<Spaces>>,
-    /// What the cluster's nodes read, by all that this one knows; never goes back.
+    /// The cluster's level as far as this node knows; never decreases.
     level: watch::Sender<Level>,
-    /// Whether `level` is what the cluster is at, and not only what this node begins with.
+    /// Whether `level` is confirmed, rather than the initial value.
     is_level_found: watch::Sender<bool>,
-    /// The level that this node's disk speaks for. Others may know better.
+    /// The level that this node's disk implies. Other nodes may override it.
     supposed: Mutex<Level>,
     /// The level that the controller keeps, by the same map.
     agreed: Mutex<Level>,
     /// The last known leader of group 0: another node named it, or it answered as the leader.
     leader: Mutex<Option<NodeId>>,
-    /// The node with which the next question begins where no leader is known: each question begins with
-    /// another, so that a node that is out of reach takes the time of a few of them alone.
+    /// The first node to try if no leader is known. It rotates, so an unreachable node delays only some requests.
     turn: AtomicUsize,
     /// While this node's replica leads.
     liveness: Mutex<Option<Liveness>>,
 }
 
-/// What the cluster knows of this node.
+/// This node's membership in the cluster.
 #[derive(Debug)]
 struct Standing {
-    /// The epoch of the latest map that named it.
+    /// The epoch of the latest map that included it.
     named: Epoch,
-    /// Whether its disk remembers that one did.
+    /// Whether its membership is persisted on disk.
     is_remembered: bool,
-    /// Why the controller last refused to let it join, or to be born as this node says.
+    /// Why the controller last rejected its join or bootstrap.
     refused: Option<String>,
-    /// When the controller's leader last heard a sign of life.
+    /// When the controller's leader last acknowledged a heartbeat.
     heard: Option<Instant>,
 }
 
@@ -183,7 +179,7 @@ impl ControllerHandle {
         self.group.borrow().clone()
     }
 
-    /// This node has a replica of group 0 from now on, or has none any more.
+    /// Sets or clears this node's replica of group 0.
     pub fn set_group(&self, group: Option<Group<ControllerMachine>>) {
         self.group.send_replace(group);
     }
@@ -200,13 +196,13 @@ impl ControllerHandle {
         self.lock_standing().named
     }
 
-    /// From now on this node's disk remembers that a map has named it.
+    /// Records that this node's membership is persisted on disk.
     pub fn remembered(&self) {
         self.lock_standing().is_remembered = true;
     }
 
-    /// Whether this node was a member and was removed since: a map that is later than one that named it does
-    /// not, or names another disk under its number, and no group has this one for a member any more.
+    /// Whether this node was removed: a later map omits it, or lists another disk under its id while no group has this disk
+    /// as a member.
     pub fn was_removed(&self) -> bool {
         let named = self.named();
         let map = self.map.borrow();
@@ -222,20 +218,20 @@ impl ControllerHandle {
         }
     }
 
-    /// Why the controller last refused to let this node join, or to be born as this node says, while it does.
+    /// Why the controller is rejecting this node's join or bootstrap, if it is.
     pub fn refused(&self) -> Option<String> {
         self.lock_standing().refused.clone()
     }
 
-    /// Whether the controller's leader has heard of this node lately.
+    /// Whether the controller's leader recently acknowledged a heartbeat.
     pub fn is_in_touch(&self) -> bool {
         self.lock_standing().heard.is_some_and(|heard| heard.elapsed() < TOUCH_TIME)
     }
 
-    /// Has the controller carry out a change.
+    /// Executes a change on the controller.
     ///
     /// # Errors
-    /// [`ExecuteError`] says whether it may have been carried out.
+    /// [`ExecuteError`] says whether it may have been executed.
     pub async fn execute(
         &self,
         expect: Option<Epoch>,
@@ -245,7 +241,7 @@ impl ControllerHandle {
         let question = Question::Execute(ControllerCommand { expect, change });
         match self.ask_leader(&question, deadline).await? {
             Word::Executed(answer) => Ok(answer?),
-            other => Err(ExecuteError::Unknown(format!("the answer makes no sense: {other:?}"))),
+            other => Err(ExecuteError::Unknown(format!("unexpected response: {other:?}"))),
         }
     }
 
@@ -256,11 +252,11 @@ impl ControllerHandle {
     pub async fn history(&self, epoch: Option<Epoch>, deadline: Duration) -> Result<ShardMap, ExecuteError> {
         match self.ask_leader(&Question::History(epoch), deadline).await? {
             Word::History(map) => Ok(map?),
-            other => Err(ExecuteError::Unknown(format!("the answer makes no sense: {other:?}"))),
+            other => Err(ExecuteError::Unknown(format!("unexpected response: {other:?}"))),
         }
     }
 
-    /// What a change would bring about; it is not carried out.
+    /// The moves that a change would cause, without executing it.
     ///
     /// # Errors
     /// [`ExecuteError`], as the change itself would be refused.
@@ -273,7 +269,7 @@ impl ControllerHandle {
         let question = Question::Plan(ControllerCommand { expect, change });
         match self.ask_leader(&question, deadline).await? {
             Word::Planned(plan) => Ok(plan?),
-            other => Err(ExecuteError::Unknown(format!("the answer makes no sense: {other:?}"))),
+            other => Err(ExecuteError::Unknown(format!("unexpected response: {other:?}"))),
         }
     }
 
@@ -303,8 +299,8 @@ impl ControllerHandle {
         None
     }
 
-    /// Answers a question of another node; `members` says who the members of a group are that this node
-    /// leads, once a quorum has confirmed that it does.
+    /// Serves another node's request. `members` returns the members of a group that this node leads, once a quorum has
+    /// confirmed the leadership.
     ///
     /// # Errors
     /// [`Refusal::Unsupported`] where it is not understood.

@@ -3,13 +3,12 @@
 //!
 //! # The problem
 //!
-//! Keys are hashed to shards, shards are served by groups, and a group's replicas are on nodes. Nodes come,
-//! die, lose their disks and return; groups are added and removed; and at every moment each shard must have
-//! exactly one owner, the same for every node. So the map is itself a replicated machine, group 0, and
-//! whatever changes it is a command in its log. This crate is that machine, without a runtime, a clock or
-//! randomness, and beside it each node's handle on it, which has them: the handle follows the map, sends
-//! commands to the leader, and has the leader judge which nodes live. The drivers that copy shards and change
-//! members ask the controller for the next step, and report what they did.
+//! Keys hash to shards, groups serve shards, and nodes hold the groups' replicas. Nodes join, fail, lose their disks and
+//! return, and groups are added and removed, yet all nodes must always agree on exactly one owner per shard. The map is
+//! therefore a replicated state machine, group 0, and every change is a command in its log. This crate contains that state
+//! machine, which uses no runtime, clock or randomness, and each node's handle on it. The handle follows the map, sends
+//! commands to the leader and, on the leader, detects failed nodes. The drivers that copy shards and change members ask the
+//! controller for the next step and report the result.
 //!
 //! # The words
 //!
@@ -32,14 +31,13 @@
 //!  group: MembersReport{term, index, voters, …} ─────┘  └──▶ next_step: a learner, a vote, a removal
 //! ```
 //!
-//! Only the destination reports a move's end, and only the move that is meant can end (shard, groups and id
-//! must match), so of rivals the superseded one is refused. The owner changes in the very command that says
-//! that the destination serves. Operators may name the epoch that they decided by, and are refused where it
-//! is past.
+//! Only the destination reports the end of a move, and shard, groups and id must match, so a superseded driver is rejected.
+//! The owner changes in the same command that reports the destination as serving. Operators may fence a command with an
+//! epoch; it is rejected if the map has changed since.
 //!
 //! # What is promised
 //!
-//! - A refused command has changed nothing, and its error says what to do next.
+//! - A rejected command has changed nothing, and its error says what to do next.
 //! - At equal weights no group gets two shards more than another; otherwise shares follow the weights after
 //!   Webster's method. As few shards as possible change their target, and none between groups that give and
 //!   take nothing. What [`ShardMove`](proto::ControllerChange::ShardMove) puts somewhere stays there until
@@ -91,8 +89,9 @@
 //!
 //! # What is missing
 //!
-//! The number of replicas of a group is that of the birth. A move whose destination has lost its quorum for good
-//! cannot be ended, since only the destination may say how it ended; its shard is served where it was. Placement looks at weights and counts, not at bytes or load.
+//! The replication factor is fixed at bootstrap. A move whose destination has permanently lost its quorum cannot end, since
+//! only the destination may report the outcome; the shard stays served by its owner. Placement considers weights and counts,
+//! not bytes or load.
 
 mod api;
 pub mod bounds;

@@ -1,9 +1,8 @@
-//! Which nodes live, as the controller's leader hears: a pure judge of when a node was silent for too long.
+//! The failure detector of the controller's leader, as pure logic.
 //!
-//! Owns when each node was last heard of since this node began to lead, by its disk: what another process
-//! says under the same number is no sign of this one. Must never judge by what an earlier leader heard, nor
-//! by the time before a node was on the map, nor by a time in which this node itself stood still: a node that
-//! has just begun to lead, or has just joined, has the whole of the time before it.
+//! Tracks each node's last heartbeat since this node became leader, per incarnation, so another process with the same node
+//! id does not count. Must never count time under an earlier leader, before a node was on the map, or while this node was
+//! stalled: after an election or a join, a node gets the full timeout.
 
 use crate::api::Sign;
 use proto::{ClusterMap, ControllerChange, GroupId, GroupState, GroupView, Incarnation, NodeId, NodeState};
@@ -14,42 +13,41 @@ use tokio::time::Instant;
 /// See the [module](self).
 #[derive(Debug)]
 pub(crate) struct Liveness {
-    /// When this node began to lead, until it has judged for the first time.
+    /// When this node became leader; cleared by the first check.
     since: Option<Instant>,
-    /// When it judged last, or began to lead.
+    /// The time of the last check, or of becoming leader.
     judged: Instant,
     known: BTreeMap<(NodeId, Incarnation), Known>,
 }
 
-/// Of a node, by its disk.
+/// The last heartbeat of one node incarnation.
 #[derive(Debug)]
 struct Known {
-    /// When it was heard of last; before that, since when it was listened to.
+    /// When the last heartbeat arrived or, before the first, when tracking began.
     at: Instant,
     sign: Option<Sign>,
 }
 
 impl Liveness {
-    /// Nothing was heard yet.
+    /// A detector that has received no heartbeats.
     pub(crate) fn new(now: Instant) -> Self {
         Self { since: Some(now), judged: now, known: BTreeMap::new() }
     }
 
-    /// A node gave a sign of life.
+    /// Records a node's heartbeat.
     pub(crate) fn hear(&mut self, now: Instant, sign: Sign) {
         self.known.insert((sign.node, sign.incarnation), Known { at: now, sign: Some(sign) });
     }
 
-    /// For how long a node was not heard of; `None` where it never was.
+    /// The time since a node's last heartbeat; `None` if there was none.
     pub(crate) fn silence(&self, now: Instant, node: NodeId, disk: Incarnation) -> Option<Duration> {
         let known = self.known.get(&(node, disk)).filter(|known| known.sign.is_some())?;
         Some(now.saturating_duration_since(known.at))
     }
 
-    /// What the leader has to tell the controller, given its map. Call it several times in the time of
-    /// silence that counts as death: where much of it has passed since the last call, this node stood still
-    /// (stopped, swapped out, starved), signs from other nodes may still wait to be heard, and no node is
-    /// judged by that time.
+    /// The changes that the leader must submit, given its map. Call it several times per failure timeout. A long gap between
+    /// calls means that this node was stalled (stopped, swapped out, starved) and heartbeats may be queued, so that time
+    /// counts against no node.
     pub(crate) fn judge(&mut self, now: Instant, map: &ClusterMap) -> Vec<ControllerChange> {
         let dead_after = Duration::from_millis(map.settings.dead_after_ms);
         if now.saturating_duration_since(self.judged) >= dead_after / 2 {
@@ -81,7 +79,7 @@ impl Liveness {
         changes
     }
 
-    /// The groups that have nothing left to do and of which no living node says that it holds a replica.
+    /// The drained groups of which no live node reports a replica.
     fn gone(&self, map: &ClusterMap) -> Vec<GroupId> {
         let living = map.nodes.iter().filter(|view| view.state != NodeState::Dead);
         let mut held: BTreeSet<GroupId> = BTreeSet::new();
@@ -159,8 +157,8 @@ mod tests {
         Sign { node: NodeId(node), incarnation: Incarnation(disk), groups }
     }
 
-    /// A node that is silent for too long is dead, one that is heard of again lives; silence before this
-    /// leader's time counts against no node, and a sign from another disk saves none.
+    /// A node is marked dead after the timeout and alive on its next heartbeat. Time before this leader does not count, nor
+    /// do heartbeats from another disk.
     #[test]
     fn silence_is_judged() {
         let mut controller = controller();
@@ -185,8 +183,8 @@ mod tests {
         assert_eq!(liveness.judge(at(12), &map), [ControllerChange::NodeAlive { node, incarnation, judged }]);
     }
 
-    /// A node that joins has the whole of the time before it, however long the leader has led; and what
-    /// another disk says under a node's number neither kills that node nor keeps it alive.
+    /// A joining node gets the full timeout, and heartbeats from another disk under its id neither kill it nor keep it
+    /// alive.
     #[test]
     fn signs_are_of_one_disk() {
         let mut controller = controller();
@@ -223,9 +221,8 @@ mod tests {
         );
     }
 
-    /// A judge that stood still for much of the time that counts as death has heard no node meanwhile, and
-    /// judges none by it, as often as that happens: the silence was its own. A node that stays silent from
-    /// then on is dead in the end.
+    /// A leader that stalls for much of the timeout marks no node dead for that time. A node that stays silent afterwards is
+    /// eventually marked dead.
     #[test]
     fn who_stood_still_judges_nobody() {
         let map = controller().cluster_map().unwrap();

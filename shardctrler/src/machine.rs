@@ -1,9 +1,8 @@
-//! The controller as a replicated machine: commands and answers in bytes, and copies of it.
+//! The controller as a replicated state machine: encoded commands, results and snapshots.
 //!
-//! Commands are [`ControllerCommand`]s and answers [`ControllerAnswer`]s, both in the encoding of
-//! [`proto::encode`]. The state is small, so a copy is one picture of it, handed out in pieces; where the
-//! state has changed before the last piece, the copy begins again with a new picture. The copying side bounds
-//! how often: raftstore finishes a copy that its writers outrun under one hold of its lock.
+//! Commands are [`ControllerCommand`]s and results [`ControllerAnswer`]s, both encoded with [`proto::encode`]. The state is
+//! small, so a copy is one snapshot, sent in chunks, and restarts if the state changes before the last chunk. raftstore
+//! bounds the restarts: if writers outrun a copy, it finishes the copy under one hold of its lock.
 
 mod picture;
 #[cfg(test)]
@@ -24,7 +23,7 @@ pub struct ControllerMachine {
 }
 
 impl ControllerMachine {
-    /// A machine whose cluster is not born yet.
+    /// A state machine whose cluster is not bootstrapped yet.
     pub fn new() -> Self {
         Self::default()
     }
@@ -49,7 +48,7 @@ impl Machine for ControllerMachine {
         Bytes::from(proto::encode(&self.execute(&command)))
     }
 
-    /// The controller has no use for time: its driver judges by its own clock, and says so in a command.
+    /// The controller does not use time: its driver detects failures by its own clock and submits commands.
     fn time_ms(&self) -> u64 {
         0
     }

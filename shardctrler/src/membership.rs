@@ -1,7 +1,7 @@
-//! From a group's members to the wanted ones, one change at a time.
+//! Reconciles a group's members with the desired replicas, one change at a time.
 //!
-//! A pure function says the next step; the group's leader takes it, waits for its end, and reports the
-//! members, from which the step after it follows. The order is the one that never risks what a quorum holds:
+//! A pure function returns the next step. The group's leader executes it, waits for it to finish and reports the members,
+//! which determine the following step. This order never risks committed data:
 //!
 //! 1. learners that are not wanted, or have lost their disks, are removed: they cost nothing but traffic;
 //! 2. a voter that lost its disk is removed: it must not vote with amnesia, nor count as holding what it lost;
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 /// One change of a group's members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MembershipStep {
-    /// Have the node open a replica under this incarnation, and only under this, then add it without a vote.
+    /// Opens a replica on the node, only under this incarnation, and adds it as a learner.
     AddLearner {
         /// The node.
         node: NodeId,
@@ -55,10 +55,10 @@ pub struct Members<'a> {
     pub leader: Option<NodeId>,
 }
 
-/// A node as it is now.
+/// A node's current incarnation and liveness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Disk {
-    /// What its disk is.
+    /// The incarnation of its disk.
     pub incarnation: Incarnation,
     /// Whether it is not dead.
     pub live: bool,

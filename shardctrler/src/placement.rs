@@ -1,8 +1,7 @@
 //! What belongs where: shards to groups, replicas to nodes, leaders to replicas.
 //!
-//! Pure functions of their arguments. They know neither epochs nor moves under way, and the same arguments
-//! give the same placement on every replica of the controller. Each begins with what is there and changes as
-//! little as it can.
+//! Pure, deterministic functions that know neither epochs nor moves in flight, so every replica of the controller computes
+//! the same placement. Each starts from the current placement and changes as little as possible.
 
 mod leaders;
 mod replicas;

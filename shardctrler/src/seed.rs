@@ -1,7 +1,7 @@
-//! What a node finds out from the nodes of a running cluster before it is one of them: their ids, the map,
-//! and whether another node has its number.
+//! Queries that a node sends to a running cluster before it joins: the nodes' ids, the map, and whether its own id is in
+//! use.
 //!
-//! A seed is given by its address alone, so the node asks first which node it is.
+//! A seed is only an address, so the node first asks for the seed's id.
 
 use crate::api::{CONTROLLER_SERVICE, Question, Word};
 use bytes::Bytes;
@@ -12,21 +12,21 @@ use std::time::Duration;
 /// How long one answer may take.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 
-/// Why a seed told nothing, by what the asker does next.
+/// Why a seed query failed, classified by what the caller should do next.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SeedError {
-    /// Correct the seed, or what this node calls itself: it will never answer this node.
+    /// The seed will never answer this node. Correct the seed or this node's identity.
     #[error("{0}")]
     Refused(String),
-    /// Choose another number for this node: the seed has it.
+    /// The seed has this node's id. Choose another.
     #[error("{0}")]
     NumberInUse(String),
-    /// Ask again, or another.
+    /// Retry, or try another seed.
     #[error("{0}")]
     Unreached(String),
 }
 
-/// What the node at `address` knows of the cluster; it is found there from now on.
+/// Fetches the cluster map from the node at `address`, and records that node's address.
 ///
 /// # Errors
 /// [`SeedError`].
@@ -42,7 +42,7 @@ pub async fn map_and_spaces_of(host: &Host, address: &str) -> Result<(ClusterMap
     extended_map_of(host, address).await.map(|(map, extension)| (map, extension.spaces))
 }
 
-/// As [`map_of`], with what there is beside the map.
+/// As [`map_of`], with the map's extension.
 ///
 /// # Errors
 /// [`SeedError`].
@@ -57,8 +57,8 @@ pub async fn extended_map_of(host: &Host, address: &str) -> Result<(ClusterMap, 
     }
 }
 
-/// For how long the controller has not heard of `node` on `disk`; `None` where it never did since its leader
-/// leads, or where none of the map's nodes could be asked.
+/// The time since the controller's last heartbeat from `node` on `disk`; `None` if the current leader has had none, or no
+/// node on the map answered.
 pub async fn silence_of(host: &Host, map: &ClusterMap, node: NodeId, disk: Incarnation) -> Option<Duration> {
     let question = Question::Silence { node, incarnation: disk, relay: true };
     for view in map.nodes.iter().filter(|view| view.node != host.node()) {
@@ -90,7 +90,7 @@ async fn ask(host: &Host, node: NodeId, address: &str, question: &Question) -> R
     proto::decode(&answer).map_err(|error| CallError::MaybeDelivered(error.to_string()))
 }
 
-/// What it means that the node at `address` did not say who it is.
+/// Classifies a failed handshake with the node at `address`.
 fn told(address: &str, error: GreetError) -> SeedError {
     let why = format!("{address}: {error}");
     match error {

@@ -1,4 +1,4 @@
-//! Hostile bytes: made-up questions about the controller, and made-up answers.
+//! Fuzz tests of the controller's requests and responses.
 
 #[path = "../../../proto/tests/hostile/damage.rs"]
 mod damage;
@@ -19,7 +19,7 @@ use proto::{
 use read_back::read_back;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What reading takes. Maps are the dearest: the first pair makes room for eleven.
+/// The memory bound for decoding. Maps cost most: the first pair allocates for eleven.
 const BOUND: Bound = Bound { own: 4 << 10, each: 256 };
 
 fn samples() -> Vec<Vec<u8>> {

@@ -1,4 +1,4 @@
-//! How the cluster begins, and what any number or name from outside must keep to.
+//! Cluster bootstrap, and validation of numbers and names in commands.
 
 use super::state::{Node, Shard, State};
 use crate::bounds::{
@@ -28,8 +28,8 @@ impl State {
         Ok(())
     }
 
-    /// Whether `node` could join as `spec`. A node that is known by its disk may have no address for a while: it has
-    /// come back elsewhere, where the map still has another.
+    /// Checks that `node` could join as `spec`. A registered node may have no address for a while, after restarting at one
+    /// that the map still assigns to another node.
     pub(super) fn check_spec(&self, node: NodeId, spec: &NodeSpec) -> Result<(), ControllerError> {
         within("node id", node.0, u64::MAX)?;
         let is_nowhere = spec.peer.is_empty() && self.knows(node, spec);
@@ -47,9 +47,8 @@ impl State {
         }
     }
 
-    /// Whether `node`, should it be a newcomer, speaks for an HTTP address that no other node has. A node
-    /// that is known by its disk may be at another's for a while: all of those are that came back in each
-    /// other's places.
+    /// Checks that a new node's HTTP address is unused. A registered node may briefly share one, as when nodes restart at
+    /// each other's addresses.
     pub(super) fn check_http(&self, node: NodeId, spec: &NodeSpec) -> Result<(), ControllerError> {
         let is_newcomer = !self.knows(node, spec);
         match self.living_beside(node).find(|(_, other)| other.spec.http == spec.http && is_newcomer) {
@@ -90,13 +89,12 @@ impl State {
     }
 }
 
-/// Where a shard is at birth: contiguous ranges, as in clusters that were born before they had a controller,
-/// whose keys are there already.
+/// A shard's group at bootstrap. Ranges are contiguous, to match existing data in clusters that predate the controller.
 fn birth_group(birth: &Birth, shard: u32) -> GroupId {
     GroupId(1 + u64::from(shard) * u64::from(birth.groups) / u64::from(birth.shards))
 }
 
-/// Refuses what is not from 1 to `max`.
+/// Rejects a value outside 1 to `max`.
 pub(super) fn within(what: &str, value: u64, max: u64) -> Result<(), ControllerError> {
     if value == 0 || value > max {
         return Err(invalid(format!("{what} must be from 1 to {max}: {value}")));

@@ -1,4 +1,4 @@
-//! What holds of every state: asserted after a copy was loaded, and after every command of the tests.
+//! State invariants, checked after loading a snapshot and after every command in tests.
 
 use super::Controller;
 use super::state::{Group, Move, Node, OWN, State};
@@ -12,7 +12,7 @@ impl Controller {
     /// Whether this can be the state of a controller.
     ///
     /// # Errors
-    /// What is wrong with it, for people.
+    /// A description of the violated invariant.
     pub(crate) fn check(&self) -> Result<(), String> {
         let epochs = self.state.epoch.0 <= EPOCH_MAX && self.history.oldest().0 <= EPOCH_MAX;
         require(epochs, || "epochs are out of range".into())?;

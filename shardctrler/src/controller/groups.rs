@@ -1,4 +1,4 @@
-//! Groups come and go, and shards are balanced over them.
+//! Adds and removes groups, and balances shards over them.
 
 use super::birth::{invalid, within};
 use super::state::{Group, Hint, OWN, Shard, State};
@@ -29,7 +29,7 @@ impl State {
         let (mut new, mut returning) = (BTreeSet::new(), BTreeSet::new());
         for id in ids {
             match self.groups.get(&id) {
-                // Of one that is spent the nodes drop the replicas, as soon as they hear of it.
+                // Nodes delete the replicas of a drained group as soon as they learn of it.
                 Some(group) if group.state == GroupState::Leaving && !self.is_spent(id) => {
                     returning.insert(id)
                 }
@@ -48,7 +48,7 @@ impl State {
         Ok(())
     }
 
-    /// Refuses ids so far above all that were used that next to none would be left.
+    /// Rejects ids so high that they would exhaust the id space.
     pub(super) fn check_group_ids(&self, ids: &BTreeSet<GroupId>) -> Result<(), ControllerError> {
         let last = self.group_last.0;
         let most = (last + GROUP_IDS_AHEAD).min(GROUP_ID_MAX);
@@ -136,7 +136,7 @@ impl State {
         }
     }
 
-    /// Gives every group that serves its share of shards.
+    /// Assigns each serving group its share of shards.
     pub(super) fn balance_shards(&mut self) {
         let serving = self.data_groups().filter(|(_, group)| group.state == GroupState::Serving);
         let weights = serving.map(|(&id, group)| (id, group.weight)).collect();
@@ -153,7 +153,7 @@ impl State {
         self.shards.get_mut(id.0 as usize).ok_or(ControllerError::UnknownShard { shard: id })
     }
 
-    /// Sends a shard to `target`; what hindered it on its way elsewhere counts no more.
+    /// Sets a shard's target and clears its failed moves to the previous one.
     pub(super) fn retarget(&mut self, id: ShardId, target: GroupId) {
         if let Some(shard) = self.shards.get_mut(id.0 as usize).filter(|shard| shard.target != target) {
             shard.origin = std::mem::replace(&mut shard.target, target);
@@ -175,7 +175,7 @@ impl Group {
     }
 }
 
-/// Refuses a change to the controller's own group as if it held data.
+/// Rejects a data group operation on the controller's own group.
 fn refuse_own(id: GroupId) -> Result<(), ControllerError> {
     match id {
         OWN => Err(invalid(format!("{id} is the controller's own: it serves no shards and never leaves"))),

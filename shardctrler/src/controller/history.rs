@@ -1,9 +1,8 @@
 //! The shard map at earlier epochs.
 //!
-//! Owns, for each epoch that is remembered, what it replaced: runs of shards with their owner and target at
-//! the epoch before. Going back is undoing one epoch after another, and forgetting is dropping the oldest.
-//! Bounded in epochs and in runs, see [`bounds`](crate::bounds): a move takes two runs, so thousands of them
-//! are remembered, and at most 1.5 MiB of memory are taken.
+//! Stores, for each retained epoch, the shard ranges that it changed, with their previous owner and target. An old map is
+//! rebuilt by undoing epochs in turn. Bounded in epochs and ranges, see [`bounds`](crate::bounds): a move takes two ranges,
+//! so thousands of moves fit in at most 1.5 MiB.
 
 use super::state::Shard;
 use crate::bounds::{HISTORY_EPOCHS_MAX, HISTORY_RUN_BYTES_MAX, HISTORY_RUNS_MAX};
@@ -16,17 +15,17 @@ const _: () = assert!(size_of::<ShardRun>() <= HISTORY_RUN_BYTES_MAX, "the state
 /// The group that serves a shard, and the one that will.
 type Assignment = (GroupId, GroupId);
 
-/// What the shard map was.
+/// An undo log of the shard map.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct History {
-    /// The oldest epoch that can be gone back to; 0 before the cluster is born.
+    /// The oldest retained epoch; 0 before bootstrap.
     oldest: Epoch,
     /// For each epoch after the oldest, in order: what was replaced at it.
     replaced: VecDeque<Vec<ShardRun>>,
 }
 
 impl History {
-    /// Remembers that `after` replaces `before` at `epoch`, the next after the last one recorded.
+    /// Records that `after` replaces `before` at `epoch`, which must follow the last recorded one.
     pub(super) fn record(&mut self, epoch: Epoch, before: &[Shard], after: &[Shard]) {
         if before.is_empty() {
             self.oldest = epoch;
@@ -69,7 +68,7 @@ impl History {
         Epoch(self.oldest.0 + self.replaced.len() as u64)
     }
 
-    /// Whether it keeps to its bounds, and every run lies within so many shards.
+    /// Whether the history is within its bounds and every range lies below `shards`.
     pub(super) fn is_within(&self, shards: usize) -> bool {
         let fits =
             |run: &ShardRun| run.first.0.checked_add(run.count).is_some_and(|end| end as usize <= shards);
@@ -91,7 +90,7 @@ fn range(run: &ShardRun) -> std::ops::Range<usize> {
     run.first.0 as usize..(run.first.0 + run.count) as usize
 }
 
-/// Runs of neighbours with the same assignment; the shards come in order.
+/// Merges adjacent shards with the same assignment into ranges. The shards must be in order.
 fn join(shards: impl Iterator<Item = (ShardId, Assignment)>) -> Vec<ShardRun> {
     let mut runs: Vec<ShardRun> = Vec::new();
     for (id, (owner, target)) in shards {

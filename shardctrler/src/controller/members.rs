@@ -9,7 +9,7 @@ use proto::{ControllerError, GroupId, MembersReport, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl State {
-    /// Takes the report for the group's members, unless a newer one came before; the same again is no change.
+    /// Records a group's reported members, unless a newer report exists. A repeated report changes nothing.
     pub(super) fn members_report(
         &mut self,
         report: &MembersReport,
@@ -43,9 +43,8 @@ impl State {
         Ok(())
     }
 
-    /// Takes the controller's own group in: its replicas stay with as many of its voters as a group has
-    /// replicas, its leader before all others. Births do not name it, so that what was born before it was
-    /// placed goes on alike.
+    /// Registers the controller's own group. Its replicas stay on as many of its voters as the replication factor, the
+    /// leader first. Bootstrap omits this group so that clusters that predate its placement behave the same.
     fn found_own(&mut self, voters: &Replicas, leader: Option<NodeId>) {
         let is_here = |(node, disk): &(&NodeId, &_)| {
             self.nodes.get(*node).is_some_and(|node| node.spec.incarnation == **disk)

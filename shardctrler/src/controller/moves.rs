@@ -1,4 +1,4 @@
-//! Shards move: which are due, which have started, how they end.
+//! The life cycle of shard moves.
 //!
 //! ```text
 //!   target ≠ owner: due ──▶ Running ──▶ done: owner = to
@@ -8,8 +8,8 @@
 //!                                └─────▶ done, too late: owner = to; due again unless the target is there
 //! ```
 //!
-//! A move that is being cancelled is never taken up again: the destination may have begun to forget it. It
-//! ends by the destination's word, and another may start under another id.
+//! A move that is being cancelled never resumes, because the destination may have begun to discard it. It ends when the
+//! destination reports, and another may start under a new id.
 
 use super::nodes::stale;
 use super::state::{Arrival, Move, Setback, State};
@@ -79,8 +79,7 @@ impl State {
         Ok(())
     }
 
-    /// What follows from any change: moves whose target has changed are called off, due ones start, and
-    /// leaders are spread.
+    /// Runs after every change: cancels moves whose target changed, starts due moves and spreads leaders.
     pub(super) fn settle(&mut self) {
         let shards = &self.shards;
         for (id, moved) in &mut self.moves {
@@ -95,8 +94,7 @@ impl State {
         self.prefer_leaders();
     }
 
-    /// The due moves to start now: those with the fewest setbacks first, then by shard, as far as there is
-    /// room over all and on both sides.
+    /// The due moves to start now, ordered by failure count and then shard, within the global and per-group limits.
     pub(super) fn startable(&self) -> Vec<(ShardId, Move)> {
         if self.settings.moves_paused {
             return Vec::new();
@@ -137,7 +135,7 @@ impl State {
     }
 }
 
-/// How many moves each group gives and takes.
+/// The number of outgoing and incoming moves of each group.
 #[derive(Debug, Default)]
 struct Sides {
     giving: BTreeMap<GroupId, u32>,

@@ -1,4 +1,4 @@
-//! Nodes come, go, drain, die, return, and lose their disks.
+//! Node membership: join, removal, drain, failure, recovery and disk loss.
 
 use super::birth::{invalid, within};
 use super::state::{Group, Node, OWN, State};
@@ -34,7 +34,7 @@ impl State {
         let lost = node.spec.incarnation;
         let wiped = lost != spec.incarnation;
         if wiped && !node.dead {
-            // Who calls itself so may be another process that was given a number in use.
+            // The sender may be another process that was configured with a node id in use.
             return Err(invalid(format!(
                 "{id} is in use, on the disk {lost}: another disk takes its place once it was silent for {} ms",
                 self.settings.dead_after_ms
@@ -58,9 +58,8 @@ impl State {
         Ok(())
     }
 
-    /// Takes from a node what was on the disk that it lost, then places it anew, maybe there again. A group
-    /// for which there is no other place keeps the node, under its new incarnation. Where it was a member it
-    /// still is one, on the lost disk, until the group has removed it.
+    /// Removes the replicas on a node's lost disk and places them again, possibly on the same node. A group with no
+    /// alternative keeps the node under its new incarnation. The lost disk remains a member until the group removes it.
     fn void_replicas(&mut self, id: NodeId, incarnation: Incarnation) {
         let mut sizes = BTreeMap::new();
         for (&group_id, group) in &mut self.groups {
@@ -118,8 +117,8 @@ impl State {
         Ok(())
     }
 
-    /// The driver found a node dead, or alive. A judgement by a map from before the node's last change is
-    /// refused: it comes late, or from a driver that has been superseded.
+    /// Marks a node dead or alive. A verdict based on a map older than the node's last change is rejected: it is late, or
+    /// comes from a superseded driver.
     pub(super) fn node_judged(
         &mut self,
         id: NodeId,
@@ -142,7 +141,7 @@ impl State {
             return stale(format!("{id} was judged at {judged}, it has changed at {}", node.since));
         }
         if !dead {
-            // A node that answers under an address that was given to another meanwhile is that other.
+            // If the address was reassigned meanwhile, the node that answers there is the new one.
             self.check_spec(id, &node.spec)?;
         }
         let since = self.epoch;
@@ -151,15 +150,14 @@ impl State {
         Ok(())
     }
 
-    /// Brings every group's replicas where they belong.
+    /// Recomputes the placement of every group's replicas.
     pub(super) fn place_replicas(&mut self) {
         self.place(|id, _| id != OWN, Node::is_fit);
         self.place_own();
     }
 
-    /// Completes the replicas of new groups on dead nodes where there were too few others: a group that
-    /// begins with fewer voters than wanted may depend on each of their disks, and one of those may be lost
-    /// already.
+    /// Fills new groups with replicas on dead nodes if too few others exist. A group that starts with too few voters may
+    /// depend on each of their disks, and one may already be lost.
     pub(super) fn place_beginners(&mut self, ids: &[GroupId]) {
         let wanted = self.settings.replicas as usize;
         self.place(
@@ -168,18 +166,17 @@ impl State {
         );
     }
 
-    /// Brings the controller's own replicas where they belong. The others are placed as if they were not
-    /// there.
+    /// Places the controller's own replicas. The placement of other groups ignores them.
     pub(super) fn place_own(&mut self) {
         self.place(|id, _| id == OWN, Node::is_fit);
     }
 
-    /// The nodes as places for replicas, which may be given to those that are `fit`.
+    /// The nodes as placement input; only those that are `fit` may get replicas.
     pub(super) fn sites(&self, fit: impl Fn(&Node) -> bool) -> BTreeMap<NodeId, Site<'_>> {
         self.nodes.iter().map(|(&id, node)| (id, node.site(fit(node)))).collect()
     }
 
-    /// Brings the replicas of some groups where they belong.
+    /// Recomputes the placement of the selected groups' replicas.
     fn place(&mut self, which: impl Fn(GroupId, &Group) -> bool, fit: impl Fn(&Node) -> bool) {
         let wanted = self.settings.replicas as usize;
         let groups = self.groups.iter().filter(|(id, group)| which(**id, group));
@@ -194,9 +191,8 @@ impl State {
         }
     }
 
-    /// Chooses the node that should lead each group: among its live voters that will stay; while there are
-    /// none, among its wanted replicas, then among those on nodes that drain. The controller's own leader may
-    /// go on.
+    /// Chooses each data group's preferred leader: among its live voters that will stay, else its desired replicas, else
+    /// those on draining nodes. The controller's group has none.
     pub(super) fn prefer_leaders(&mut self) {
         let candidates = |group: &Group| {
             let (voters, _) = group.members();

@@ -1,5 +1,5 @@
-//! Spaces come and go. The controller only keeps the list: nodes hold callers to it, and the leaders of groups tell their
-//! machines of it, which free what was dropped.
+//! Adds, updates and drops spaces. The controller only keeps the list: nodes enforce it, and group leaders pass it to their
+//! state machines, which free dropped spaces.
 
 use super::Controller;
 use super::birth::invalid;
@@ -38,7 +38,7 @@ pub(super) fn drop(spaces: &mut Spaces, id: SpaceId) -> Result<(), ControllerErr
     dropped.map(|_| ()).ok_or(ControllerError::UnknownSpace { space: id })
 }
 
-/// What holds of every list.
+/// Checks the list's invariants.
 pub(super) fn check(spaces: &Spaces) -> Result<(), String> {
     if spaces.live.len() > SPACES_MAX {
         return Err(format!("{} spaces", spaces.live.len()));

@@ -1,4 +1,4 @@
-//! What the state is made of.
+//! The types of the controller's state.
 
 use crate::bounds::{COPY_BYTES_PER_SECOND_DEFAULT, DEAD_AFTER_DEFAULT_MS, MOVES_DEFAULT};
 use crate::liveness::is_spent;
@@ -11,12 +11,12 @@ use proto::{
 };
 use std::collections::BTreeMap;
 
-/// All but the history, and the groups' leaders.
+/// The controller's state, without the history and the groups' leaders.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct State {
     /// The version of all this.
     pub(super) epoch: Epoch,
-    /// `None` until the cluster is born; everything else is empty until then.
+    /// `None` until bootstrap; everything else is empty until then.
     pub(super) birth: Option<Birth>,
     pub(super) settings: ClusterSettings,
     pub(super) nodes: BTreeMap<NodeId, Node>,
@@ -27,7 +27,7 @@ pub(super) struct State {
     pub(super) shards: Vec<Shard>,
     /// The moves that have started.
     pub(super) moves: BTreeMap<ShardId, Move>,
-    /// Shards that are due to move and did not get there; none that is not due.
+    /// Failed moves, only of shards that still need to move.
     pub(super) setbacks: BTreeMap<ShardId, Setback>,
 }
 
@@ -59,14 +59,14 @@ pub(super) struct Node {
     pub(super) spec: NodeSpec,
     pub(super) draining: bool,
     pub(super) dead: bool,
-    /// When it was last found dead, found alive or joined: a judgement by an older map is stale.
+    /// When it last joined or was marked dead or alive. A verdict based on an older map is stale.
     pub(super) since: Epoch,
     /// Its disks that were lost, newest last; never its present one.
     pub(super) former: Vec<Incarnation>,
 }
 
 impl Node {
-    /// Dead before draining: a drain goes on when the node returns.
+    /// Dead takes precedence over draining; a drain resumes when the node returns.
     pub(super) fn state(&self) -> NodeState {
         match self {
             Self { dead: true, .. } => NodeState::Dead,
@@ -129,12 +129,12 @@ pub(super) struct Shard {
     pub(super) target: GroupId,
     /// Its target before the present one.
     pub(super) origin: GroupId,
-    /// The last move that was done, so that a repeated message is known.
+    /// The last completed move, to recognize a repeated report.
     pub(super) arrived: Option<Arrival>,
 }
 
 impl Shard {
-    /// Whether it is to move.
+    /// Whether the shard's owner differs from its target.
     pub(super) fn is_due(&self) -> bool {
         self.owner != self.target
     }
@@ -167,7 +167,7 @@ pub(super) struct Setback {
     pub(super) why: String,
 }
 
-/// Who led a group, by the newest report.
+/// A group's leader according to the newest report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Hint {
     pub(super) term: u64,
@@ -191,7 +191,7 @@ impl State {
         self.nodes.iter().map(|(&id, node)| (id, disk(node))).collect()
     }
 
-    /// Whether a group is leaving and takes part in nothing any more.
+    /// Whether a group is leaving and has no shards or moves left.
     pub(super) fn is_spent(&self, id: GroupId) -> bool {
         let state = self.groups.get(&id).map(|group| group.state);
         let shards = self.shards.iter().map(|shard| (shard.owner, shard.target));

@@ -1,5 +1,5 @@
-//! The controller's rules, one by one. This file owns the rig that the tests share: it checks after every
-//! command what holds of every state, and that a refusal has changed nothing.
+//! Tests of the controller's rules. The shared fixture checks after every command that the invariants hold and that a
+//! rejection changed nothing.
 
 mod groups;
 mod members;
@@ -17,7 +17,7 @@ use proto::{
 use std::collections::BTreeSet;
 
 impl Controller {
-    /// What a steward would do next about the members of a group.
+    /// The next membership step for a group.
     pub(crate) fn next_step(&self, group: GroupId) -> Option<MembershipStep> {
         if self.state.is_spent(group) {
             return None;
@@ -121,7 +121,7 @@ impl Rig {
         self.tell(ControllerChange::MoveDone { shard, from, to, id })
     }
 
-    /// Lets all moves come to their ends.
+    /// Completes all moves.
     pub(crate) fn finish_all(&mut self) {
         while let Some(moved) = self.moves().first() {
             self.finish(moved).unwrap();
@@ -187,7 +187,7 @@ impl Rig {
 }
 
 impl Controller {
-    /// Breaks what must hold, for tests of who finds out.
+    /// Breaks an invariant, to test its detection.
     pub(crate) fn leave_a_shard_to(&mut self, group: GroupId) {
         self.state.shards[0].owner = group;
     }
@@ -221,8 +221,7 @@ pub(crate) fn node(id: u64) -> NodeId {
     NodeId(id)
 }
 
-/// A cluster is born once: the same again changes nothing, another is refused, and so is everything before
-/// it.
+/// Bootstrap is idempotent; a different bootstrap is rejected, as is any command before the first.
 #[test]
 fn a_cluster_is_born_once() {
     let nodes: BTreeMap<_, _> = (1..=3).map(|id| (node(id), spec(id, "", 1))).collect();
@@ -241,8 +240,7 @@ fn a_cluster_is_born_once() {
     assert_eq!(rig.tell(ControllerChange::Birth(other)), Err(ControllerError::Born));
 }
 
-/// A cluster's first map is the one that clusters without a controller had: contiguous ranges, whose keys are
-/// there.
+/// The initial map has contiguous ranges, as in clusters that predate the controller.
 #[test]
 fn shards_are_born_in_ranges() {
     for groups in [1, 2, 3, 7, 256] {
@@ -257,7 +255,7 @@ fn shards_are_born_in_ranges() {
     }
 }
 
-/// Shapes that cannot be are refused at birth, each by name.
+/// Bootstrap rejects invalid layouts and names the field.
 #[test]
 fn impossible_births_are_refused() {
     let nodes: BTreeMap<_, _> = (1..=3).map(|id| (node(id), spec(id, "", 1))).collect();
@@ -305,7 +303,7 @@ fn commands_are_fenced_by_epoch() {
     assert_eq!(rig.command(&pause), mismatch);
 }
 
-/// Numbers that cannot be set are refused; those that can are on the map.
+/// Out-of-range settings are rejected; valid ones appear on the map.
 #[test]
 fn settings_keep_to_their_bounds() {
     let mut rig = Rig::born(3, 2);

@@ -1,4 +1,4 @@
-//! What is shown of the state.
+//! Read-only views of the state.
 
 use super::Controller;
 use proto::{ClusterMap, ControllerError, Epoch, GroupView, MoveView, NodeView, SetbackView, ShardMap};

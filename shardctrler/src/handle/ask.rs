@@ -1,7 +1,7 @@
-//! Asking the controller's leader, and answering as the leader.
+//! Sends requests to the controller's leader, and handles them as the leader.
 //!
-//! Owns which node is thought to lead, and with which a search begins. Must never send a command again of
-//! which it does not know the outcome; any other question goes to the next node where one does not answer.
+//! Tracks the presumed leader and where the next search starts. Must never resend a command whose outcome is unknown; other
+//! requests fail over to the next node.
 
 use super::{ADMISSIONS_MAX, ATTEMPT_PACE, ATTEMPT_TIME_MAX, ControllerHandle, ExecuteError, is_in_touch};
 use crate::Controller;
@@ -17,17 +17,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// How long a node waits with a sign of life for one that does not answer: it asks another in the same turn.
+/// The timeout of one heartbeat attempt, short enough to try another node in the same interval.
 const SIGN_TIME_MAX: Duration = Duration::from_millis(500);
 
 impl ControllerHandle {
-    /// Answers what only the leader may.
+    /// Handles the requests that only the leader may answer.
     pub(super) async fn answer(&self, question: &Question) -> Word {
         let Some(group) = self.group() else { return Word::NotLeader(self.leader()) };
         let leader = || Word::NotLeader(group.leader().filter(|leader| *leader != self.host.node()));
-        // It does not know yet that it was superseded, or it has no successor either.
+        // This leader may be deposed without knowing it, or the group has no quorum.
         if group.leads() && !is_in_touch(&group) {
-            return Word::Busy("a quorum is out of the leader's reach".to_owned());
+            return Word::Busy("the leader cannot reach a quorum".to_owned());
         }
         match question {
             Question::Execute(command) => self.carry_out(&group, command).await,
@@ -70,15 +70,15 @@ impl ControllerHandle {
         }
     }
 
-    /// Has the group carry a command out, where this node leads it.
+    /// Proposes a command to the group, if this node leads it.
     async fn carry_out(&self, group: &Group<ControllerMachine>, command: &ControllerCommand) -> Word {
         let (node, change) = (self.host.node(), &command.change);
         if group.leads() {
             reach(node, change, Failpoint::Asked).await;
         }
         let word = match change {
-            // The machine does not look at that, see `check_http`. Of two newcomers with one address the second finds the
-            // first there.
+            // The state machine does not check this, see `check_http`. Of two new nodes with one address, the second sees
+            // the first.
             ControllerChange::NodeJoin { node: newcomer, spec } => {
                 if group.leads()
                     && let Err(refused) = self.check_newcomer(*newcomer, spec).await
@@ -109,8 +109,8 @@ impl ControllerHandle {
         word
     }
 
-    /// Whether a node can be removed that will not come back by itself: it has given a sign of life, and does so only
-    /// once its disk remembers that it is a member. Of one that is dead nothing better will be known.
+    /// Checks that a removed node will not rejoin by itself. A node sends heartbeats only once its membership is persisted,
+    /// so one heartbeat suffices. A dead node passes, since nothing more will be learned.
     fn lets_go(&self, controller: &Controller, node: NodeId) -> Result<(), Word> {
         let map = controller.cluster_map().map_err(|refused| Word::Executed(Err(refused)))?;
         let Some(view) = map.nodes.iter().find(|view| view.node == node) else { return Ok(()) };
@@ -122,23 +122,23 @@ impl ControllerHandle {
         Err(Word::Busy(format!("{node} may not know yet that it is a member, and would join again")))
     }
 
-    /// The leader as this node's replica knows it, or as others said: a replica that is out of touch may know
-    /// a leader of old, which may be itself.
+    /// The leader according to the local replica, or else to other nodes. A replica without leader contact may name a stale
+    /// leader, even itself.
     fn leader(&self) -> Option<NodeId> {
         let own = self.group().filter(is_in_touch);
         let own = own.and_then(|group| group.leader());
         own.or_else(|| *self.leader.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Notes the leader that another node named. Only its own replica tells this node that it leads itself:
-    /// another node that says so speaks of old, and a node without a replica would ask itself from then on.
+    /// Records the leader that another node named, unless that is this node: such a hint is stale, and a node without a
+    /// replica would keep calling itself.
     pub(super) fn note_leader(&self, leader: Option<NodeId>) {
         let leader = leader.filter(|leader| *leader != self.host.node());
         *self.leader.lock().unwrap_or_else(PoisonError::into_inner) = leader;
     }
 
-    /// Asks the leader, and where none is known, each node in turn, until one answers. What may be carried
-    /// out once only is sent again only as long as nothing can have happened.
+    /// Calls the leader or, if none is known, each node in turn until one answers. A non-idempotent request is retried only
+    /// if it cannot have taken effect.
     pub(super) async fn ask_leader(
         &self,
         question: &Question,
@@ -146,7 +146,7 @@ impl ControllerHandle {
     ) -> Result<Word, ExecuteError> {
         let until = Instant::now() + deadline;
         let mut turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let mut why = "there was no time".to_owned();
+        let mut why = "the deadline passed before the first attempt".to_owned();
         while Instant::now() < until {
             let next = self.next_to_ask(turn);
             turn = turn.wrapping_add(1);
@@ -178,7 +178,7 @@ impl ControllerHandle {
         Err(ExecuteError::Unreached(why))
     }
 
-    /// Has this node's own replica answer.
+    /// Sends the request to the local replica.
     async fn ask_self(&self, question: &Question, until: Instant) -> Result<Word, CallError> {
         let answer = timeout_at(attempt_end(question, until), self.answer(question)).await;
         answer.map_err(|_| CallError::MaybeDelivered("the time ran out".to_owned()))
@@ -212,7 +212,7 @@ impl ControllerHandle {
     }
 }
 
-/// Has a command carried out at the version of the map at which `check` lets it, or not at all.
+/// Executes a command only at an epoch at which `check` passes.
 async fn propose_fenced(
     group: &Group<ControllerMachine>,
     command: &ControllerCommand,
@@ -237,7 +237,7 @@ async fn propose_fenced(
             word => return word,
         }
     }
-    Word::Busy("the map changes all the time".to_owned())
+    Word::Busy("the shard map keeps changing concurrently".to_owned())
 }
 
 async fn propose(group: &Group<ControllerMachine>, command: &ControllerCommand) -> Word {
@@ -252,7 +252,7 @@ async fn propose(group: &Group<ControllerMachine>, command: &ControllerCommand) 
     }
 }
 
-/// What is answered where the machine could not be read.
+/// The response for a failed read of the state machine.
 fn unread(error: ReadError) -> Word {
     match error {
         ReadError::NotLeader { leader, .. } => Word::NotLeader(leader),
@@ -260,13 +260,12 @@ fn unread(error: ReadError) -> Word {
     }
 }
 
-/// When one node has been asked for long enough.
+/// The deadline of one attempt.
 fn attempt_end(question: &Question, until: Instant) -> Instant {
     attempt_time_max(question).map_or(until, |time| until.min(Instant::now() + time))
 }
 
-/// How long one node may take to answer a question; `None` where it has all the time that there is, because
-/// no other node can be asked once it was sent.
+/// The timeout of one attempt; `None` if the request cannot be resent and so gets all the remaining time.
 fn attempt_time_max(question: &Question) -> Option<Duration> {
     match question {
         Question::Execute(_) => None,
@@ -282,7 +281,7 @@ fn attempt_time_max(question: &Question) -> Option<Duration> {
     }
 }
 
-/// Whether asking twice may be one time too many.
+/// Whether resending the request could execute it twice.
 fn is_once(question: &Question) -> bool {
     matches!(question, Question::Execute(_))
 }

@@ -1,5 +1,5 @@
-//! Which builds the cluster's nodes run, by their own word: what an operator looks at while builds are exchanged, and what
-//! speaks against raising the cluster's level. And what the level is where the map does not tell.
+//! The builds that the nodes report, which operators check during upgrades and which can block a level raise. Also infers
+//! the cluster's level if the map does not record it.
 
 use super::ControllerHandle;
 use crate::api::{Build, Question, SPACE_USAGE_SERVICE, Word};
@@ -18,12 +18,12 @@ const LEVEL_PACE: Duration = Duration::from_secs(2);
 /// How long a node that joins may take to say which build it runs.
 const NEWCOMER_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// What each node of the map says, or why it said nothing.
+/// Each node's build, or why it did not answer.
 pub type Builds = BTreeMap<NodeId, Result<Build, String>>;
 
 impl ControllerHandle {
-    /// Asks all nodes of the map which builds they run. One of a build that does not know the question reads what the first
-    /// release does, as far as it can be counted on.
+    /// Fetches the build of every node on the map. A build that predates the request is only assumed to read the first
+    /// release's formats.
     pub async fn builds(&self, map: &ClusterMap, deadline: Duration) -> Builds {
         self.builds_of(map.nodes.iter().map(|view| (view.node, &*view.spec.peer)), deadline).await
     }
@@ -41,7 +41,7 @@ impl ControllerHandle {
             }
             let build = match self.ask(node, peer, &Question::Build, until).await {
                 Ok(Word::Build(build)) => Ok(build),
-                Ok(other) => Err(format!("the answer makes no sense: {other:?}")),
+                Ok(other) => Err(format!("unexpected response: {other:?}")),
                 Err(CallError::Refused(Refusal::Unsupported(_))) => {
                     self.earlier_build(node, peer, until).await
                 }
@@ -52,14 +52,14 @@ impl ControllerHandle {
         join_all(asked).await.into_iter().collect()
     }
 
-    /// What this node says of its build.
+    /// This node's build.
     pub(super) fn own_build(&self) -> Build {
         let is_found = *self.is_level_found.borrow();
         Build::own(is_found.then(|| *self.level.borrow()))
     }
 
-    /// Which build that keeps no levels a node runs: one that knows spaces, and so has its cluster at their level, or the first
-    /// release.
+    /// Probes a build that predates levels: either it supports spaces, which puts its cluster at their level, or it is the
+    /// first release.
     async fn earlier_build(&self, node: NodeId, peer: &str, until: Instant) -> Result<Build, String> {
         let left = until.saturating_duration_since(Instant::now());
         match self.host.call(node, peer, SPACE_USAGE_SERVICE, Bytes::new(), left).await {
@@ -69,15 +69,15 @@ impl ControllerHandle {
         }
     }
 
-    /// All nodes read this level, as the map tells.
+    /// Records that all nodes read `level`, according to the map.
     pub fn vouch(&self, level: Level) {
         if level > Level::FIRST {
             self.note_level(level);
         }
     }
 
-    /// This node's disk speaks for a level: it was a member of such a cluster before levels were kept. It may be the only one,
-    /// and so says nothing against a node that knows better.
+    /// Records the level that this node's disk implies, from membership in a cluster before levels were stored. Other disks
+    /// may disagree, so a node that knows the level overrides it.
     pub fn suppose(&self, level: Level) {
         *self.supposed.lock().unwrap_or_else(PoisonError::into_inner) = level;
     }
@@ -100,8 +100,8 @@ impl ControllerHandle {
         self.is_level_found.send_if_modified(|is_found| !std::mem::replace(is_found, true));
     }
 
-    /// Finds out at which level the cluster is where the map tells none but the first, which is the case with clusters of
-    /// builds that kept no levels, too. Once it is known to be the first, the map alone raises it.
+    /// Discovers the cluster's level if the map shows the first level, as it also does for builds that stored none. Once the
+    /// level is confirmed as the first, only the map raises it.
     pub(super) async fn find_level(self: Arc<Self>) {
         let (mut is_found, mut map) = (self.is_level_found.subscribe(), self.map.subscribe());
         loop {
@@ -112,13 +112,13 @@ impl ControllerHandle {
             if let Some(level) = told_level(&known, &builds, supposed) {
                 self.note_level(level);
             }
-            // Late or not: the loop looks at what is known.
+            // A timeout is fine: the loop checks the current state.
             drop(timeout(LEVEL_PACE, is_found.changed()).await);
         }
     }
 
-    /// Refuses a node that could not read what the cluster writes. Where the map tells the level, such a node knows no map and
-    /// does not come so far. One that does not say which build it runs is let in.
+    /// Rejects a joining node that cannot read the cluster's formats. If the map records the level, such a node cannot read
+    /// the map and never gets this far. A node that does not report its build is admitted.
     ///
     /// # Errors
     /// [`ControllerError::Invalid`], which every build understands.
@@ -153,12 +153,12 @@ pub(super) fn common_level(builds: &Builds) -> Result<Level, String> {
     Ok(lowest.unwrap_or(Level::LATEST).clamp(Level::FIRST, Level::LATEST))
 }
 
-/// The level of a cluster whose map tells none but the first, by its nodes' own words and by that which this node's disk speaks
-/// for; `None` while that is open.
+/// Infers the level of a cluster whose map shows the first level, from the nodes' reports and the level that the local disk
+/// implies; `None` while undecided.
 ///
-/// A node that takes it to be the first decides: the first release knows no other. Then one that has found out otherwise. What
-/// remains are signs, a disk or a node of a build that knew spaces and kept no levels. They may have been alone with that, and so
-/// hold only once all nodes that live have answered.
+/// A node that reports the first level wins, since the first release knows no other. Next comes a node that has confirmed a
+/// higher level. The rest are hints: a disk, or a build with spaces but no levels. These may be isolated cases, so they
+/// count only once all live nodes have answered.
 fn told_level(map: &ClusterMap, builds: &Builds, supposed: Level) -> Option<Level> {
     let heard = || builds.values().flatten();
     if heard().any(|build| build.level == Level::FIRST.0) {
@@ -172,7 +172,7 @@ fn told_level(map: &ClusterMap, builds: &Builds, supposed: Level) -> Option<Leve
     (is_found || is_sign && are_heard).then_some(Level::SPACES)
 }
 
-/// Refuses a level that a node does not read, or may not.
+/// Rejects a level that some node does not, or may not, support.
 ///
 /// # Errors
 /// [`ControllerError::EarlierBuild`] names the nodes.
@@ -226,8 +226,8 @@ mod tests {
         }
     }
 
-    /// What a disk or a node of a build without levels speaks for holds once all have answered, and never against a node that
-    /// knows the cluster at the first level.
+    /// Hints from a disk or a build without levels count once all nodes have answered, and never against a node that reports
+    /// the first level.
     #[test]
     fn signs_give_way() {
         let spec = |id: u64| {

@@ -1,4 +1,4 @@
-//! Following the map: from this node's own replica while it is in touch, from other nodes otherwise.
+//! Keeps the map current: from the local replica while it has leader contact, otherwise from other nodes.
 //!
 //! Owns the latest map that the node knows, which never goes back.
 
@@ -12,21 +12,21 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// How long a node lets another wait with the map.
+/// The longest wait of a long poll for the map.
 pub(super) const FOLLOW_TIME: Duration = Duration::from_secs(5);
 
 impl ControllerHandle {
-    /// Takes a map of a cluster that has nothing beside it, unless a later one is known.
+    /// Installs a map without an extension, unless a later one is known.
     pub fn learn(&self, map: ClusterMap) {
         self.learn_extended(map, Extension::default());
     }
 
-    /// Takes a map with its spaces, unless a later one is known.
+    /// Installs a map and its spaces, unless a later one is known.
     pub fn learn_with_spaces(&self, map: ClusterMap, spaces: Spaces) {
         self.learn_extended(map, Extension::implied(spaces));
     }
 
-    /// Takes a map with what there is beside it, unless a later one is known: whoever knows a map knows its spaces.
+    /// Installs a map and its extension, unless a later one is known. A reader that sees the map also sees its spaces.
     pub fn learn_extended(&self, map: ClusterMap, Extension { level, spaces }: Extension) {
         let epoch = map.shard_map.epoch;
         if self.view_in(&map).is_some_and(|view| view.spec.incarnation == self.host.incarnation()) {
@@ -47,7 +47,7 @@ impl ControllerHandle {
         });
     }
 
-    /// Nodes are looked for first where a map says that they have come to be.
+    /// Passes new and changed peer addresses from the map to the transport.
     fn locate(&self, before: Option<&ClusterMap>, map: &ClusterMap) {
         let was = |node: NodeId| before?.nodes.iter().find(|view| view.node == node);
         for NodeView { node, spec, .. } in &map.nodes {
@@ -57,7 +57,7 @@ impl ControllerHandle {
         }
     }
 
-    /// Waits until this node knows a map of `epoch` or a later one, for so long at most; whether it does.
+    /// Waits up to `time` for a map of `epoch` or later; returns whether one arrived.
     pub async fn learns_of(&self, epoch: Epoch, time: Duration) -> bool {
         self.map_once(|known| known >= epoch, Instant::now() + time).await.is_some()
     }
@@ -73,7 +73,7 @@ impl ControllerHandle {
         }
     }
 
-    /// The map that this node knows once its epoch is a wanted one; `None` where that is not so in time.
+    /// Waits for a map whose epoch satisfies `is_wanted`; `None` on timeout.
     async fn map_once(&self, is_wanted: impl Fn(Epoch) -> bool, until: Instant) -> Option<Arc<ClusterMap>> {
         let mut map = self.map.subscribe();
         let wanted = map.wait_for(|map| map.as_ref().is_some_and(|map| is_wanted(map.shard_map.epoch)));
@@ -92,8 +92,8 @@ impl ControllerHandle {
             others.extend(map.nodes.iter().map(|view| (view.node, view.spec.peer.clone())));
         }
         others.remove(&self.host.node());
-        // A disk that was put back from when this node was alone names no other. The one that knew it further
-        // on belongs to the cluster.
+        // A disk restored from when this node was alone lists no peers. The node that knew a later state of it belongs to
+        // the cluster.
         if others.is_empty() {
             others.extend(self.host.disproved_by());
         }
@@ -137,8 +137,8 @@ impl ControllerHandle {
         }
     }
 
-    /// Keeps the map up to date from other nodes, while this one has no replica or a replica that is out of
-    /// touch: one that was removed from its group is not told so by its log.
+    /// Syncs the map from other nodes while this node has no replica, or one without leader contact. A removed replica does
+    /// not learn of its removal from its log.
     pub(super) async fn follow_others(self: Arc<Self>) {
         let mut turn = 0;
         loop {
@@ -157,7 +157,7 @@ impl ControllerHandle {
             match heard {
                 Ok(Word::Map(map)) => self.learn(*map),
                 Ok(Word::ExtendedMap(map, extension)) => self.learn_extended(*map, extension),
-                // A node that knows nothing later may follow this node in turn: then neither ever would.
+                // Try the next node: this one may be following us, and then neither would advance.
                 Ok(Word::Nothing) => turn += 1,
                 Ok(_) | Err(_) => {
                     turn += 1;

@@ -1,8 +1,8 @@
-//! Which nodes live: a node joins and gives signs of life; the controller's leader hears them, judges, and
-//! has the cluster born at first.
+//! Node liveness: a node joins and sends heartbeats; the controller's leader bootstraps the cluster, receives heartbeats and
+//! detects failures.
 //!
-//! Relies on [`Liveness`] for what silence means. Must never judge, nor hear any node, while a quorum is out
-//! of the leader's reach.
+//! Uses [`Liveness`] as the failure detector. The leader must neither detect failures nor accept heartbeats while it cannot
+//! reach a quorum.
 
 use super::builds::common_level;
 use super::{
@@ -20,14 +20,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 impl ControllerHandle {
-    /// Joins the cluster and gives signs of life.
+    /// Joins the cluster and sends heartbeats.
     pub(super) async fn live(self: Arc<Self>) {
         loop {
             let next = Instant::now() + LIFE_PACE;
             if let Some(epoch) = self.joins_at() {
                 self.join(epoch).await;
             }
-            // By its sign the leader knows that the node will not join again once it is removed.
+            // A heartbeat shows the leader that the node will not rejoin once removed.
             let is_member = self.lock_standing().is_remembered;
             if is_member {
                 self.give_sign().await;
@@ -44,13 +44,12 @@ impl ControllerHandle {
         };
         match self.ask_leader(&Question::Alive(sign), LIFE_PACE).await {
             Ok(_) => self.lock_standing().heard = Some(Instant::now()),
-            Err(error) => tracing::debug!(%error, "no sign of life was given"),
+            Err(error) => tracing::debug!(%error, "no heartbeat was given to the controller"),
         }
     }
 
-    /// Joins at the map of `epoch`, by which this node is no member, or at a later one by which it is none
-    /// either: a command that comes late is carried out at no other, and a node that was removed meanwhile
-    /// does not come back.
+    /// Joins at `epoch`, or at a later epoch whose map still needs the join. The epoch fences the command, so a delayed one
+    /// cannot bring back a node that was removed meanwhile.
     async fn join(&self, mut epoch: Epoch) {
         let node = self.host.node();
         let change = ControllerChange::NodeJoin { node, spec: self.settings.spec.clone() };
@@ -82,12 +81,12 @@ impl ControllerHandle {
         if let Some(spec) = self.without_address() {
             let change = ControllerChange::NodeJoin { node, spec };
             if let Err(error) = self.execute(Some(epoch), change, ATTEMPT_TIME_MAX).await {
-                tracing::debug!(%node, %error, "the node's old address was not given up");
+                tracing::debug!(%node, %error, "failed to release the node's old address");
             }
         }
     }
 
-    /// Takes why the controller refuses this node, and returns whether that is new.
+    /// Records why the controller rejects this node; returns whether the reason changed.
     fn note_refusal(&self, why: Option<&str>) -> bool {
         let refused = &mut self.lock_standing().refused;
         let is_news = refused.as_deref() != why;
@@ -95,8 +94,8 @@ impl ControllerHandle {
         is_news
     }
 
-    /// What this node says of itself where its address is still another's on the map: that it is no longer at its
-    /// own old one. Nodes that came back at each other's addresses would else wait for each other for ever.
+    /// A spec that releases this node's old address, if the map still assigns its new one to another node. Without it, nodes
+    /// that restarted at each other's addresses would deadlock.
     fn without_address(&self) -> Option<NodeSpec> {
         let map = self.map.borrow();
         let map = map.as_ref()?;
@@ -108,8 +107,8 @@ impl ControllerHandle {
         gives_up.then(|| NodeSpec { peer: String::new(), ..own.spec.clone() })
     }
 
-    /// The epoch of the map, where that knows this node not, or otherwise than it is. A node that was removed
-    /// does not come back by itself, and a map from before this node joined says nothing.
+    /// The map's epoch, if the map omits this node or has an outdated spec. A removed node does not rejoin by itself, and
+    /// maps from before the join are ignored.
     fn joins_at(&self) -> Option<Epoch> {
         let map = self.map.borrow();
         let map = map.as_ref()?;
@@ -120,7 +119,7 @@ impl ControllerHandle {
         joins.then_some(map.shard_map.epoch)
     }
 
-    /// While this node's replica leads: has the cluster born, and judges which nodes live.
+    /// While the local replica leads: bootstraps the cluster and detects failed nodes.
     pub(super) async fn lead(self: Arc<Self>) {
         loop {
             let next = Instant::now() + self.lead_pace();
@@ -138,8 +137,8 @@ impl ControllerHandle {
         if is_born { LIFE_PACE } else { ATTEMPT_PACE }
     }
 
-    /// Has the cluster born of the members of group 0, once each has said which build it runs: they have all met by now, and one
-    /// of an earlier build would stop at the birth of a cluster that it does not read.
+    /// Bootstraps the cluster from the members of group 0 once each has reported its build. All have met by now, and an
+    /// older build would stop at a bootstrap command that it cannot read.
     async fn bear(&self) {
         let group = self.group().filter(|group| group.leads() && is_in_touch(group));
         let (Some(shape), Some(group)) = (self.settings.birth, group) else { return };
@@ -156,33 +155,32 @@ impl ControllerHandle {
             }
         };
         match self.execute(None, birth(shape, &status, level), ATTEMPT_TIME_MAX).await {
-            // This node will see the map of the cluster that was born otherwise.
+            // If the cluster was bootstrapped differently, this node will see that map.
             Ok(_) | Err(ExecuteError::Refused(ControllerError::Born)) => {
                 self.note_refusal(None);
             }
             Err(ExecuteError::Refused(why)) => {
                 let why = why.to_string();
                 if self.note_refusal(Some(&why)) {
-                    tracing::error!(%why, "the cluster cannot be born as it is configured");
+                    tracing::error!(%why, "cannot bootstrap the cluster with this configuration");
                 }
             }
             Err(error) => tracing::debug!(%error, "the cluster is not born yet"),
         }
     }
 
-    /// Judges which nodes live.
+    /// Submits the liveness changes that are due.
     async fn judge(&self, map: &ClusterMap) {
         for change in self.verdicts(map) {
-            // The one before it may have taken its time, and this node its leave.
+            // The previous change may have been slow, and this node may have lost leadership.
             if self.verdicts(map).contains(&change) {
                 self.tell(change).await;
             }
         }
     }
 
-    /// The changes that are due. A leader that a quorum does not hear goes on in its role, so the role alone
-    /// says nothing: it may have been superseded long ago, and a node may be silent to this one only. It has
-    /// heard nothing then, and the whole time of silence begins anew once it is in touch again.
+    /// The liveness changes that are due. A leader without a quorum keeps its role, but may be long deposed or partitioned.
+    /// It therefore resets the failure detector, and all timeouts restart once it has a quorum again.
     fn verdicts(&self, map: &ClusterMap) -> Vec<ControllerChange> {
         let judges = self.group().is_some_and(|group| group.leads() && is_in_touch(&group));
         let now = Instant::now();
@@ -196,7 +194,7 @@ impl ControllerHandle {
 
     async fn tell(&self, change: ControllerChange) {
         if let Err(error) = self.execute(None, change.clone(), ATTEMPT_TIME_MAX).await {
-            tracing::debug!(?change, %error, "the controller was not told");
+            tracing::debug!(?change, %error, "failed to submit a change to the controller");
         }
     }
 
@@ -205,7 +203,7 @@ impl ControllerHandle {
     }
 }
 
-/// The birth of a cluster of the members of group 0, which read `level`.
+/// The command that bootstraps a cluster of group 0's members at `level`.
 fn birth(shape: Shape, status: &raftstore::GroupStatus, level: Level) -> ControllerChange {
     let spec = |(node, address): (&NodeId, &Address)| {
         let incarnation = status.incarnations.get(node).copied().unwrap_or_default();

@@ -1,12 +1,12 @@
-//! Pictures of the state, in pieces.
+//! Chunked snapshots of the state.
 //!
-//! Owns the format of a piece; the picture itself is the controller in the encoding of [`proto::encode`].
+//! Defines the chunk format. The snapshot itself is the controller, encoded with [`proto::encode`].
 //!
 //! ```text
-//! piece   version u8 (1) · offset u32 · length of the picture u32, little-endian · bytes from the offset on
+//! chunk   version u8 (1) · offset u32 · length of the snapshot u32, little-endian · bytes from the offset on
 //! ```
 //!
-//! A piece at offset 0 begins a new picture, and what was gathered of an older one is dropped.
+//! A chunk at offset 0 starts a new snapshot and discards any partial one.
 
 use crate::controller::Controller;
 use raftstore::{CopyId, CopyStep};
@@ -14,17 +14,16 @@ use std::collections::BTreeMap;
 
 const VERSION: u8 = 1;
 
-/// What a piece has beside the picture's bytes.
+/// The size of a chunk's header.
 const HEAD_BYTES: usize = 9;
 
-/// The most bytes of a picture in one piece, whatever the caller wants: well below what raftstore takes for
-/// one.
+/// The most snapshot bytes in one chunk, whatever the caller requests; well below raftstore's limit.
 const PIECE_BYTES_MAX: usize = 1 << 20;
 
-/// No picture may claim more than this, so that a damaged length cannot ask for all memory.
+/// The largest snapshot, so that a corrupt length cannot exhaust memory.
 const PICTURE_BYTES_MAX: usize = 64 << 20;
 
-/// The copies under way. The caller that begins them bounds their number.
+/// The copies in progress. The caller bounds their number.
 #[derive(Debug, Default)]
 pub(super) struct Album {
     /// How many were ever begun; ids are never used again.
@@ -32,7 +31,7 @@ pub(super) struct Album {
     running: BTreeMap<CopyId, Option<Picture>>,
 }
 
-/// A state at one instant, and how much of it was handed out.
+/// An encoded state, and how much of it was sent.
 #[derive(Debug)]
 struct Picture {
     bytes: Vec<u8>,
@@ -51,12 +50,12 @@ impl Album {
         self.running.remove(&id);
     }
 
-    /// The state has changed: pictures of it are of no use any more.
+    /// Discards all snapshots because the state has changed.
     pub(super) fn outdate(&mut self) {
         self.running.values_mut().for_each(|picture| *picture = None);
     }
 
-    /// The next piece of copy `id`, of the state as it is now.
+    /// The next chunk of copy `id`, from the current state.
     pub(super) fn step(&mut self, id: CopyId, controller: &Controller, bytes_max: usize) -> CopyStep {
         let picture = self.running.get_mut(&id).expect("only a running copy takes a step");
         let picture = picture.get_or_insert_with(|| Picture { bytes: proto::encode(controller), handed: 0 });
@@ -79,7 +78,7 @@ impl Picture {
     }
 }
 
-/// The pieces of a picture that has not come in whole yet.
+/// Reassembles a snapshot from its chunks.
 #[derive(Debug, Default)]
 pub(super) struct Pieces {
     gathered: Vec<u8>,
@@ -87,7 +86,7 @@ pub(super) struct Pieces {
 }
 
 impl Pieces {
-    /// Adds a piece; the picture, once it is whole.
+    /// Adds a chunk; returns the snapshot once it is complete.
     pub(super) fn add(&mut self, piece: &[u8]) -> Result<Option<Vec<u8>>, String> {
         let Some((&[version, ref head @ ..], bytes)) = piece.split_first_chunk::<HEAD_BYTES>() else {
             return Err(format!("piece has {} bytes", piece.len()));

@@ -1,4 +1,4 @@
-//! The machine's bytes: commands, copies, and what hostile ones come to.
+//! Tests of encoded commands and snapshots, including malformed ones.
 
 use super::*;
 use crate::controller::tests::{node, report, spec};
@@ -89,8 +89,8 @@ fn stops(machine: &mut ControllerMachine, bytes: &[u8]) -> bool {
     true
 }
 
-/// Commands and answers travel in bytes; at what is none that this build knows the machine stops, for replicas of a
-/// build that knows it go on otherwise.
+/// Commands and results round-trip as bytes. An unknown command stops the state machine, because replicas that know it would
+/// diverge.
 #[test]
 fn bytes_in_and_out() {
     let mut machine = ControllerMachine::new();

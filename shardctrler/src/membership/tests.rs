@@ -1,4 +1,4 @@
-//! Steps one by one, and that any members come to be those that are wanted.
+//! Tests of single steps, and of convergence to the desired members.
 
 use super::*;
 use proptest::prelude::*;
@@ -152,8 +152,8 @@ fn any_ids() -> impl Strategy<Value = Vec<u64>> {
 }
 
 proptest! {
-    /// Where a quorum of voters is live, it stays so through every step; the steps come to an end, and then
-    /// every live replica that is wanted votes, no lost disk has a vote, and no member is there in vain.
+    /// A live quorum survives every step and the steps terminate. Then every live desired replica votes, no lost disk votes,
+    /// and no member is superfluous.
     #[test]
     fn members_come_to_be_as_wanted(
         (replicas, voters, learners) in (any_nodes(), any_nodes(), any_nodes()),

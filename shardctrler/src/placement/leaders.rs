@@ -1,4 +1,4 @@
-//! Leaders to replicas.
+//! Assigns leaders to replicas.
 //!
 //! Nodes lead as many groups as any other, or one more, as far as the replicas' places allow. Starting from
 //! the leaders as they are, leadership is shifted along shortest chains (from a node to another that holds a
@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// The nodes that may lead a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Candidates {
-    /// The node that should lead it so far.
+    /// The current preferred leader.
     pub current: Option<NodeId>,
-    /// Those that can.
+    /// The eligible nodes.
     pub nodes: BTreeSet<NodeId>,
 }
 

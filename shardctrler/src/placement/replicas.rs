@@ -1,4 +1,4 @@
-//! Replicas to nodes.
+//! Assigns replicas to nodes.
 //!
 //! Each group's replicas are on distinct nodes that are fit, spread over as many zones as there are, and
 //! nodes carry replicas in proportion to their weights. A replica on a node that is not fit is given up only
@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A node as a place for replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Site<'a> {
-    /// What fails together with it.
+    /// Its failure domain.
     pub zone: &'a str,
-    /// How much it can carry, beside the others; from 1.
+    /// Its relative capacity; at least 1.
     pub weight: u32,
     /// Whether it may be given replicas.
     pub fit: bool,
@@ -76,8 +76,7 @@ pub fn place(
     placed
 }
 
-/// A replica that would be better off on another node. The smallest is the best: whatever separates most
-/// replicas that share a zone, then what goes from the most loaded node to the least loaded one.
+/// A candidate replica move. The smallest is best: first by zone spread, then from the most loaded node to the least loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Exchange {
     /// Replicas in the zone that it goes to, less those in the one that it leaves.

@@ -1,4 +1,4 @@
-//! Shards to groups.
+//! Assigns shards to groups.
 //!
 //! Each group's quota is its share by weight after Webster's method (Balinski and Young, "Fair Representation",
 //! 1982): shards are dealt one by one, each to the group whose weight is largest against twice what it has and one.
@@ -44,7 +44,7 @@ pub fn quotas(held: &[Held], weights: &BTreeMap<GroupId, u32>) -> BTreeMap<Group
     claims.into_iter().map(|claim| (claim.group, claim.dealt)).collect()
 }
 
-/// A group's claim to the next shard that is dealt; the greatest gets it.
+/// A group's priority for the next shard; the greatest gets it.
 #[derive(Debug, PartialEq, Eq)]
 struct Claim {
     group: GroupId,
@@ -53,7 +53,7 @@ struct Claim {
     dealt: usize,
     /// How many shards it has.
     held: usize,
-    /// The same with those that have lost their group and were its own before.
+    /// `held`, plus its former shards whose target group is gone.
     claimed: usize,
 }
 
@@ -111,7 +111,7 @@ pub fn assign(held: &[Held], weights: &BTreeMap<GroupId, u32>) -> Vec<GroupId> {
     targets
 }
 
-/// How many shards more each group should get; from 1.
+/// How many more shards each group should get; at least 1.
 struct Room(BTreeMap<GroupId, usize>);
 
 impl Room {
@@ -119,7 +119,7 @@ impl Room {
         self.0.contains_key(&group)
     }
 
-    /// Sends a shard to `group`, if there is room.
+    /// Assigns a shard to `group` if it has a free slot.
     fn admit(&mut self, group: GroupId, target: &mut GroupId) -> bool {
         let Some(left) = self.0.get_mut(&group) else { return false };
         *target = group;
@@ -130,7 +130,7 @@ impl Room {
         true
     }
 
-    /// The group with most room.
+    /// The group with the most free slots.
     fn widest(&self) -> Option<GroupId> {
         self.0.iter().max_by_key(|(group, room)| (**room, Reverse(**group))).map(|(&group, _)| group)
     }
@@ -146,8 +146,8 @@ fn count(counts: &BTreeMap<GroupId, usize>, group: &GroupId) -> usize {
     counts.get(group).copied().unwrap_or(0)
 }
 
-/// What it costs to send a shard away from its target: nothing where its data is at a group with room, or is
-/// still to be copied anyhow; then a copy; most where a copy under way would be lost.
+/// The cost of changing a shard's target. It is lowest if its owner has a free slot or the copy is still to come, higher if
+/// it needs a new copy, and highest if a copy in progress would be lost.
 fn cost(held: &Held, room: &Room) -> u8 {
     let due = held.owner != held.target;
     if due && room.has(held.owner) {

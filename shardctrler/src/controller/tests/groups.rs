@@ -12,8 +12,8 @@ fn remove(group: u64) -> ControllerChange {
     ControllerChange::GroupRemove { group: GroupId(group) }
 }
 
-/// A group that is removed gives its shards away, is spent when it owns none and takes part in no move, and
-/// is gone when the driver says so; its id is not used again.
+/// A removed group hands off its shards, is drained once it has no shards or moves, and is deleted when the driver reports
+/// so. Its id is not reused.
 #[test]
 fn a_group_leaves() {
     let mut rig = Rig::born(3, 3);
@@ -49,8 +49,7 @@ fn a_group_leaves() {
     rig.check_history();
 }
 
-/// A group that is removed before its shards arrived calls their moves off, and is in use until they have
-/// ended.
+/// Removing a group cancels the moves to it; it stays in use until they end.
 #[test]
 fn a_group_leaves_before_it_came() {
     let mut rig = Rig::born(3, 3);
@@ -71,7 +70,7 @@ fn a_group_leaves_before_it_came() {
     assert_eq!(rig.controller.shard_map(None).unwrap().runs, rig.recorded[&Epoch(1)].runs);
 }
 
-/// A group that is leaving may be told to stay: nothing else moves then than back.
+/// A leaving group can be added back; shards then only move back to it.
 #[test]
 fn a_group_stays_after_all() {
     let mut rig = Rig::born(3, 3);
@@ -152,8 +151,7 @@ fn a_plan_is_what_happens() {
     assert_eq!(rig.controller.plan(&command), Ok(vec![]), "nothing has moved yet, so nothing has to move");
 }
 
-/// An id at the end of all would leave none for later groups: it is refused with the range that is taken, up to whose end
-/// a group may be added.
+/// An id that would exhaust the id space is rejected with the allowed range, whose upper bound is accepted.
 #[test]
 fn ids_are_not_used_up() {
     let mut rig = Rig::born(3, 3);

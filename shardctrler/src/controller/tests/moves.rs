@@ -39,7 +39,7 @@ fn moves_start_a_few_at_a_time() {
     rig.check_history();
 }
 
-/// While moves are paused none starts, and those under way may end.
+/// While moves are paused none starts, but running ones may finish.
 #[test]
 fn a_pause_starts_nothing() {
     let mut rig = Rig::born(3, 3);
@@ -54,7 +54,7 @@ fn a_pause_starts_nothing() {
     assert_eq!(rig.moves().len(), moves.len());
 }
 
-/// Only the move that is meant ends, and its end may be told again and again, whatever came after it.
+/// Only the matching move ends, and repeating its completion is idempotent.
 #[test]
 fn ends_are_fenced_and_may_be_repeated() {
     let mut rig = Rig::born(3, 3);
@@ -88,8 +88,8 @@ fn ends_are_fenced_and_may_be_repeated() {
     rig.check_history();
 }
 
-/// A move that the destination gave up starts again under another id, after those that did not fail; how
-/// often and why is told until the shard has arrived.
+/// An aborted move restarts under a new id, after moves that did not fail. Its failure count and reason are shown until the
+/// shard arrives.
 #[test]
 fn a_move_that_failed_is_tried_again() {
     let mut rig = Rig::born(3, 3);
@@ -126,8 +126,7 @@ fn refused_moves() {
     assert_eq!(rig.tell(to(0, 3)), Err(ControllerError::ShardMoving { shard: ShardId(0) }));
 }
 
-/// A shard that was put somewhere stays there through whatever does not balance shards, and until something
-/// does.
+/// A manually moved shard stays in place until the next rebalance.
 #[test]
 fn a_pinned_shard_stays_until_the_next_balancing() {
     let mut rig = Rig::born(4, 3);
@@ -146,8 +145,8 @@ fn a_pinned_shard_stays_until_the_next_balancing() {
     assert!(rig.targets().values().all(|&count| count == 85 || count == 86));
 }
 
-/// Cancelling leaves a shard where it is: one that has not started is not due any more, one that has is
-/// called off, and what arrived too late goes back.
+/// Cancelling keeps a shard at its owner: a pending move is dropped, a running one is cancelled, and one that completed too
+/// late is reversed.
 #[test]
 fn a_cancelled_move_is_called_off_or_undone() {
     let mut rig = Rig::born(3, 3);

@@ -29,8 +29,8 @@ fn settle_members(rig: &mut Rig, group: u64) -> (Vec<u64>, Vec<u64>) {
     (ids(voters), ids(learners))
 }
 
-/// A node that joins takes its share of replicas, one from a group at most; under its old incarnation it only
-/// changes what it says of itself.
+/// A joining node takes its share of replicas, at most one per group. Rejoining with the same incarnation only updates its
+/// spec.
 #[test]
 fn a_node_joins() {
     let mut rig = Rig::born(3, 4);
@@ -50,9 +50,8 @@ fn a_node_joins() {
     assert!(matches!(rig.tell(join(5, spec(4, "", 1))), Err(ControllerError::Invalid { .. })));
 }
 
-/// A newcomer whose HTTP address is a living node's is found out before its command is proposed; the command
-/// itself does what it always did, for logs hold such. A node that is known may be at another's address, a dead
-/// one's is free.
+/// A new node with a live node's HTTP address is rejected before the proposal; the command itself is unchanged, because old
+/// logs contain such joins. A registered node may share an address, and a dead node's is free.
 #[test]
 fn an_http_address_is_one_nodes() {
     let mut rig = Rig::born(3, 1);
@@ -69,8 +68,8 @@ fn an_http_address_is_one_nodes() {
     rig.tell(join(4, at(4, 2))).unwrap();
 }
 
-/// Nodes that came back at each other's addresses get them once each has given up its own; no other node may
-/// be without one, nor take one that is in use.
+/// Nodes that restarted at each other's addresses get them once each has released its own. No other node may lack an address
+/// or take one in use.
 #[test]
 fn nodes_change_places() {
     let mut rig = Rig::born(3, 1);
@@ -92,8 +91,8 @@ fn nodes_change_places() {
     assert!(matches!(rig.tell(join(3, wiped)), Err(ControllerError::Invalid { .. })));
 }
 
-/// A dead node's replicas are placed elsewhere as far as there are places, and kept where there are none; a
-/// judgement about another disk, or by a map from before the node's last change, is refused.
+/// A dead node's replicas move elsewhere if possible and stay otherwise. A verdict about another disk, or from an outdated
+/// map, is rejected.
 #[test]
 fn a_node_dies_and_returns() {
     let mut rig = Rig::born(4, 1);
@@ -129,8 +128,8 @@ fn a_node_dies_and_returns() {
     assert_eq!(states(&rig), [NodeState::Up; 4]);
 }
 
-/// A group begins with as many voters as wanted, on dead nodes where there are too few others, never on one
-/// that is giving its replicas away; and gives those up for the first live one.
+/// A group starts with all its voters, on dead nodes if necessary but never on draining ones, and moves them once a live
+/// node is available.
 #[test]
 fn groups_begin_whole() {
     let mut rig = Rig::born(3, 1);
@@ -193,8 +192,8 @@ fn refused_drains() {
     assert!(rig.replicas(1).contains(&3));
 }
 
-/// A number that is in use is not given to another disk, which may be another process, and the refusal
-/// changes nothing; once the node was found dead it is its own disk that was lost.
+/// Another disk cannot take a node id in use, since it may be another process. Once the node is dead, the new disk counts as
+/// a replacement.
 #[test]
 fn a_number_in_use_is_not_taken_over() {
     let mut rig = Rig::born(4, 1);

@@ -1,4 +1,4 @@
-//! The controller's own group: placed like the others, and in the way of none.
+//! The controller's own group is placed like the others and does not affect them.
 
 use super::*;
 
@@ -67,8 +67,7 @@ fn its_replicas_move_off_nodes() {
     assert_eq!(voters.into_keys().collect::<Vec<_>>(), [node(3), node(4), node(5)]);
 }
 
-/// It holds no shards and never leaves: whatever would have it otherwise is refused by name, and shards are
-/// balanced as if it were not there.
+/// The controller's group holds no shards and never leaves. Commands to the contrary are rejected, and balancing ignores it.
 #[test]
 fn it_serves_no_shards() {
     let mut rig = Rig::born(3, 2);

@@ -1,4 +1,4 @@
-//! Any sequence of commands, sensible or not. The rig checks what holds after each of them.
+//! Random command sequences. The fixture checks the invariants after each command.
 
 use super::*;
 use proptest::prelude::*;
@@ -68,7 +68,7 @@ impl World {
         (!all.is_empty()).then(|| which.get(all).clone())
     }
 
-    /// Carries out an event; whether it was refused does not matter, only what holds then.
+    /// Applies an event. Rejections are fine; only the invariants matter.
     fn happen(&mut self, event: &Event) {
         let moves = self.rig.moves();
         let shards: Vec<ShardId> = (0..33).map(ShardId).collect();
@@ -127,7 +127,7 @@ impl World {
                 Some(step) => ControllerChange::MembersReport(self.rig.after(GroupId(*group), step)),
                 None => return,
             },
-            // As its leader says at first: the first nodes are its members, on the disks of their births.
+            // The leader's first report: the initial nodes, on their initial disks.
             Event::Own => {
                 let birth = self.rig.controller.state.birth.as_ref().expect("every rig is born");
                 let voters: Vec<u64> = birth.nodes.keys().map(|node| node.0).collect();
@@ -197,9 +197,8 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 100, ..ProptestConfig::default() })]
 
-    /// Whatever happens, every shard has one owner, moves keep to their rules and bounds, epochs only grow,
-    /// and the history answers what was so then; and when the troubles end, every shard gets to where it is
-    /// to be.
+    /// For any sequence, every shard has one owner, moves obey their limits, epochs only grow and the history is accurate.
+    /// Once failures stop, every shard reaches its target.
     #[test]
     fn any_sequence_keeps_the_rules(
         (nodes, groups) in (1..5_u64, 1..5_u32),

@@ -33,7 +33,7 @@ fn a_space_comes_and_goes() {
     rig.check_history();
 }
 
-/// What is not said of a space stays, a limit can be taken away, and the same again changes nothing.
+/// An update keeps omitted fields, can remove a limit, and is idempotent.
 #[test]
 fn a_space_is_set() {
     let mut rig = Rig::born(3, 3);
@@ -70,7 +70,7 @@ fn names_and_numbers_are_bounded() {
     assert!(matches!(rig.tell(add("more")), Err(ControllerError::Invalid { .. })));
 }
 
-/// A controller that never had a space is written as it was before there were any, and one that had comes back.
+/// A controller without spaces keeps the old encoding, and one with spaces round-trips.
 #[test]
 fn pictures_hold_the_spaces() {
     let mut rig = Rig::born(3, 3);
@@ -84,8 +84,7 @@ fn pictures_hold_the_spaces() {
     assert_eq!(proto::decode::<Controller>(&after).as_ref(), Ok(&rig.controller));
 }
 
-/// A cluster is at the level at which it was born or to which it was raised, and never goes back; one that has had a space
-/// is at that of spaces, whether or not it was ever raised.
+/// The level starts at its bootstrap value and only rises. Creating a space raises it to the level of spaces.
 #[test]
 fn levels_rise() {
     let mut rig = Rig::born(3, 3);
