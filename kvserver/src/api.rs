@@ -4,8 +4,7 @@
 //! resources share is in `http`: connections, limits, permissions, bodies and conditions. A new route is one entry in its resource's
 //! `routes()`; a new resource is a file, and a line in each of the two lists here.
 //!
-//! What stands in a key's place is taken from the request's target as it came, because keys are any bytes and must not
-//! be decoded or normalised on the way.
+//! Keys are read from the raw request target, because they are arbitrary bytes that the router must not decode or normalise.
 
 mod backup;
 mod batch;

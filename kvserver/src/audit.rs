@@ -3,7 +3,7 @@
 //! ```text
 //!   HTTP or a service ── Writer ──▶ router: audited space? ── Author ──▶ leader's log ──▶ machine: the key's LastChange
 //! ```
-//! The node that authenticates a request names its author. Nothing that a caller sends is taken for one.
+//! The node that authenticates a request sets its author. A caller cannot supply one.
 
 use crate::machine::{Author, read_step};
 use crate::request::space_name;
@@ -16,7 +16,7 @@ tokio::task_local! {
     static WRITER: Option<Writer>;
 }
 
-/// Whom the current task writes for.
+/// The identity on whose behalf the current task writes.
 #[derive(Clone, Debug)]
 pub(crate) enum Writer {
     /// The caller of an HTTP request.
@@ -76,7 +76,7 @@ pub(crate) fn author_of(
     })
 }
 
-/// Whether an operation changes keys that its caller has named. Those that go with their lease or TTL have no author.
+/// Whether an operation changes keys that its caller named. Deletions by lease or TTL expiry have no author.
 pub(crate) fn has_author(operation: &Operation<'_>) -> bool {
     matches!(
         operation,

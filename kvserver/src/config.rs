@@ -1,7 +1,7 @@
-//! What a node is told at its start: one struct over those of its parts, checked alone and against each other.
+//! A node's startup configuration, which combines and cross-checks those of its components.
 //!
-//! What one part takes in, every part behind it must be able to carry: a value that the front end accepts has to
-//! fit a command, an entry, a frame and the machine's format. Here is the one place that knows them all.
+//! Each layer must be able to carry what the layer before it accepts: a value that the HTTP server accepts must fit a
+//! command, an entry, a frame and the state machine's format. Only this module knows all those limits.
 
 use crate::encoded::ANSWER_OVERHEAD;
 use crate::http;
@@ -12,16 +12,15 @@ use raftstore::{Address, RaftConfig, StorageConfig, TransportConfig};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// What a command takes beside its key and value, in bytes: shard, stamp, condition, lengths. The largest is a piece of
-/// a shard's copy with one key: what can be written can also be moved.
+/// A command's bytes beyond its key and value: shard, stamp, condition, lengths. The largest case is a shard copy's chunk
+/// with one key, so that every writable key can also be moved.
 pub(crate) const COMMAND_OVERHEAD: usize = 96;
 
-/// What an entry takes in a frame beside its commands, or a copy's piece beside its only key and value, in
-/// bytes; generous.
+/// A generous bound on a frame's bytes beyond an entry's commands, or beyond a copy chunk's only key and value.
 const FRAME_OVERHEAD: usize = 64 << 10;
 
-/// The largest piece of a copy that cannot be cut, in bytes. Limits may have been higher once, so it is the
-/// format's.
+/// The largest indivisible chunk of a copy, in bytes. It uses the format's limits, because configured limits may have been
+/// higher once.
 const PIECE_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX;
 
 // The machine's format stores whatever the limits let in.
@@ -31,67 +30,65 @@ const _: () = assert!(Limits::CEILING.value_bytes_max <= VALUE_BYTES_MAX);
 /// The longest address of a member, in bytes.
 const ADDRESS_BYTES_MAX: usize = 255;
 
-/// Everything that a node is told at its start.
+/// A node's startup configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeConfig {
-    /// The cluster's name; nodes of other clusters are turned away, and so are their disks.
+    /// The cluster's name. Nodes and data directories of other clusters are rejected.
     pub cluster: String,
-    /// This node's id; a key of `members`, unless it joins a cluster that runs.
+    /// This node's id; a key of `members`, unless it joins a running cluster.
     pub node: NodeId,
-    /// The directory of this node's disk; made where it is missing.
+    /// The data directory; created if missing.
     pub data: PathBuf,
     /// Where to listen for other nodes, `host:port`.
     pub peer_listen: String,
     /// Where to listen for clients, `host:port`.
     pub http_listen: String,
-    /// The nodes that the cluster is born with, this one among them, and where others reach them; none for a node that
-    /// joins a cluster that runs.
+    /// The initial members and their addresses, including this node; empty if the node joins a running cluster.
     pub members: BTreeMap<NodeId, Address>,
-    /// Which cluster that runs is joined; none for a node that is among the first.
+    /// The running cluster to join; `None` for an initial member.
     pub join: Option<Join>,
-    /// What fails together with this node: a rack, a building; empty where nobody says.
+    /// This node's failure domain, such as a rack or a building; empty if unset.
     pub zone: String,
-    /// How much this node can carry, beside the others; from 1.
+    /// This node's capacity relative to other nodes; at least 1.
     pub weight: u32,
-    /// How much memory this node may take, in bytes; 0 is what its container has, or else its machine.
+    /// The memory limit in bytes; 0 uses the container's limit, or else the machine's memory.
     pub memory_bytes_max: u64,
-    /// How many groups share the shards; the same on every node, fixed when the cluster is born.
+    /// The initial number of data groups; the same on every node, fixed at bootstrap.
     pub groups: u32,
-    /// How many shards there are; the same on every node, fixed when the cluster is born.
+    /// The number of shards; the same on every node, fixed at bootstrap.
     pub shards: u32,
     /// How large keys, values and batches may be.
     pub limits: Limits,
-    /// How groups behave.
+    /// Raft settings.
     pub raft: RaftConfig,
-    /// How the log and the snapshots are kept.
+    /// Log and snapshot storage settings.
     pub storage: StorageConfig,
-    /// How nodes talk.
+    /// Peer transport settings.
     pub transport: TransportConfig,
-    /// How the front end behaves.
+    /// HTTP server settings.
     pub http: http::Config,
 }
 
-/// How a cluster that runs is joined.
+/// How to join a running cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Join {
-    /// The addresses by which any of its nodes are reached by other nodes, `host:port`; this node's own may be among
-    /// them. They are asked until the first one answers. A node that has joined before knows the others by itself, and
-    /// asks the seeds only where it does not find them.
+    /// Peer addresses of any of the cluster's nodes, `host:port`; may include this node's own. They are tried until one
+    /// responds. A node that has joined before uses the seeds only if it cannot reach the peers that it remembers.
     pub seeds: Vec<String>,
-    /// Where others reach this node.
+    /// This node's advertised address.
     pub address: Address,
 }
 
 impl Join {
-    /// The seeds but for this node itself: the same list may be given to all nodes.
+    /// The seeds except this node, so that all nodes can share one list.
     pub(crate) fn others(&self) -> impl Iterator<Item = &str> {
         self.seeds.iter().map(String::as_str).filter(|seed| *seed != self.address.peer)
     }
 }
 
 impl NodeConfig {
-    /// What one of the nodes is told that a cluster is born with: it listens where `members` say that others reach it, and
-    /// the rest is what a node has by default. One that `members` lack is refused when it starts.
+    /// The default configuration of an initial member, listening on its address in `members`. Startup fails if `members`
+    /// lacks `node`.
     pub fn founder(cluster: &str, node: NodeId, members: BTreeMap<NodeId, Address>) -> Self {
         let Address { peer, http } = members.get(&node).cloned().unwrap_or_default();
         Self {
@@ -115,7 +112,7 @@ impl NodeConfig {
         }
     }
 
-    /// Where others reach this node.
+    /// This node's advertised address.
     pub(crate) fn address(&self) -> Address {
         let joins = self.join.as_ref().map(|join| &join.address);
         joins.or_else(|| self.members.get(&self.node)).cloned().unwrap_or_default()
@@ -231,7 +228,7 @@ impl NodeConfig {
         Ok(())
     }
 
-    /// What of a message between nodes is for keys and values.
+    /// The bytes of a peer message available for keys and values.
     pub(crate) fn payload_bytes_max(&self) -> usize {
         self.transport.request_frame_bytes_max - FRAME_ROOM
     }
@@ -253,7 +250,7 @@ mod tests {
         Some(Join { seeds, address: Address::default() })
     }
 
-    /// The defaults hold together, and each contradiction is refused by the field's name, however wild its value.
+    /// The defaults are consistent, and each invalid setting is rejected with the field's name, however extreme its value.
     #[test]
     fn validation_names_the_field() {
         assert_eq!(good().validate(), Ok(()));

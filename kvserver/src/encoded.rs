@@ -1,5 +1,5 @@
-//! Answers in their encoding: machines give them so, nodes pass them on so, and only whoever must know what an
-//! answer says decodes it.
+//! Encoded replies. State machines produce them, nodes forward them unchanged, and only code that needs their content
+//! decodes them.
 //!
 //! Relies on a [`BatchReply`](proto::BatchReply) being, byte for byte, a version, the number of its answers, the
 //! answers one after the other, and the lag; the tests below hold it to that. Must never decode and encode again
@@ -22,12 +22,12 @@ impl Encoded {
         Self::from_message(Bytes::from(proto::encode(answer)))
     }
 
-    /// The encoding of a refusal.
+    /// Encodes an error.
     pub(crate) fn refused(error: Error) -> Self {
         Self::of(&Err(error))
     }
 
-    /// The answer in a message of its own, as machines give it.
+    /// Wraps a whole message, as state machines produce it.
     pub(crate) fn from_message(mut message: Bytes) -> Self {
         assert_eq!(message.first(), Some(&VERSION), "a machine of this build answers in this build's format");
         message.advance(1);
@@ -44,7 +44,7 @@ impl Encoded {
         &self.0
     }
 
-    /// What it says.
+    /// Decodes the reply.
     pub(crate) fn answer(&self) -> Answer<'_> {
         match proto::decode_part(&self.0) {
             Ok((answer, used)) if used == self.0.len() => answer,
@@ -54,7 +54,7 @@ impl Encoded {
         }
     }
 
-    /// The refusal, where it is one. What is carried out is not looked at any further.
+    /// The error, if it is one. A successful reply is not decoded.
     pub(crate) fn refusal(&self) -> Option<Error> {
         const REFUSED: u8 = 1;
         if self.0.first() == Some(&REFUSED) { self.answer().err() } else { None }

@@ -1,4 +1,4 @@
-//! Why a node does not start, and why it cannot go on.
+//! Errors that prevent a node from starting or force it to stop.
 
 use crate::http;
 use raftstore::Fatal;
@@ -9,7 +9,7 @@ pub enum StartError {
     /// The configuration contradicts itself.
     #[error("configuration: {0}")]
     Config(String),
-    /// The cluster that was to be joined cannot be, or not so; the disk remembers nothing of it.
+    /// Joining the cluster failed; nothing about it was stored on disk.
     #[error("cannot join: {0}")]
     Join(String),
     /// The disk, a group or the peers' address.
@@ -20,7 +20,7 @@ pub enum StartError {
     Http(#[from] http::BindError),
 }
 
-/// How a [`StartError::Join`] begins that a later attempt may not meet.
+/// The prefix of a [`StartError::Join`] that a retry may resolve.
 pub(crate) const NO_SEED_ANSWERED: &str = "no seed has answered";
 
 impl StartError {
@@ -35,13 +35,13 @@ impl StartError {
     }
 }
 
-/// Why a node must stop, split by what its owner does next; each with its reason, for people.
+/// Why a node must stop, split by what its owner does next. Each variant holds a readable reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// Its disk was full. It can be started again at once, on the room that it had set aside.
+    /// The disk was full. The node can restart at once, using its reserved space.
     #[error("{0}")]
     Full(String),
-    /// Its data directory was put back from an older copy. Started again, it empties the directory and joins anew.
+    /// The data directory was restored from an older copy. On restart the node empties it and rejoins.
     #[error("{0}")]
     Outdated(String),
     /// Anything else: the operator is needed.

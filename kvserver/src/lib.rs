@@ -1,4 +1,4 @@
-//! The node: the key/value machine, the way from a key to its group, and the HTTP front end.
+//! The node: the key/value state machine, request routing and the HTTP server.
 //!
 //! ```text
 //!   http, api ──┬─ Request ─▶ permission ─▶ node::dispatch ── routing: settlement ──▶ router ──▶ replica ── group ──▶ machine
@@ -9,9 +9,9 @@
 //!   reconcile  makes this node match the controller's map: replicas opened and dropped, members added and removed
 //!   leadership moves leaders away from a slow node, or where an operator wants them
 //!   moves      brings shards in and hands them out
-//!   transactions  many keys at one moment, through the same way
-//!   watching   who is told of which changes
-//!   tokens     who may ask
+//!   transactions  atomic changes to many keys
+//!   watching   delivers changes to watchers
+//!   tokens     access tokens
 //!   audit      who changed a key
 //!   stages     how long a request spent where, for the log of slow ones and for traces
 //! ```

@@ -1,12 +1,11 @@
-//! The key/value machine: what a group of replicas agrees on.
+//! The key/value state machine that a group replicates.
 //!
-//! Owns the shards of one group (keys, sessions, events), replicated time and the copies under way. It is
-//! pure: commands come in with their time, answers go out, and every replica that applies the same commands
-//! holds the same state. It must never see a clock, a socket or a setting: whatever its state depends on is a
-//! constant of the format, see [`bounds`](mod@bounds), so that replicas of different configuration cannot
-//! diverge. The leader's node enforces the configured [`proto::Limits`] before it proposes a command; what an
-//! append *becomes* it can only judge by what it knows at that moment, so a value may end up above the
-//! configured limit where leaders change, never above the format's.
+//! Owns one group's shards (keys, sessions, events), the replicated time and the copies in progress. It is pure: commands
+//! carry their time, and replicas that apply the same commands hold the same state. It must never read a clock, a socket or
+//! a setting: every limit that affects state is a constant of the format (see [`bounds`](mod@bounds)), so differently
+//! configured replicas cannot diverge. The leader enforces the configured [`proto::Limits`] before it proposes a command. It
+//! can only estimate the result of an append, so across a leader change a value may exceed the configured limit, but never
+//! the format's.
 //!
 //! ```text
 //!   Command ─▶ time, expiry ─▶ shard served? ─▶ session: new? ─▶ write ─▶ session: keep the outcome ─▶ Answer
@@ -88,31 +87,31 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-/// What is held of a shard.
+/// A summary of one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardView {
     /// The shard.
     pub shard: ShardId,
-    /// Where it stands in its life here.
+    /// Its lifecycle state in this group.
     pub state: ShardState,
-    /// Its own counter of changes.
+    /// Its change counter.
     pub revision: Revision,
-    /// How much is held of it.
+    /// Its size.
     pub usage: Usage,
 }
 
 /// The state of one group, in memory.
 ///
-/// Commands are [`Command`]s, in the encoding of [`proto::encode`]; answers are [`Answer`]s to writes and
-/// [`LifecycleAnswer`]s to all else, in the same; at a command that this build cannot read the node
-/// [stops](raftstore::unreadable). A machine answers only for the shards that it serves, and is born with
-/// none. The caller computes the shard of a key; the machine takes its word.
+/// Commands are [`Command`]s; replies are [`Answer`]s for writes and [`LifecycleAnswer`]s otherwise. Both use
+/// [`proto::encode`]. The node [stops](raftstore::unreadable) at a command that this build cannot decode. A machine starts
+/// with no shards and answers only for those it serves. The caller computes a key's shard, and the machine does not check
+/// it.
 #[derive(Debug)]
 pub struct KvMachine {
     /// The latest time of any command; never goes back.
     time_ms: u64,
     shards: BTreeMap<ShardId, Shard>,
-    /// The spaces that it was told of.
+    /// The spaces that the group knows.
     spaces: KnownSpaces,
     /// The sum over `shards`.
     total: Usage,
@@ -120,15 +119,15 @@ pub struct KvMachine {
     idleness: Idleness,
     bounds: SessionBounds,
     copies: Copies,
-    /// The most bytes of keys that a shard's history keeps; no part of the state.
+    /// The most key bytes in a shard's history; not replicated.
     history_bytes_max: usize,
-    /// What was dropped and waits to be freed; no part of the state.
+    /// Dropped data that waits to be freed; not replicated.
     garbage: Mutex<Garbage>,
-    /// Where answers are encoded; no part of the state.
+    /// The buffer for encoding replies; not replicated.
     answer: Vec<u8>,
 }
 
-/// What a command came to.
+/// The result of applying a command.
 enum Applied {
     Write(Answer<'static>),
     Lifecycle(LifecycleAnswer),
@@ -141,13 +140,13 @@ impl Default for KvMachine {
 }
 
 impl KvMachine {
-    /// A machine that holds nothing.
+    /// Creates an empty machine.
     pub fn new() -> Self {
         Self::with_bounds(SessionBounds::FORMAT)
     }
 
-    /// A machine that holds nothing, and of each shard's past changes keeps no more than so many bytes of keys for
-    /// watchers, beyond those on which replicas agree.
+    /// Creates an empty machine whose watch history keeps at most `history_bytes_max` key bytes per shard beyond the
+    /// replicated events.
     pub(crate) fn remembering(history_bytes_max: usize) -> Self {
         Self { history_bytes_max, ..Self::new() }
     }
@@ -167,17 +166,17 @@ impl KvMachine {
         }
     }
 
-    /// How much it holds, without counting anew.
+    /// The machine's total size, from running counters.
     pub fn usage(&self) -> Usage {
         self.total
     }
 
-    /// A key of `default` with its value, where it is present in a shard that is served here.
+    /// Looks up a key of the `default` space; `None` if it is absent or its shard is not served here.
     pub fn get<'a>(&'a self, shard: ShardId, key: &[u8]) -> Option<Record<'a>> {
         self.get_in(shard, SpaceId::DEFAULT, key)
     }
 
-    /// A key of a space with its value, where it is present in a shard that is served here.
+    /// Looks up a key of a space; `None` if it is absent or its shard is not served here.
     pub fn get_in<'a>(&'a self, shard: ShardId, space: SpaceId, key: &[u8]) -> Option<Record<'a>> {
         self.served(shard).ok()?.record(space, key)
     }
@@ -195,8 +194,7 @@ impl KvMachine {
         Reply::Share { shards: served().map(|(id, _)| *id).collect::<ShardSet>(), records, more }
     }
 
-    /// Whether the write of `stamp` was carried out before, as far as its session remembers: sent again, it
-    /// gets the same answer and changes nothing.
+    /// Whether the session has a cached reply for `stamp`. A retry of that write gets the same reply and changes nothing.
     pub fn has_answered(&self, shard: ShardId, stamp: &Stamp) -> bool {
         let session = self.shards.get(&shard).and_then(|shard| shard.sessions.get(&stamp.client));
         session.is_some_and(|session| session.answer(stamp.sequence).is_some())
@@ -210,10 +208,9 @@ impl KvMachine {
         self.query_in(SpaceId::DEFAULT, operation, shards)
     }
 
-    /// Answers a read in a space; `shards` is the number of shards that the cluster was born with. A scan of one shard,
-    /// by its prefix, is answered with a [`Reply::Page`], any other with this group's [`Reply::Share`]. A
-    /// shard that is not served here is answered with [`Code::WrongGroup`], a write with
-    /// [`Code::BadRequest`].
+    /// Answers a read in a space; `shards` is the cluster's shard count. A scan whose prefix selects one shard returns a
+    /// [`Reply::Page`], any other scan this group's [`Reply::Share`]. Returns [`Code::WrongGroup`] for a shard that is not
+    /// served here and [`Code::BadRequest`] for a write.
     ///
     /// # Panics
     /// If `shards` is 0.
@@ -258,11 +255,10 @@ impl KvMachine {
         }
     }
 
-    /// The changes of a shard after `revision`, oldest first; `None` where some of them are forgotten
-    /// already, so that a follower of the shard must read its keys afresh.
+    /// A shard's changes after `revision`, oldest first; `None` if some have been compacted, in which case the watcher must
+    /// read the keys again.
     ///
-    /// They are a part of the state that replicas agree on, and move with the shard: a watch goes on from here, wherever
-    /// that is.
+    /// These events are replicated and move with the shard, so a watch can resume in whichever group serves it.
     pub fn events_after(
         &self,
         shard: ShardId,
@@ -273,7 +269,7 @@ impl KvMachine {
         known.then(|| events.into_iter().flat_map(move |events| events.after(revision)))
     }
 
-    /// The revision of a shard that is served or frozen here; of one that is not, where it stands.
+    /// The revision of a shard that is serving or frozen here, or else the shard's state.
     pub(crate) fn told_revision(&self, shard: ShardId) -> Result<Revision, ShardState> {
         match self.shards.get(&shard) {
             Some(Shard { state: ShardState::Serving { .. } | ShardState::Frozen { .. }, events, .. }) => {
@@ -284,7 +280,7 @@ impl KvMachine {
         }
     }
 
-    /// A key as it is now, in a shard that is served or frozen here.
+    /// A key's current record in a shard that is serving or frozen here.
     pub(crate) fn told_record<'a>(
         &'a self,
         shard: ShardId,
@@ -294,7 +290,7 @@ impl KvMachine {
         self.shards.get(&shard)?.record(space, key)
     }
 
-    /// As [`events_after`](Self::events_after), but further back: as far as this replica happens to remember.
+    /// Like [`events_after`](Self::events_after), but includes this replica's longer, unreplicated history.
     pub(crate) fn history_after(
         &self,
         shard: ShardId,
@@ -303,13 +299,12 @@ impl KvMachine {
         self.shards.get(&shard)?.events.history_after(revision)
     }
 
-    /// One number for the whole state, the same on every replica; for tests and for comparing replicas. Costs
-    /// a walk over everything.
+    /// A hash of the whole state, equal on all replicas; for tests and replica comparison. Walks all data.
     pub fn digest(&self) -> u64 {
         digest::digest(self)
     }
 
-    /// Carries out a write, or answers it as it was answered before.
+    /// Executes a write, or returns its cached reply.
     fn execute(&mut self, space: SpaceId, write: &Write<'_>) -> Answer<'static> {
         if write.shard.0 >= SHARDS_MAX {
             return Err(Error::new(Code::BadRequest, format!("shard is out of range: {}", write.shard)));
@@ -341,7 +336,7 @@ impl KvMachine {
         answer
     }
 
-    /// As [`execute`](Self::execute), and records `author`, where there is one, for each key that changes.
+    /// Like [`execute`](Self::execute), and records `author`, if any, for each changed key.
     fn execute_by(&mut self, author: Option<Author>, space: SpaceId, write: &Write<'_>) -> Answer<'static> {
         let Some(author) = author else { return self.execute(space, write) };
         let step = step_in(&write.operation);
@@ -374,7 +369,7 @@ impl KvMachine {
         }
     }
 
-    /// Carries out a write that its caller takes upon itself, in a shard that is served here.
+    /// Executes a write without deduplication, in a shard that is served here.
     fn execute_unstamped(
         &mut self,
         id: ShardId,
@@ -385,7 +380,7 @@ impl KvMachine {
         self.change(id, |shard, copies| carry_out(id, shard, space, operation, (now_ms, copies))).answer()
     }
 
-    /// Lets `change` have shard `id`, which is known, and keeps up what is derived from shards.
+    /// Runs `change` on shard `id`, which must exist, and updates the totals and indexes.
     fn change<T>(&mut self, id: ShardId, change: impl FnOnce(&mut Shard, &mut Copies) -> T) -> T {
         let shard = self.shards.get_mut(&id).expect("only shards that are known are changed");
         let (usage, idlest) = (shard.usage, shard.idlest());
@@ -397,7 +392,7 @@ impl KvMachine {
     }
 }
 
-/// Carries out a write in its shard at a time, and tells the copies of it.
+/// Executes a write in its shard and marks the changes in the running copies.
 fn carry_out(
     id: ShardId,
     shard: &mut Shard,
@@ -427,7 +422,7 @@ fn carry_out(
     outcome
 }
 
-/// A command, where this build can read it and what it may carry: a piece of a copy, or a step of a transaction.
+/// Decodes a command and checks that this build can read its payload: a copy chunk or a transaction step.
 fn read(command: &[u8]) -> Result<(Option<Author>, Command<'_>), String> {
     let (author, command) = author::decode_entry(command).map_err(|error| error.to_string())?;
     match &command {
@@ -440,11 +435,11 @@ fn read(command: &[u8]) -> Result<(Option<Author>, Command<'_>), String> {
     Ok((author, command))
 }
 
-/// The step of a transaction that an operation carries, where it carries one. A node must read it before it proposes the
-/// operation: a machine stops where it cannot.
+/// Decodes the transaction step of an operation, if it has one. A node must do this before it proposes the operation,
+/// because the machine stops at an undecodable step.
 ///
 /// # Errors
-/// Why this build cannot read it.
+/// The reason why this build cannot decode the step.
 pub(crate) fn read_step<'a>(operation: &Operation<'a>) -> Result<Option<Step<'a>>, String> {
     match operation {
         Operation::Transact { step, .. } => proto::decode(step).map(Some).map_err(|error| error.to_string()),

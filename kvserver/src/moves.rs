@@ -1,19 +1,18 @@
-//! Moving shards: what a destination's leader does to bring a shard in, and what a source answers it.
+//! Shard moves: how the destination's leader imports a shard, and how the source answers it.
 //!
 //! ```text
 //!   controller: a move starts
 //!   source:      Export; a copy begins
-//!   destination: ImportBegin ─▶ pieces, while the source serves ─▶ little is left ─▶ ask it to freeze
-//!   source:      Freeze; from here it answers nothing of the shard but where it goes
+//!   destination: ImportBegin ─▶ chunks, while the source serves ─▶ little is left ─▶ ask it to freeze
+//!   source:      Freeze; from here it only redirects requests for the shard
 //!   destination: the last piece and Activate, in one command; serves ─▶ tells the controller
 //!   source:      sees on the map that the shard is elsewhere ─▶ Drop; or that the move was given up ─▶ Thaw
 //! ```
 //!
-//! Every step stands in a log before anything vouches for it, and may be taken again; so nothing is kept here
-//! that a successor would need: a destination's new leader goes on with the copy that its machine knows. What
-//! a copy hands out is kept by the node that serves it and is gone with it; the source's other replicas have
-//! noted what changed since the copy began (`Export`), so that its new leader goes on with it. Only where
-//! that one was loaded from a snapshot meanwhile another copy begins.
+//! Every step is committed before it is acknowledged and is idempotent, so this module keeps nothing that a successor needs:
+//! a destination's new leader resumes the copy that its machine knows. A copy's state lives on the node that serves it. The
+//! source's other replicas track the changes since the copy began (`Export`), so a new source leader can resume it. A new
+//! copy begins only if that leader was restored from a snapshot in between.
 
 mod copying;
 mod destination;
@@ -37,13 +36,13 @@ use futures_util::StreamExt;
 use proto::{Command, GroupId, LifecycleAnswer, MoveCommand};
 use raftstore::ProposeError;
 
-/// Takes a step in a replica's group.
+/// Proposes a move step in a replica's group.
 async fn take(replica: &Replica, step: MoveCommand<'_>) -> Result<LifecycleAnswer, ProposeError> {
     let answer = replica.group.propose(Bytes::from(proto::encode(&Command::Move(step)))).await?;
     decode_answer(replica.group.id(), &answer)
 }
 
-/// Takes several steps in one entry of the log, where they fit one; their answers, in any order.
+/// Proposes several steps, in one log entry if they fit; returns their replies in any order.
 async fn take_all(
     replica: &Replica,
     steps: impl Iterator<Item = MoveCommand<'_>>,
@@ -54,6 +53,6 @@ async fn take_all(
 }
 
 fn decode_answer(group: GroupId, answer: &[u8]) -> Result<LifecycleAnswer, ProposeError> {
-    // The machine answers every step; anything else would be a machine of another build.
+    // The machine answers every step; a malformed reply would come from another build.
     proto::decode(answer).map_err(|_| ProposeError::Unknown { group, why: "its answer is malformed" })
 }

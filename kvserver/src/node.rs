@@ -65,21 +65,21 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use traces::Tracer;
 
-/// How long the disk may take to close, whatever the deadline: what waits to be written is at most a few dozen
-/// megabytes, and a disk that does not take them is not worth waiting for.
+/// The timeout for closing the disk, whatever the deadline. Pending writes are at most a few dozen megabytes, and a disk
+/// that cannot write them in time is not worth waiting for.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// How many replicas a group is to have; fewer where there are fewer nodes.
+/// The target number of replicas per group; fewer if there are fewer nodes.
 const REPLICAS: u32 = 3;
 
-/// For how many election timeouts a replica may be out of touch with its leader, or a leader with its quorum,
-/// before it is not ready any more, and tells no watcher what has changed.
+/// How many election timeouts a replica may lose contact with its leader, or a leader with its quorum, before it is no
+/// longer ready and stops notifying watchers.
 const TOUCH_ELECTIONS: u32 = 2;
 
-/// How often a node that starts looks whether its replicas are open.
+/// How often a starting node checks whether its replicas are open.
 const READY_PACE: Duration = Duration::from_millis(20);
 
-/// Makes the routes that a node serves beside its own, from the node as its front end sees it.
+/// Builds extra routes for a node, given the node's service.
 pub type Mount = Box<dyn FnOnce(Arc<dyn Service>) -> axum::Router + Send>;
 
 /// What the services that run in a node's process add to its HTTP port.
@@ -101,27 +101,26 @@ impl ServiceHooks {
     }
 }
 
-/// What a node runs on and serves beside its own paths: this machine and nothing, but for what is said otherwise.
+/// A node's dependencies and extra routes. The defaults use this machine and add no routes.
 pub struct Parts {
     /// Where its data lives; `None` for the directory that its configuration names.
     pub disk: Option<Arc<dyn Disk>>,
-    /// The way to other nodes and from them.
+    /// The network between nodes.
     pub network: Arc<dyn Network>,
-    /// The way from clients.
+    /// The network for clients.
     pub clients: Arc<dyn Network>,
     /// The time of day.
     pub clock: Arc<dyn Clock>,
-    /// Makes a router that is served on the address for clients, beside the node's own paths, which win. Its requests
-    /// pass the same checks of host and origin and are bounded, named and counted alike. Its answers may be streams, and
-    /// may go on in another protocol.
+    /// Builds a router that is served on the client address; the node's own paths take precedence. Its requests pass the
+    /// same host and origin checks, limits, request ids and metrics. Its responses may be streams or protocol upgrades.
     pub mount: Option<Mount>,
-    /// Knows who asks; nobody needs a token where that is not said.
+    /// Identifies callers; by default no token is required.
     pub authenticator: Arc<Authenticator>,
-    /// The first token, an admin's, which the cluster takes in once.
+    /// The bootstrap admin token, which the cluster imports once.
     pub first_token: Option<Token>,
-    /// What else stands on the node's page of metrics.
+    /// Extra metrics for the node's page.
     pub metrics: Option<MoreMetrics>,
-    /// Knows which requests are traced; none where that is not said.
+    /// Decides which requests are traced; by default none.
     pub tracer: Tracer,
 }
 
@@ -144,10 +143,10 @@ impl Default for Parts {
     }
 }
 
-/// A node that runs.
+/// A running node.
 ///
-/// What a node is made of is compiled where these futures are boxed: here, once, and not again in every program and
-/// test that starts a node, as an `async fn` would have it.
+/// Its futures are boxed so that the node is compiled once, here. An `async fn` would be compiled again in every program and
+/// test that starts a node.
 pub struct Node {
     router: Arc<Router>,
     frontend: Arc<Frontend>,
@@ -157,7 +156,7 @@ pub struct Node {
     spread_groups: Arc<AtomicBool>,
     #[cfg(feature = "watch")]
     latency_monitor: tokio::task::AbortHandle,
-    /// Everything that goes on beside requests.
+    /// The background tasks.
     tasks: JoinSet<()>,
 }
 
@@ -226,7 +225,7 @@ impl Node {
             if let Some(disk) = parts.disk.clone() {
                 return Self::begin(config, disk, parts, hooks).await;
             }
-            // On its own directory it also keeps to its share of the machine's memory.
+            // With its own data directory, the node also enforces its memory limit.
             let memory = Memory::of_process(config.memory_bytes_max);
             let disk = Arc::new(SledDisk::open(&config.data).map_err(Fatal::from)?);
             let mut node = Self::begin(memory.fit(config), disk, parts, hooks).await?;
@@ -289,7 +288,7 @@ impl Node {
             shards: born.shards,
             value_bytes_max: config.limits.value_bytes_max,
             answer_bytes_max: config.payload_bytes_max(),
-            // As for the newest entries of the log: it saves who was away for a moment a longer way.
+            // Like the log's in-memory tail, it spares a briefly absent reader a slower path.
             history_bytes_max: config.storage.tail_bytes_max / born.shards.max(1) as usize,
         };
         let group = match is_first {
@@ -454,7 +453,7 @@ impl Node {
     pub fn reaches(&self, level: Level) -> BoxFuture<'static, ()> {
         let mut known = self.router.level.clone();
         Box::pin(async move {
-            // A node that has stopped comes to no level.
+            // A stopped node never reaches the level.
             if known.wait_for(|known| *known >= level).await.is_err() {
                 std::future::pending::<()>().await;
             }
@@ -466,12 +465,12 @@ impl Node {
         &self.frontend.moves
     }
 
-    /// Waits until all replicas of data that the map wants on this node are open, know a leader and have recovered; for
-    /// those that wait to be added, too, which [readiness](crate::Service::readiness) does not ask for; and until no
-    /// group lacks a vote for this node's sake, which it does.
+    /// Waits until every data replica that the map assigns to this node is open, knows a leader and has recovered. Unlike
+    /// [readiness](crate::Service::readiness), this includes replicas that wait to be added. Like it, it also waits until no
+    /// group lacks this node's vote.
     ///
     /// # Errors
-    /// What is missing after `deadline`, for people.
+    /// A readable description of what is missing after `deadline`.
     pub fn ready(&self, deadline: Duration) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(self.until_ready(deadline))
     }
@@ -512,7 +511,7 @@ impl Node {
     /// What `/readyz` would answer without a [`ReadinessHook`].
     ///
     /// # Errors
-    /// What is missing, for people.
+    /// A readable description of what is missing.
     pub fn replica_readiness(&self) -> Result<(), String> {
         self.frontend.replica_readiness()
     }
@@ -534,7 +533,7 @@ impl Node {
         Box::pin(async {
             let fatal = self.router.host.failed().await;
             match fatal {
-                // A group may be the first to say so of the log's disk.
+                // A group may be the first to report that the log's disk is full.
                 _ if self.has_run_full() => Failure::Full(fatal.to_string()),
                 Fatal::Outdated { .. } => Failure::Outdated(fatal.to_string()),
                 _ => Failure::Other(fatal.to_string()),
@@ -553,17 +552,17 @@ impl Node {
         matches!(noted, Some(Fatal::Full(_))) || self.router.host.has_run_full()
     }
 
-    /// Whether a node that must stop is to be started again at once: its data directory was put back from an older copy,
-    /// and it begins anew.
+    /// Whether a node that must stop should be restarted at once, because its data directory was restored from an older copy
+    /// and will be reset.
     pub fn begins_anew(&self) -> bool {
         matches!(self.router.host.failed().now_or_never(), Some(Fatal::Outdated { .. }))
     }
 
-    /// Stops: hands leaderships over while it goes on serving, takes no new requests, finishes those under way,
-    /// closes the disk. The first three take about `deadline` at most, the last one ten seconds.
+    /// Shuts down: transfers leaderships while still serving, stops accepting requests, finishes those in flight, and closes
+    /// the disk. The first three steps take about `deadline` at most, the last ten seconds.
     ///
     /// # Errors
-    /// Where the log could not be closed cleanly; what was acknowledged is safe all the same.
+    /// If the log could not be closed cleanly; acknowledged writes are still safe.
     pub fn shutdown(self, deadline: Duration) -> BoxFuture<'static, Result<(), Fatal>> {
         Box::pin(self.stop(deadline))
     }
@@ -583,13 +582,13 @@ impl Node {
 
 /// What a node knows of its cluster before it starts.
 struct Recalled {
-    /// What the cluster was born with.
+    /// The shape that the cluster was bootstrapped with.
     born: ClusterShape,
-    /// Whom it knows of a cluster that was born; `None` for a first member that has not heard of the birth yet.
+    /// The known peers; `None` for an initial member that has not seen the bootstrap yet.
     known: Option<KnownPeers>,
-    /// Whether its disk was emptied, for it was put back from an older copy.
+    /// Whether the disk was emptied because it was restored from an older copy.
     is_renewed: bool,
-    /// What its disk vouches for.
+    /// The level recorded on its disk.
     vouched: Level,
 }
 
@@ -604,7 +603,7 @@ async fn recall_cluster(
     let (born, known) = (cluster_shape::recall(disk).await?, KnownPeers::load(disk).await?);
     let has_formed = has_formed(disk).await?;
     match (born, known, &config.join) {
-        // It has joined before, or was a first member: the rest of its configuration says nothing new.
+        // It has joined before, or was an initial member, so the disk overrides the configuration.
         (Some(born), Some(known), join) if born.groups == 0 || join.is_some() => Ok((born, Some(known))),
         (Some(born), None, Some(_)) if born.groups > 0 && has_formed => {
             let why = "join must be left out: the data directory is that of a first member, which needs members; to \
@@ -624,8 +623,8 @@ async fn recall_cluster(
     }
 }
 
-/// Says where the nodes are, before anything asks for one: this node itself; the others where the configuration has
-/// them, which may have been written for nodes that all came back elsewhere; and first, where they were last.
+/// Registers addresses before any lookup: this node's own, the peers' configured ones (which help if all nodes moved), and
+/// their last known ones, which are tried first.
 fn tell_addresses(config: &NodeConfig, host: &Host, known: Option<&KnownPeers>) {
     host.advertise(&config.address().peer);
     let configured = config.members.iter().map(|(node, address)| (node, &address.peer));
@@ -635,7 +634,7 @@ fn tell_addresses(config: &NodeConfig, host: &Host, known: Option<&KnownPeers>) 
     }
 }
 
-/// What this node says of itself to the controller, and with what it has the cluster born.
+/// The controller settings: this node's spec, its seeds and the bootstrap shape.
 fn settings(config: &NodeConfig, host: &Host, known: Option<&KnownPeers>) -> Settings {
     let own = config.address();
     let mut seeds = config.members.clone();
@@ -655,7 +654,7 @@ fn settings(config: &NodeConfig, host: &Host, known: Option<&KnownPeers>) -> Set
     Settings { seeds, named: known.map_or(Epoch(0), |known| known.named), spec, birth }
 }
 
-/// Answers other nodes. The host has it, so it does not keep the host: a node that has stopped lets go of its disk.
+/// Serves RPCs from other nodes. The host owns it, so it holds weak references: a stopped node must release its disk.
 struct Peers {
     router: Weak<Router>,
     controller: Weak<ControllerHandle>,
@@ -665,7 +664,7 @@ struct Peers {
     first_members: Vec<NodeId>,
 }
 
-/// Who the members of a group are that this node leads, as a quorum has just confirmed.
+/// The quorum-confirmed members of a group that this node leads.
 async fn members_of(
     replicas: &LocalReplicas,
     controller: &ControllerHandle,
@@ -721,7 +720,7 @@ mod tests {
     use super::*;
     use raftstore::{SimulatedDisk, SimulatedNetwork};
 
-    /// A node whose disk was full says that it can be started again, also where it was not the log that found no room.
+    /// A node whose disk was full reports that it can restart, even if the failed write was not the log's.
     #[tokio::test]
     async fn every_write_may_find_the_disk_full() {
         let address = Address { peer: "10.0.0.1:1".into(), http: "10.0.0.1:2".into() };

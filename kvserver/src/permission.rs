@@ -22,7 +22,7 @@ const LEASE_KEYS_MAX: u32 = 100;
 /// The most keys that one entry of the audit log names.
 const AUDITED_KEYS_MAX: usize = 10;
 
-/// The node, as far as one caller may use it.
+/// The node's service, restricted to what one caller may do.
 #[derive(Clone, Copy)]
 pub(crate) struct Permitted<'a> {
     pub(crate) service: &'a dyn Service,
@@ -47,7 +47,7 @@ struct DeferredChecks {
     more_writes: usize,
     /// Whether one of them is in the space of tokens.
     changes_tokens: bool,
-    /// Whether it is granted a lease, whose owner the node must record.
+    /// Whether the request grants a lease, whose owner the node must record.
     grants_lease: bool,
     /// A batch has its own deadline and request id.
     lookup: Option<Lookup>,
@@ -108,7 +108,7 @@ impl<'a> Permitted<'a> {
             }
             Need::Batch(_) if self.caller.may_write_all_keys() && !is_protected_space(space) => Ok(()),
             Need::Batch(message) => {
-                // The node refuses what is no batch.
+                // The node rejects a malformed batch.
                 if let Ok(batch) = proto::decode::<BatchRequest<'_>>(message) {
                     for item in &batch.items {
                         self.check(space, Need::of_item(space, &item.operation, Stay::Forever), deferred)?;
@@ -210,7 +210,7 @@ impl<'a> Permitted<'a> {
             self.service.send(own_request(Operation::Lease(LeaseAsk::Look(lease)), lookup)).await?;
         }
         let why = format!(
-            "the token {} was not granted the lease {lease}, and is not for all that hangs on it",
+            "the token {} was not granted the lease {lease}, and does not cover all keys attached to it",
             holder.token
         );
         Err(Error::new(Code::Forbidden, why))
@@ -246,11 +246,11 @@ fn only_for_nodes() -> Error {
     Error::new(Code::Forbidden, "only the node itself sends this request")
 }
 
-/// Whether a lease is open to tokens for some keys that it was not granted to: `owned` says whether it is some other's, `mays`
-/// whether they may change all of its keys, where it has any.
+/// Whether a token limited to some keys may use a lease that it was not granted. `owned` says whether another token owns the
+/// lease, `mays` whether this token may change all of its keys, if it has any.
 ///
-/// One without an owner was granted to a token for all keys, or by a node of an earlier build. Who was granted it there is about to
-/// attach the first key: that must go on, and nobody else may end the lease meanwhile.
+/// A lease without an owner was granted to a token for all keys, or by a node of an earlier build. Its grantee must be able
+/// to attach the first key, and no other token may revoke it meanwhile.
 fn is_open_to_others(claim: LeaseClaim, owned: bool, mays: Option<bool>) -> bool {
     match (claim, mays) {
         (_, Some(false)) => false,
@@ -277,7 +277,7 @@ fn audit_status(reply: &Result<Reply, Error>) -> u16 {
 mod tests {
     use super::*;
 
-    /// Who was not granted a lease uses it where they may change all of its keys, and ends no other's.
+    /// A token may use another's lease if it may change all of its keys, but may never revoke it.
     #[test]
     fn leases_are_their_tokens_own() {
         for (claim, owned, mays, expected) in [

@@ -1,5 +1,5 @@
-//! Making this node match the controller's map, again and again: which replicas are open here, and which members the
-//! groups have that are led from here.
+//! Continuously reconciles this node with the controller's map: which replicas are open here, and the members of the groups
+//! that this node leads.
 
 pub(crate) mod idle_node;
 pub(crate) mod membership_driver;

@@ -1,4 +1,4 @@
-//! From what went wrong to what the caller hears: which code, and whether anything may have happened.
+//! Maps failures to the errors that callers see: the code, and whether the request may have taken effect.
 //!
 //! Must never say "no effect" of a write that may have reached a log.
 
@@ -8,9 +8,8 @@ use proto::{Code, Error, GroupId, Item, LEASE_TTL_MS_MAX, Limits, NodeId, Operat
 use raftstore::{CallError, ProposeError, ReadError, Refusal};
 use std::time::Duration;
 
-/// Refuses an operation whose parts are of a size that is not taken. What is configured binds writes that add: a
-/// limit may have been higher once, and what was written then is still to be read and deleted. The machine's format
-/// binds all.
+/// Rejects an operation that exceeds a size limit. Configured limits apply only to writes that add data, because keys
+/// written under a higher limit must stay readable and deletable. The state machine's format limits all operations.
 pub(crate) fn within(limits: &Limits, operation: &Operation<'_>) -> Result<(), Error> {
     let too_large = |code: Code, what: &str, length: usize, most: usize| {
         Err(Error::new(code, format!("{what} is {length} bytes long, limit is {most}")))
@@ -109,7 +108,7 @@ pub(crate) fn unanswered(leader: NodeId, item: &Item<'_>, error: &CallError) -> 
     }
 }
 
-/// An item was sent, and what became of it is not known.
+/// The error for an item that was sent and whose result is unknown.
 pub(crate) fn lost(item: &Item<'_>, why: String) -> Error {
     match item.operation.is_read() {
         true => Error::new(Code::Unavailable, why),

@@ -1,8 +1,8 @@
-//! This node's replica of a group, as the router asks it: reads under one confirmation, writes proposed together.
+//! This node's replica of a group, as the router uses it: a batch's reads share one confirmation, and its writes are
+//! proposed together.
 //!
-//! Owns what was decided here before a command enters the log, and when the replica's memory may be shown. Relies
-//! on the machine for everything after it. Must never report "no effect" for a write that it proposed and of
-//! which it heard nothing.
+//! Owns admission before a command enters the log, and decides when local state may be read. Relies on the machine for the
+//! rest. Must never report "no effect" for a proposed write whose result it has not seen.
 
 mod appends;
 mod backup;
@@ -40,30 +40,30 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 use waiting_writers::{WaitingWriters, WriterId};
 
-/// The epoch of the map with which a cluster is born.
+/// The epoch of a cluster's first map.
 const BIRTH: Epoch = Epoch(1);
 
-/// The bounds of one replica's answers, and of what it remembers.
+/// The limits on one replica's replies and history.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
-    /// How many shards the cluster was born with.
+    /// The cluster's shard count.
     pub(crate) shards: u32,
     /// The longest value that a write may leave.
     pub(crate) value_bytes_max: usize,
-    /// The most bytes in the answers to the reads of one batch; the caller asks for the rest again. A larger
-    /// answer goes alone, and not to another node.
+    /// The most bytes in the replies to one batch's reads; the caller retries the rest. A larger reply goes alone, and never
+    /// to another node.
     pub(crate) answer_bytes_max: usize,
-    /// The most bytes of keys among a shard's past changes.
+    /// The most key bytes in a shard's history.
     pub(crate) history_bytes_max: usize,
 }
 
-/// The pause before a replica looks again whether its group has been given its shards.
+/// How often a replica checks whether its group has its initial shards.
 const BIRTH_PACE: Duration = Duration::from_millis(20);
 
 /// A group's replica on this node.
 pub(crate) struct Replica {
     pub(crate) group: Group<KvMachine>,
-    /// The shards that the group is born with.
+    /// The group's initial shards.
     born: ShardSet,
     bounds: Bounds,
     appends: Appends,
@@ -88,13 +88,13 @@ impl Replica {
         }
     }
 
-    /// Gives the group the shards that it is born with: its leader says so in its log, as often as need be,
-    /// for once they were here they are not born again. Ends when they are known here, or with the replica.
+    /// Bootstraps the group's initial shards. The leader proposes the idempotent command as often as necessary. Returns when
+    /// this replica knows the shards or stops.
     pub(crate) async fn give_birth(&self) {
         let command = Command::Own { shards: self.born.clone(), epoch: BIRTH };
         let command = Bytes::from(proto::encode(&command));
         while !self.is_born() && self.group.status().role != Role::Stopped {
-            // Before, this replica may just not know yet that they were born long ago.
+            // Before recovery, this replica may just not know that they were bootstrapped long ago.
             if self.group.has_recovered() {
                 match self.group.propose(command.clone()).await {
                     Ok(_) => continue,
@@ -107,13 +107,13 @@ impl Replica {
         }
     }
 
-    /// Whether the shards that the group is born with have come into being, as far as is known here.
+    /// Whether this replica knows all of the group's initial shards.
     fn is_born(&self) -> bool {
         let is_known = |machine: &KvMachine, shard| machine.lifecycle(shard) != ShardState::Absent;
         self.group.read_stale(|machine| self.born.iter().all(|shard| is_known(machine, shard)))
     }
 
-    /// Waits for a leader, for recovery, and for the shards to be born.
+    /// Waits for a leader, for recovery, and for the initial shards.
     ///
     /// # Errors
     /// What is missing after `deadline`.
@@ -133,26 +133,26 @@ impl Replica {
         timeout_at(until, born).await.map_err(|_| format!("{} has no shards yet", self.group.id()))
     }
 
-    /// Whether it waits to be added to its group: it knows nothing yet, not even the leader, and its node
-    /// answers for the group as one without a replica.
+    /// Whether the replica waits to be added to its group. It does not even know the leader, and its node routes as if it
+    /// had no replica.
     pub(crate) fn waits(&self) -> bool {
         waits(&self.group)
     }
 
-    /// Whether the group counts on it, as far as it knows itself. A replica without a vote waits to be added,
-    /// or catches up, and the group does not miss it.
+    /// Whether the replica is a voter, as far as it knows. Otherwise it waits to be added or is catching up, and the group
+    /// does not depend on it.
     pub(crate) fn has_vote(&self) -> bool {
         let status = self.group.status();
         status.voters.contains(&status.node)
     }
 
-    /// What keeps this replica from serving, where anything does; see [`missing`].
+    /// Why this replica cannot serve, if it cannot; see [`missing`].
     pub(crate) fn missing(&self, touch_max: Duration) -> Option<String> {
         let unborn = || (!self.is_born()).then(|| format!("{} has no shards yet", self.group.id()));
         missing(&self.group, touch_max).or_else(unborn)
     }
 
-    /// Answers all items, reads and writes side by side.
+    /// Executes all items, reads and writes concurrently.
     pub(crate) async fn answer(&self, items: &[&Item<'_>], terms: RequestOptions<'_>) -> Routed {
         if items.is_empty() {
             return Routed { answers: Vec::new(), lag: Duration::ZERO };
@@ -177,8 +177,8 @@ impl Replica {
         Routed { answers, lag }
     }
 
-    /// Reads under one confirmation of leadership, and how far the replica lags where none is asked for. What transactions
-    /// under way are about to change is waited for: they may have taken effect in another shard already.
+    /// Executes reads under one leadership confirmation; for stale reads, also returns the replica's lag. Waits for prepared
+    /// transactions that change the keys: they may already have committed in another shard.
     async fn read<'a>(
         &self,
         operations: impl ExactSizeIterator<Item = &'a Operation<'a>> + Clone + Send,
@@ -213,7 +213,7 @@ impl Replica {
         (answers.unwrap_or_else(|error| vec![Encoded::refused(error); count]), Duration::ZERO)
     }
 
-    /// What `look` sees of memory that is up to date.
+    /// Runs `look` on the machine once it is confirmed to be current.
     async fn confirmed<T: Send>(
         &self,
         terms: RequestOptions<'_>,
@@ -232,8 +232,8 @@ impl Replica {
         }
     }
 
-    /// The same once these transactions have ended. Others that hold the keys by then began after the read did: it may be
-    /// answered as if it came first.
+    /// Reads once these transactions have ended. Any that lock the keys by then began after the read, which may be ordered
+    /// before them.
     async fn read_unlocked<T: Send>(
         &self,
         holders: &[(ShardId, TransactionId)],
@@ -243,7 +243,7 @@ impl Replica {
         let is_unlocked =
             |machine: &KvMachine| !holders.iter().any(|(shard, of)| machine.is_prepared(*shard, *of));
         if !self.wait_until(terms.deadline, is_unlocked).await {
-            return Err(Error::new(Code::Contended, "a transaction under way has held a key for too long"));
+            return Err(Error::new(Code::Contended, "a pending transaction has locked a key for too long"));
         }
         self.confirmed(terms, look).await
     }
@@ -262,11 +262,11 @@ impl Replica {
         }
     }
 
-    /// What `answer` sees of memory that has the writes of `after`, which are waited for. A shard may leave and come back without this
-    /// replica having heard of either, so the same look at the machine that finds the writes answers the read.
+    /// Runs `answer` once the machine has the writes of `after`. A shard may leave and return without this replica knowing,
+    /// so the check and the read share one access to the machine.
     ///
-    /// A shard's revision says nothing of transactions that have prepared: one of them may have taken effect in another shard, and is
-    /// waited for, too.
+    /// A shard's revision does not cover prepared transactions, which may have committed in another shard, so the read waits
+    /// for those too.
     async fn read_after_writes<'a>(
         &self,
         operations: impl ExactSizeIterator<Item = &'a Operation<'a>> + Clone + Send,
@@ -275,12 +275,12 @@ impl Replica {
         answer: impl Fn(&KvMachine) -> Vec<Encoded> + Send,
     ) -> (Vec<Encoded>, Duration) {
         let Consistency::Stale { lag_ms_max } = terms.consistency else {
-            unreachable!("only stale reads are told which writes to see")
+            unreachable!("only stale reads carry required revisions")
         };
         let shards = self.bounds.shards;
         let concerned: BTreeSet<ShardId> =
             operations.clone().filter_map(Operation::key).map(|key| proto::shard_of(key, shards)).collect();
-        // None until the writes are here, then the transactions that held any of the keys.
+        // `None` until the writes are applied, then the transactions that locked any of the keys.
         let mut holders: Option<Vec<(ShardId, TransactionId)>> = None;
         let mut applied = self.group.applied();
         loop {
@@ -299,7 +299,7 @@ impl Replica {
                     Some(answers) => return (answers, lag),
                     None => Error::new(Code::TooStale, "this replica has not come to what the read must see"),
                 },
-                // The leader may answer all the same.
+                // The leader may still be able to answer.
                 Err((error, _)) => Error { code: Code::TooStale, ..error },
             };
             if !matches!(timeout_at(after.until.min(terms.deadline), applied.changed()).await, Ok(Ok(()))) {
@@ -308,7 +308,7 @@ impl Replica {
         }
     }
 
-    /// Whether memory may be shown as it stands, and how far it lags.
+    /// Checks that a stale read is allowed, and returns the replica's lag.
     fn may_show(&self, lag_ms_max: Option<u64>) -> Result<Duration, (Error, Duration)> {
         let group = self.group.id();
         let unavailable = |why: String| Err((Error::new(Code::Unavailable, why), Duration::ZERO));
@@ -326,7 +326,7 @@ impl Replica {
         }
     }
 
-    /// Proposes all writes at once; each is answered by the machine, or by what became of it.
+    /// Proposes all writes at once; each gets the machine's reply or a proposal error.
     async fn write<'a>(
         &self,
         items: impl ExactSizeIterator<Item = &'a Item<'a>> + Clone,
@@ -343,7 +343,7 @@ impl Replica {
         let began = Instant::now();
         let room = self.room_for(items.clone(), terms).await;
         stages::note(Stage::Room, began.elapsed());
-        // Who leads knows at once what the log would only say after a sync.
+        // The leader knows at once what the log would report only after a sync.
         let holds_any = self.group.leads() && self.group.read_stale(|machine| machine.usage().held > 0);
         let mut answers: Vec<Option<Encoded>> = vec![None; items.len()];
         let mut under_way = Vec::with_capacity(items.len());
@@ -421,7 +421,7 @@ impl Replica {
         answers.into_iter().map(|answer| answer.unwrap_or_else(late)).collect()
     }
 
-    /// Asks for room for all new data in `items`, where there is any; held until they are answered.
+    /// Reserves capacity for the new data in `items`, if any, until they are answered.
     async fn room_for<'a>(
         &self,
         items: impl Iterator<Item = &'a Item<'a>>,
@@ -435,8 +435,8 @@ impl Replica {
         self.group.admit(bytes as u64, terms.deadline).await.map(Some).map_err(unwritten)
     }
 
-    /// Refuses a write that needs a key which transactions have locked, and a transaction that would lock one for which a writer
-    /// waits, or whose time is over.
+    /// Rejects a write to a locked key, and a transaction that would lock a key that has expired or for which a writer
+    /// waits.
     fn admit_beside_transactions(
         &self,
         write: &Write<'_>,
@@ -452,7 +452,7 @@ impl Replica {
         let writer = WriterId::new(&write.operation, write.stamp.as_ref(), terms.request_id);
         self.waiting.wait(writer, locked);
         if let Err(error) = admitted {
-            // Whatever else there is to say of it is the log's business.
+            // Any other error is left to the state machine.
             return if is_contended(&error) { Err(error) } else { Ok(()) };
         }
         let Some(Step::Prepare { part, .. }) = step.filter(|_| !is_on(Mutation::StarveWriters)) else {
@@ -464,12 +464,12 @@ impl Replica {
             return refused("a writer waits for a key that the transaction needs");
         }
         if self.group.read_stale(|machine| machine.relies_on_expired(write.shard, part, now_ms)) {
-            return refused("the time of a lease or a key is over that the transaction relies on");
+            return refused("a lease or key that the transaction relies on has expired");
         }
         Ok(())
     }
 
-    /// Notes whether a write that was proposed has had its turn at the keys that it needs for itself.
+    /// Updates the wait queue with whether a proposed write got the keys that it needs exclusively.
     fn note_turn(&self, item: &Item<'_>, refusal: Option<Error>, terms: RequestOptions<'_>) {
         let (Some(key), Ok(step)) = (item.operation.key(), read_step(&item.operation)) else { return };
         let shard = proto::shard_of(key, self.bounds.shards);
@@ -483,7 +483,7 @@ impl Replica {
         }
     }
 
-    /// Whether a write was carried out before: sent again it adds nothing, and its answer is the same.
+    /// Whether a write was already executed, so that a retry adds nothing and gets the same reply.
     fn has_answered(&self, shard: ShardId, item: &Item<'_>) -> bool {
         let answered = |stamp| self.group.read_stale(|machine| machine.has_answered(shard, stamp));
         item.stamp.as_ref().is_some_and(answered)
@@ -494,7 +494,7 @@ fn is_contended(error: &Error) -> bool {
     error.code == Code::Contended
 }
 
-/// Notes how long a write spent in the log's hands.
+/// Records a write's queue, commit and apply times.
 fn note_write(took: Took) {
     stages::note_in_turn([
         (Stage::Queue, took.waiting),
@@ -516,8 +516,8 @@ fn waiting<M: Machine>(group: &Group<M>) -> String {
     format!("replica of {} is not a member yet", group.id())
 }
 
-/// What keeps a replica of any group from being up to date, where anything does. `touch_max` is how long it may be out
-/// of touch with a leader, or as the leader with a quorum: both go on believing in the leader that they last knew.
+/// Why a replica of any group is not current, if it is not. `touch_max` is the longest time without contact with a leader
+/// or, as leader, with a quorum; in both cases a replica keeps believing in its last known leader.
 pub(crate) fn missing<M: Machine>(of: &Group<M>, touch_max: Duration) -> Option<String> {
     let group = of.id();
     let lag = of.lag().map(|lag| (lag, lag.as_millis()));
@@ -533,14 +533,15 @@ pub(crate) fn missing<M: Machine>(of: &Group<M>, touch_max: Duration) -> Option<
     }
 }
 
-/// Whether a shard has all that a read must see. Of one that is not served here the machine says where it is.
+/// Whether a shard has reached the revision that a read requires. For an unserved shard it is true, and the machine
+/// redirects.
 fn has_come_to(machine: &KvMachine, shard: ShardId, after: &ReadAfterWrite) -> bool {
     let wanted = after.revisions.get(&shard).copied().unwrap_or_default();
     let is_served = matches!(machine.lifecycle(shard), ShardState::Serving { .. });
     !is_served || machine.told_revision(shard).is_ok_and(|revision| revision >= wanted)
 }
 
-/// The transactions under way that may change what any of the reads asks for.
+/// The prepared transactions that may change the result of any of the reads.
 fn holders_of<'a>(
     machine: &KvMachine,
     space: SpaceId,
@@ -550,7 +551,7 @@ fn holders_of<'a>(
     operations.flat_map(|operation| machine.holders(space, operation, shards)).collect()
 }
 
-/// The machine's answers as long as they fit. What does not is not even encoded: the machine is locked meanwhile.
+/// Encodes the machine's replies while they fit. The rest are not even encoded, because the machine is locked meanwhile.
 fn answers_of<'a>(
     machine: &KvMachine,
     space: SpaceId,
@@ -573,8 +574,8 @@ fn answers_of<'a>(
         .collect()
 }
 
-/// What is left of `left` after an answer of `bytes`. One that is larger than `most` takes all of it here,
-/// and has no room in a message to another node.
+/// Charges a reply of `bytes` to the budget `left`. One larger than `most` uses the whole budget locally, and cannot go to
+/// another node.
 fn room(bytes: usize, left: usize, most: usize, travels: bool) -> Result<usize, Error> {
     match left.checked_sub(bytes) {
         Some(rest) => Ok(rest),
@@ -642,8 +643,8 @@ mod tests {
         }
     }
 
-    /// What does not fit now may fit later. What fits no message is answered here, where nothing was before
-    /// it, and is told to other nodes as too large.
+    /// A reply that does not fit now may fit on retry. One that fits no message is served locally if it comes first, and is
+    /// too large for other nodes.
     #[test]
     fn answers_keep_to_their_room() {
         for travels in [false, true] {

@@ -1,4 +1,4 @@
-//! What a batch carries on its way to a replica, and what comes back.
+//! The options and results of a batch on its way to a replica.
 
 use crate::encoded::Encoded;
 use crate::machine::Author;
@@ -10,8 +10,7 @@ use tokio::time::Instant;
 /// The most items that one message between nodes carries; a larger batch travels in several.
 pub(crate) const ITEMS_MAX: usize = 2_048;
 
-/// The room that a message between nodes keeps for all but keys and values: its items' stamps and counters,
-/// or their answers' errors, 512 bytes each.
+/// The bytes that a peer message reserves beyond keys and values: 512 per item, for its stamp and counters or its error.
 pub(crate) const FRAME_ROOM: usize = ITEMS_MAX * 512;
 
 /// How long a read waits for a replica that lacks the writes that it must see.
@@ -54,7 +53,7 @@ impl ReadAfterWrite {
     }
 }
 
-/// What a batch came to.
+/// The replies to a routed batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Routed {
     /// One for each item.
@@ -80,7 +79,7 @@ pub(crate) struct RequestOptions<'a> {
     pub(crate) request_id: u128,
     /// The space of all keys.
     pub(crate) space: SpaceId,
-    /// Whether another node may be asked.
+    /// Whether the batch may be forwarded to another node.
     pub(crate) forward: bool,
     /// The writes that stale reads must see.
     pub(crate) after: Option<&'a ReadAfterWrite>,
@@ -95,7 +94,7 @@ impl RequestOptions<'_> {
         Self { deadline, consistency, request_id, space, forward: true, after: None, author: None }
     }
 
-    /// The same for another node, which knows nothing of the writes that reads must see, unless it answers as the leader.
+    /// The options for forwarding. The other node does not get the write tokens, so reads that have any become linearizable.
     pub(crate) fn for_leader(self) -> Self {
         match self.after {
             Some(_) => Self { consistency: Consistency::Linearizable, after: None, ..self },

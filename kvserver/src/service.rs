@@ -45,8 +45,8 @@ use tokio::time::Instant;
 
 /// The node, as its front end sees it.
 ///
-/// Futures may be dropped at any time, for example when the front end stops: a write that was handed on by then
-/// may still take effect, and everything else must be as if it had never been asked.
+/// Futures may be dropped at any time, for example at shutdown. A write that was already submitted may still take effect;
+/// anything else must leave no trace.
 pub trait Service: Send + Sync + 'static {
     /// Executes a request on keys, leases, sequences or watches. It checks no permissions: callers go through HTTP or
     /// [`send_from_service`](crate::send_from_service).
@@ -73,10 +73,10 @@ pub trait Service: Send + Sync + 'static {
     /// [`ExecuteError`].
     fn shard_map(&self, epoch: Epoch, deadline: Instant) -> BoxFuture<'_, Result<ShardMap, ExecuteError>>;
 
-    /// Has the controller carry out a change, once at most; refused where the map is not at the epoch `expect`.
+    /// Has the controller execute a change at most once; rejected unless the map is at epoch `expect`.
     ///
     /// # Errors
-    /// [`ExecuteError`] says whether it may have been carried out.
+    /// [`ExecuteError`] says whether it may have been executed.
     fn change(
         &self,
         expect: Option<Epoch>,
@@ -84,7 +84,7 @@ pub trait Service: Send + Sync + 'static {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<ControllerReply, ExecuteError>>;
 
-    /// What a change would bring about; it is not carried out.
+    /// The moves that a change would cause, without executing it.
     ///
     /// # Errors
     /// [`ExecuteError`], as the change itself would be refused.
@@ -113,7 +113,7 @@ pub trait Service: Send + Sync + 'static {
     /// Where this node knows no map yet.
     fn upgrade(&self, deadline: Instant) -> BoxFuture<'_, Result<UpgradeJson, Error>>;
 
-    /// What all nodes read, as far as this one knows.
+    /// The format level that all nodes can read, as far as this node knows.
     fn level(&self) -> Level;
 
     /// The nodes, groups and shards, as far as this node knows.
@@ -122,16 +122,16 @@ pub trait Service: Send + Sync + 'static {
     /// This node and its replicas, at a glance.
     fn status(&self) -> NodeStatus;
 
-    /// Whether this node's replicas of data that their groups count on serve, and no group lacks a vote for its sake.
+    /// Whether this node's voting data replicas serve, and no group lacks this node's vote.
     ///
     /// # Errors
-    /// What is missing, for people.
+    /// A readable description of what is missing.
     fn readiness(&self) -> Result<(), String>;
 
     /// Appends the node's own gauges and counters to those of the front end.
     fn metrics(&self, into: &mut MetricsText);
 
-    /// Runs work that may block, and waits for it, where nothing else has to wait: on a thread that may block.
+    /// Runs blocking work on a blocking thread, and waits for it.
     fn offload(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let runtime = Handle::current();
@@ -141,7 +141,7 @@ pub trait Service: Send + Sync + 'static {
         })
     }
 
-    /// How many shards the cluster was born with. Never changes.
+    /// The number of shards, fixed at bootstrap.
     fn shards(&self) -> u32;
 
     /// How large keys, values and batches may be. Never change while the node runs.
@@ -177,18 +177,18 @@ impl dyn Service {
 /// [`Items`] with their deadline and request id, as the node stamps and retries them.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// Independent of each other, carried out in any order, answered one by one. Never empty; scans stand alone.
+    /// Independent operations, executed in any order, each with its own reply. Never empty; a scan is always alone.
     pub operations: Vec<Operation>,
     /// For the reads among them.
     pub consistency: Consistency,
-    /// When to have answered. The front end waits only a little longer.
+    /// The deadline. The HTTP server waits only slightly longer.
     pub deadline: Instant,
-    /// The id that goes through answers, logs and traces of every node that the call touches.
+    /// The request id, for responses, logs and traces on every node.
     pub request_id: u128,
     /// Given by the caller so that the same request, sent again, takes effect once.
     pub idempotency_key: Option<IdempotencyKey>,
-    /// The most bytes of values to answer in all: reads beyond it are answered `batch_too_large`, so that many
-    /// small questions cannot ask for all memory.
+    /// The most bytes of values in all replies. Reads beyond it fail with `batch_too_large`, so that many small requests
+    /// cannot exhaust memory.
     pub answer_bytes_max: usize,
 }
 

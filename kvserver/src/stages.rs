@@ -1,8 +1,7 @@
-//! How long a request spent in each of its stages: noted by whoever works on it, told by the log where it was slow, and to a
-//! collector where it is traced.
+//! Measures the time that a request spends in each stage, for the slow log and for traces.
 //!
-//! What works on a request runs in the request's own task, and notes its time there without being handed anything; where
-//! nobody asked, a note is lost. Of parts that went on side by side, the longest counts.
+//! Code that works on a request runs in the request's task and records its time in a task-local; outside a measured request,
+//! records are discarded. Of concurrent parts, the longest counts.
 
 use proto::{GroupId, NodeId};
 use std::array;
@@ -14,28 +13,28 @@ use std::time::Duration;
 use tokio::time::Instant;
 use traces::{Kind, Span};
 
-/// The most slow requests that the log names in one second; of further ones it tells how many there were.
+/// The most slow requests logged per second; further ones are only counted.
 const LINES_MAX: u32 = 10;
 
-/// A stage that took less is no part of a trace: most requests pass through some without a stay.
+/// Shorter stages are left out of traces: most requests pass some stages without waiting.
 const TRACED_MIN: Duration = Duration::from_micros(10);
 
 /// A stage of a request, in the order in which they come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// Its body arrived.
+    /// Receiving the body.
     Body,
-    /// Another node was asked, whose own log has that request's stages under the same id.
+    /// Waiting for another node, which logs its own stages under the same request id.
     OtherNode,
-    /// The leader made sure that it still leads.
+    /// The leader confirms its leadership.
     Confirmation,
-    /// There was no room for new data.
+    /// Waiting for space for new data.
     Room,
-    /// Other writes of the group were under way.
+    /// Waiting behind the group's other writes.
     Queue,
-    /// A majority wrote it to their disks.
+    /// A quorum writes the entry to disk.
     Commit,
-    /// The machine carried it out.
+    /// The state machine applies the entry.
     Apply,
 }
 
@@ -56,7 +55,7 @@ tokio::task_local! {
 /// How long each stage took, in the order of [`STAGES`]. Where the request is traced, its span ends with this.
 pub(crate) struct Stages {
     took: [Cell<Duration>; STAGES.len()],
-    /// How long it waited for what others do.
+    /// The time spent idle, as in a long poll.
     idle: Cell<Duration>,
     traced: Option<Box<Traced>>,
 }
@@ -68,7 +67,7 @@ struct Traced {
 }
 
 impl Stages {
-    /// Does `work`, and tells how long its stages took. Where there is a `span`, that is also told to a collector.
+    /// Runs `work` and returns its stage times. With a `span`, they are also exported.
     pub(crate) async fn of<T>(span: Option<Span>, work: impl Future<Output = T>) -> (T, Self) {
         let traced = span.map(|span| Box::new(Traced { span, ended: array::from_fn(|_| Cell::default()) }));
         let none = Self { took: array::from_fn(|_| Cell::default()), idle: Cell::default(), traced };
@@ -77,17 +76,17 @@ impl Stages {
         (done, timed.take_value().expect("what was noted is taken once"))
     }
 
-    /// The request's span, where it is traced, for whatever else there is to say of it.
+    /// The request's span, if it is traced.
     pub(crate) fn span(&mut self) -> Option<&mut Span> {
         self.traced.as_mut().map(|traced| &mut traced.span)
     }
 
-    /// What a request that took so long in all was worked on. Waiting for news makes none slow.
+    /// The part of `took` that was not idle. Waiting for changes does not make a request slow.
     pub(crate) fn work_in(&self, took: Duration) -> Duration {
         took.saturating_sub(self.idle.get())
     }
 
-    /// Notes stages that followed each other up to now.
+    /// Records consecutive stages that end now.
     fn note(&self, stages: &[(Stage, Duration)]) {
         let mut ended = self.traced.as_ref().map(|_| Instant::now());
         for (stage, took) in stages.iter().rev() {
@@ -101,7 +100,7 @@ impl Stages {
     }
 }
 
-/// Tells of the stages before their request's span ends.
+/// Exports the stages before the request's span ends.
 impl Drop for Stages {
     fn drop(&mut self) {
         let Some(Traced { span, ended }) = self.traced.as_deref() else { return };
@@ -133,18 +132,18 @@ impl fmt::Display for Stages {
     }
 }
 
-/// Notes that a stage of the request that is worked on here took so long, up to now.
+/// Records a stage of the current request that ends now.
 pub(crate) fn note(stage: Stage, took: Duration) {
     note_in_turn([(stage, took)]);
 }
 
-/// Notes how long stages took that followed each other, up to now.
+/// Records consecutive stages of the current request that end now.
 pub(crate) fn note_in_turn<const COUNT: usize>(stages: [(Stage, Duration); COUNT]) {
-    // An error means that nobody asked.
+    // An error means that no request is being measured.
     NOTED.try_with(|noted| noted.note(&stages)).unwrap_or_default();
 }
 
-/// As long as this is there, the request that is worked on here waits for what others do, and may do so for as long as it takes.
+/// While this guard lives, the current request counts as idle, not as slow.
 pub(crate) struct Idle {
     began: Instant,
 }
@@ -155,16 +154,16 @@ impl Idle {
     }
 }
 
-/// Also where the waiting is given up.
+/// Also runs if the wait is cancelled.
 impl Drop for Idle {
     fn drop(&mut self) {
         note_idle(self.began.elapsed());
     }
 }
 
-/// Notes that the request that is worked on here has been [idle](Idle) for so long.
+/// Records [idle](Idle) time for the current request.
 pub(crate) fn note_idle(time: Duration) {
-    // An error means that nobody asked.
+    // An error means that no request is being measured.
     NOTED.try_with(|noted| noted.idle.set(noted.idle.get() + time)).unwrap_or_default();
 }
 
@@ -173,7 +172,7 @@ pub(crate) fn trace_context() -> Option<traces::Context> {
     NOTED.try_with(|noted| Some(noted.traced.as_ref()?.span.context())).ok().flatten()
 }
 
-/// Begins a span for what the leader of a group does for the request that is worked on here, where that is traced.
+/// Begins a span for the current request's call to a group's leader, if the request is traced.
 pub(crate) fn ask_other_node(group: GroupId, leader: NodeId) -> Option<Span> {
     let ask = |noted: &Stages| {
         let mut span = noted.traced.as_ref()?.span.child("other node", Kind::Client);
@@ -184,8 +183,7 @@ pub(crate) fn ask_other_node(group: GroupId, leader: NodeId) -> Option<Span> {
     NOTED.try_with(ask).ok().flatten()
 }
 
-/// Does what a node's service asks of the node, as a part of `span` where there is one: what the node does for it is told
-/// below that.
+/// Runs a service's request to its node, recording the node's stages below `span`, if any.
 pub async fn traced<T>(span: Option<Span>, work: impl Future<Output = T>) -> T {
     match span {
         Some(_) => Box::pin(Stages::of(span, work)).await.0,
@@ -193,15 +191,15 @@ pub async fn traced<T>(span: Option<Span>, work: impl Future<Output = T>) -> T {
     }
 }
 
-/// Which slow requests the log names: a cluster that has stalled is slow with all of them.
+/// Rate-limits the log of slow requests, because in a stalled cluster every request is slow.
 #[derive(Debug)]
 pub(crate) struct SlowLog {
-    /// Whoever takes at least so long is slow; nobody where it is zero.
+    /// The threshold for a slow request; zero disables the log.
     from: Duration,
     second: Mutex<Second>,
 }
 
-/// What was said in the present second.
+/// The lines logged and suppressed in the current second.
 #[derive(Debug, Default)]
 struct Second {
     began: Option<Instant>,
@@ -214,7 +212,7 @@ impl SlowLog {
         Self { from, second: Mutex::default() }
     }
 
-    /// Whether what took so long is to be named, and then how many were not of late.
+    /// `Some` if a request that took this long should be logged, with the number suppressed since the last line.
     pub(crate) fn names(&self, took: Duration) -> Option<u32> {
         if self.from.is_zero() || took < self.from {
             return None;
@@ -236,7 +234,8 @@ impl SlowLog {
 mod tests {
     use super::*;
 
-    /// What is noted while a request is worked on is told with it, the longest of several; what nobody asked for is lost.
+    /// Stages recorded during a request are returned with it, the longest of several; records outside a request are
+    /// discarded.
     #[tokio::test]
     async fn stages_are_told() {
         let ms = Duration::from_millis;
@@ -252,7 +251,7 @@ mod tests {
         assert_eq!(Stages::of(None, async {}).await.1.to_string(), "-");
     }
 
-    /// What a request waits for news is no work on it, whether some come or it gives up.
+    /// Waiting for changes does not count as work, whether it completes or is cancelled.
     #[tokio::test(start_paused = true)]
     async fn waiting_for_news_is_not_slow() {
         let (began, ms) = (Instant::now(), Duration::from_millis);
@@ -270,8 +269,7 @@ mod tests {
         assert!(worked >= ms(30) && worked < ms(100), "{worked:?}");
     }
 
-    /// A traced request's stages stand below it where they were, the longest of several; so does what another node is asked.
-    /// All of it is told also where the request is given up.
+    /// A traced request's stages and its calls to other nodes become child spans, even if the request is cancelled.
     #[tokio::test(start_paused = true)]
     async fn stages_are_traced() {
         let us = Duration::from_micros;
@@ -309,7 +307,7 @@ mod tests {
         assert!(ask_other_node(GroupId(3), NodeId(2)).is_none());
     }
 
-    /// A second has a bounded number of lines, and the first of a later one tells how many had none.
+    /// Lines per second are bounded, and the next line reports how many were suppressed.
     #[tokio::test(start_paused = true)]
     async fn lines_are_bounded() {
         let log = SlowLog::new(Duration::from_millis(5));

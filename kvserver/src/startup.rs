@@ -1,4 +1,4 @@
-//! How a node comes to serve: what its disk remembers, how the first nodes form a cluster, how later ones join it.
+//! Node startup: the facts stored on disk, how the initial nodes form a cluster, and how later ones join it.
 
 pub(crate) mod cluster_shape;
 mod disk_cell;

@@ -1,4 +1,4 @@
-//! The cluster's tokens: ordinary values of a space of its own, which every node knows by heart.
+//! The cluster's access tokens: ordinary values in a dedicated space, cached on every node.
 //!
 //! ```text
 //!   api::tokens ── Store ──▶ space `access`: {tokens}/<name>, founded/<digest>, audit/<number>
@@ -6,7 +6,8 @@
 //!                                  ▼
 //!                              Follower ──▶ Authenticator: who asks
 //! ```
-//! Each node has a token of its own, new at each start, by which its services ask other nodes. It is on no disk.
+//! Each node has its own token, new at each start, with which its services call other nodes. Its secret is never stored on
+//! disk.
 
 mod follower;
 mod leases;

@@ -1,15 +1,16 @@
-//! Transactions over any keys, and leases: carried out by the node that is asked, finished by whichever leads a shard that waits.
+//! Transactions over any keys, and leases. The node that receives one coordinates it; the leaders of waiting shards finish
+//! abandoned ones.
 //!
 //! ```text
 //!   read what the conditions and the answer need ─▶ one shard, or several of one group:  Commit
 //!                 ▲                             └─▶ several:    Prepare all but the last ─▶ Commit there ─▶ Finish the others
-//!                 └── somebody changed it meanwhile ◀─┘                                       (answered)
+//!                 └── another writer has changed it ◀─┘                                       (answered)
 //! ```
 //!
-//! Nothing is locked while values are read: each write says which versions it rests on, and a shard refuses it where they have
-//! changed. A key that another transaction holds is refused at once and asked for again later, so that none waits for another
-//! while it holds keys itself, and there are no deadlocks. What the last shard decides holds; machines remember it, see
-//! [`machine`](crate::machine), until all others have heard.
+//! Reads take no locks: each write names the versions that it relies on, and a shard rejects it if they have changed. A key
+//! that another transaction has locked is rejected at once and retried later, so no transaction waits while holding locks
+//! and there are no deadlocks. The last shard's decision is final; its [`machine`](crate::machine) stores it until all
+//! others have learned it.
 
 mod backoff;
 pub(crate) mod coordinator;
@@ -37,11 +38,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long shards are told of an end before that is left to their leaders.
+/// How long the coordinator tries to notify shards of a decision before it leaves that to their leaders.
 const CONCLUDE_TIME: Duration = Duration::from_secs(2);
 
-/// How old a transaction may be by the wall clock when the shard that decides is asked to commit it: no
-/// request takes longer.
+/// The greatest wall-clock age at which a transaction may be sent to the deciding shard for commit; no request takes longer.
 const AGE_MAX: Duration = TIMEOUT_MAX;
 
 const _: () = assert!(
@@ -49,12 +49,12 @@ const _: () = assert!(
     "the shard that decides still remembers what it has called off, though clocks differ"
 );
 
-/// The way to the shards, under stamps of its own.
+/// An internal client for sending operations to shards, with its own sessions.
 #[derive(Clone)]
 pub(crate) struct Shards {
     router: Arc<Router>,
     stamps: Stamps,
-    /// A key of each shard: it is by keys that shards are found.
+    /// One key of each shard, because operations are routed by key.
     keys: Arc<OnceLock<Vec<Bytes>>>,
 }
 
@@ -83,7 +83,7 @@ impl Shards {
         first.is_some() && shards.all(|shard| home(shard) == first)
     }
 
-    /// Asks each shard until it has answered or it is too late.
+    /// Sends operations to their shards, with retries until the deadline.
     async fn ask(&self, operations: Vec<Operation>, deadline: Instant, request_id: u128) -> Vec<Answer> {
         self.ask_in(SpaceId::DEFAULT, &Call::new(operations, deadline, request_id)).await
     }
@@ -92,14 +92,13 @@ impl Shards {
         settle(&*self.router, &self.stamps, self.router.shards, space, call, None).await.0
     }
 
-    /// Asks one shard.
+    /// Sends one operation.
     async fn ask_one(&self, operation: Operation, deadline: Instant, request_id: u128) -> Answer {
         let answers = self.ask(vec![operation], deadline, request_id).await;
         answers.into_iter().next().expect("there is an answer for each question")
     }
 
-    /// Asks the shard that decides to commit a transaction that this node began when its wall clock showed
-    /// `began_ms`.
+    /// Asks the deciding shard to commit a transaction that this node began at wall-clock time `began_ms`.
     async fn ask_to_commit(
         &self,
         commit: Operation,
@@ -114,7 +113,7 @@ impl Shards {
         answers.into_iter().next().expect("there is an answer for each question")
     }
 
-    /// Says something of a transaction to shards; how it stands in each.
+    /// Sends a decision message for a transaction to shards; returns its status in each.
     async fn say(
         &self,
         transaction: TransactionId,
@@ -130,9 +129,8 @@ impl Shards {
         answers.into_iter().map(|answer| Ok(standing(answer)?.0)).collect()
     }
 
-    /// Tells all shards that have prepared what became of a transaction, and then the one that decided, where
-    /// it was committed, that it may forget it. What fails is left to the shards' leaders; tells which of the
-    /// others did not answer.
+    /// Sends the decision to all prepared shards and then, after a commit, lets the deciding shard delete its record.
+    /// Failures are left to the shards' leaders. Returns the prepared shards that did not answer.
     async fn conclude(
         &self,
         transaction: TransactionId,
@@ -148,21 +146,19 @@ impl Shards {
             _ => Vec::new(),
         };
         for error in finished.iter().chain(&forgotten).filter_map(|answer| answer.as_ref().err()) {
-            tracing::debug!(%transaction, %error, "a shard is still to hear of the end of a transaction");
+            tracing::debug!(%transaction, %error, "cannot notify a shard of a transaction's decision yet");
         }
         others.iter().zip(&finished).filter(|(_, answer)| answer.is_err()).map(|(other, _)| *other).collect()
     }
 }
 
-/// The way to the shard that decides, closed to a transaction that is too old.
+/// Routes to the deciding shard, but rejects a transaction that is too old.
 ///
-/// The clock of deadlines stands still while a machine sleeps. By the time that it wakes, the shard that
-/// decides may have called the transaction off and have forgotten that: it would do its own part, and the
-/// others have let go of theirs.
+/// The deadline clock stops while a host is suspended. By the time it resumes, the deciding shard may have aborted the
+/// transaction and deleted that record; it would then apply its part after the others have discarded theirs.
 struct AgeLimitedRouter<'a> {
     router: &'a Router,
-    /// When the transaction began, by this node's wall clock. One that jumps ahead costs no more than another
-    /// attempt.
+    /// When the transaction began, by this node's wall clock. A forward jump costs only another attempt.
     began_ms: u64,
 }
 
@@ -178,7 +174,7 @@ impl Route for AgeLimitedRouter<'_> {
     }
 }
 
-/// How a transaction stands in the shard that answers, and the shard's revision.
+/// The transaction's status in the replying shard, and the shard's revision.
 fn standing(answer: Answer) -> Result<(Standing, Revision), Error> {
     match answer? {
         Reply::Transaction { standing, revision } => Ok((standing, revision)),

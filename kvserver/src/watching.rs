@@ -1,18 +1,18 @@
-//! Watches: who is told of which changes, at any node.
+//! Watches: delivers changes to watchers at any node.
 //!
-//! Every shard keeps its last changes by revision, and takes them along when it moves. So a watch is a position in each
-//! shard that it concerns, which any replica can go on from: nothing is written for it, and none is lost with a node.
+//! Every shard keeps its latest changes by revision and takes them along when it moves. A watch is therefore just a position
+//! in each of its shards, from which any replica can resume: it writes nothing, and survives the loss of a node.
 //!
 //! ```text
 //!  replica here, or on another node ──cursors──▶ changes ──▶ Audience ──▶ a queue for each watcher ──▶ Watcher ──▶ caller
-//!         ▲                                        one reader for each group       bounded; who is too slow
-//!         └── wakes when a change is applied                                        begins again where they were
+//!         ▲                                        one reader for each group       bounded; a slow watcher
+//!         └── wakes when a change is applied                                        resumes from its position
 //! ```
 //!
-//! - [`selection`](mod@selection): which keys; [`token`](mod@token): the positions, as callers keep them.
-//! - [`news`](mod@news): what a replica tells of its shards; [`audience`](mod@audience): who wants to hear it;
-//!   [`filter`](mod@filter): what of it any of them wants, so that replicas tell no more.
-//! - [`hub`](mod@hub): asks replicas for what is watched; [`watcher`](mod@watcher): one watch.
+//! - [`selection`](mod@selection): the watched keys; [`token`](mod@token): the positions, as callers store them.
+//! - [`news`](mod@news): the changes that a replica reports; [`audience`](mod@audience): the registered watchers;
+//!   [`filter`](mod@filter): the union of their keys, which limits what replicas send.
+//! - [`hub`](mod@hub): polls replicas for changes; [`watcher`](mod@watcher): one watch.
 
 pub(crate) mod audience;
 pub(crate) mod filter;

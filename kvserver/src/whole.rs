@@ -1,10 +1,10 @@
-//! Whole numbers as JSON has them: `7.0` is one, and some languages write no other.
+//! Parses JSON integers, accepting `7.0` because some languages write no other form.
 
 use serde::de::{Deserialize, Deserializer, Error, Unexpected, Visitor};
 use std::fmt;
 use std::marker::PhantomData;
 
-/// A whole number that is taken from JSON.
+/// An integer parsed from JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Whole<T>(pub(crate) T);
 
@@ -21,7 +21,7 @@ pub(crate) fn whole_or_null<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
     Ok(given.map(|Whole(number)| number))
 }
 
-/// For a member whose null is not the same as nothing said.
+/// For a field whose null differs from being omitted.
 pub(crate) fn whole_or_told_null<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
     deserializer: D,
 ) -> Result<Option<Option<T>>, D::Error> {

@@ -1,4 +1,4 @@
-//! `POST /v1/backup`: what `flotilla backup` asks of replicas.
+//! `POST /v1/backup`: the requests that `flotilla backup` sends to replicas.
 
 use crate::api::batch::{BINARY_TYPE, is_binary};
 use crate::api::refusals::{MAP_CONFLICT, OF_WORK};
@@ -17,10 +17,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub(super) fn routes() -> Vec<Route> {
-    // The handler demands more. `Cluster(Right::Admin)` would put each piece of a copy into the audit log.
+    // The handler checks more. `Cluster(Right::Admin)` would put every chunk into the audit log.
     vec![
         Route::new(POST, "/v1/backup", Anything(Right::Read), limited(back_up)).doc(
-            RouteDoc::new("backUp", "Have a replica do something for a backup")
+            RouteDoc::new("backUp", "Send a backup request to a replica")
                 .details(
                     "For `flotilla backup` of the same build, in messages of its own. It needs the role \
                      `backup` or `admin`. The command sends `application/vnd.flotilla.batch`, and gets the \
@@ -28,7 +28,7 @@ pub(super) fn routes() -> Vec<Route> {
                 )
                 .body(Content::BYTES)
                 .responses(&[
-                    ResponseDoc::new(200, "What the replica answers.").content(Content::BYTES),
+                    ResponseDoc::new(200, "The replica's reply.").content(Content::BYTES),
                     MAP_CONFLICT,
                 ])
                 .responses(OF_WORK),
@@ -36,14 +36,14 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// The longest question.
+/// The maximum request size.
 const QUESTION_BYTES_MAX: usize = 1 << 10;
 
 /// How long a replica may take to answer.
 const TIME: Duration = Duration::from_secs(5);
 
-/// Refuses a cluster whose level is too low: no caller waits until an operator has raised it. A node that knows no map yet may
-/// not know the level either.
+/// Rejects the request if the cluster's level is too low, so that callers do not wait for an operator to raise it. A node
+/// without a map may not know the level yet.
 fn admit(service: &dyn Service) -> Result<(), Problem> {
     let (level, needed) = (service.level(), Level::SPACES);
     match level < needed && service.cluster_map().is_ok() {

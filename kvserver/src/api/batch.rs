@@ -1,7 +1,7 @@
 //! `POST /v1/batch`: many operations in one body, as JSON for people and as `proto`'s messages for clients.
 //!
-//! A batch that is wrong in any part is refused whole, with the place of the fault, before anything is handed on;
-//! what goes wrong with an operation that was handed on stands in its own answer.
+//! A batch with any invalid operation is rejected before execution, with that operation's index. Errors during execution
+//! appear in each operation's own result.
 
 use crate::api::calls::{self, CONSISTENCY, MAX_LAG, ONCE, TIMEOUT, TOKEN, TOKENS};
 use crate::api::headers;
@@ -32,17 +32,12 @@ use tokio::time::Instant;
 
 pub(super) fn routes() -> Vec<Route> {
     let answers =
-        ResponseDoc::json::<Answered<'static>>(200, "One answer for each operation, in their order.")
-            .headers(&[
-                headers::MAP_EPOCH,
-                headers::FORWARDED,
-                headers::LAG_MS,
-                headers::NODE,
-                headers::CONSISTENCY,
-            ]);
+        ResponseDoc::json::<Answered<'static>>(200, "One result per operation, in request order.").headers(
+            &[headers::MAP_EPOCH, headers::FORWARDED, headers::LAG_MS, headers::NODE, headers::CONSISTENCY],
+        );
     vec![
         Route::new(POST, "/v1/batch", Anything(Right::Read), limited(batch)).doc(
-            RouteDoc::new("batch", "Carry out many independent operations")
+            RouteDoc::new("batch", "Execute many independent operations")
                 .details(
                     "The Rust client sends `application/vnd.flotilla.batch` instead of JSON, and gets the \
                      same type back. Such a batch carries its own consistency and deadline, and takes no \
@@ -58,10 +53,10 @@ pub(super) fn routes() -> Vec<Route> {
 
 pub(super) const BINARY_TYPE: &str = "application/vnd.flotilla.batch";
 
-/// The version of the map that the answering node knows.
+/// The responding node's map epoch.
 const EPOCH: HeaderName = HeaderName::from_static("flotilla-epoch");
 
-/// How many operations on single keys the answering node sent on to others.
+/// How many single-key operations the responding node forwarded.
 const FORWARDED: HeaderName = HeaderName::from_static("flotilla-forwarded");
 
 async fn batch(context: RequestContext<'_>) -> Result<Response, Problem> {
@@ -69,8 +64,7 @@ async fn batch(context: RequestContext<'_>) -> Result<Response, Problem> {
     if is_binary(&context.head.headers)? { binary(context).await } else { from_json(context).await }
 }
 
-/// Whether a body is one of our messages, or JSON, by its content type; the parameters of that, such as a charset, are passed
-/// over.
+/// Whether the content type is binary rather than JSON. Parameters such as the charset are ignored.
 pub(super) fn is_binary(headers: &HeaderMap) -> Result<bool, Problem> {
     let given = headers.get(CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
     let essence = given.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
@@ -87,7 +81,7 @@ pub(super) fn is_binary(headers: &HeaderMap) -> Result<bool, Problem> {
     )))
 }
 
-/// The request carries its own deadline; here it is only held to the longest that there is.
+/// The batch carries its own deadline; this only caps it at the maximum timeout.
 async fn binary(context: RequestContext<'_>) -> Result<Response, Problem> {
     let query = Query::parse(context.head.uri.query(), std::iter::once("token"))?;
     let server = context.server;
@@ -150,7 +144,7 @@ enum Kind {
 }
 
 impl Kind {
-    /// Whether it takes a value, and may so be the first of its key.
+    /// Whether it takes a value, and so may create its key.
     fn adds(self) -> bool {
         matches!(self, Self::Put | Self::Append | Self::Cas)
     }
@@ -237,18 +231,18 @@ fn operation(server: &ServerState, item: &Item<'_>) -> Result<Operation, Problem
     }
 }
 
-/// The JSON answer.
+/// The results of a batch.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Answers")]
 struct Answered<'a> {
     answers: Vec<AnsweredItem<'a>>,
 }
 
-/// One operation's answer: the status that it would have had alone, and the members that go with it.
+/// One operation's result: the status that it would get as a single request, and the related fields.
 #[derive(Default, Serialize, JsonSchema)]
 #[schemars(rename = "OperationResult")]
 struct AnsweredItem<'a> {
-    /// As the operation would have been answered alone.
+    /// The HTTP status that the operation would get as a single request.
     status: u16,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
@@ -309,7 +303,7 @@ fn item<'a>(operation: &Operation, answer: &'a Answer) -> AnsweredItem<'a> {
         (_, Err(error)) => failed(error.clone().into()),
         (operation, Ok(_)) => {
             let outcome = if operation.is_read() { Outcome::None } else { Outcome::Unknown };
-            failed(Problem::internal("an operation was answered by something else", outcome))
+            failed(Problem::internal("unexpected reply type for an operation", outcome))
         }
     }
 }

@@ -1,5 +1,4 @@
-//! What requests for keys have in common: how fresh a read must be, on which condition a request is carried out, by when,
-//! and under which name.
+//! Parameters shared by key requests: consistency, conditions, timeouts, leases and idempotency keys.
 
 use crate::http::config::Config;
 use crate::http::json;
@@ -20,32 +19,32 @@ const NODE: HeaderName = HeaderName::from_static("flotilla-node");
 
 const CONSISTENCY_HEADER: HeaderName = HeaderName::from_static("flotilla-consistency");
 
-/// Which write a read is to see.
+/// Identifies a write that a read must see.
 pub(super) const TOKEN_HEADER: HeaderName = HeaderName::from_static("flotilla-token");
 
-/// Which lease a write demands.
+/// The lease that a write requires.
 pub(super) const IF_LEASE_HEADER: HeaderName = HeaderName::from_static("if-lease");
 
-/// A lease's number is below this, so that every JSON reader keeps it whole.
+/// The upper bound of lease ids, so that every JSON parser represents them exactly.
 pub(super) const LEASE_MAX: u64 = 1 << 53;
 
 pub(super) const CONSISTENCY: Parameter = Parameter::query(
     "consistency",
-    "How fresh a read must be. `lease` is at present answered as `linearizable`.",
+    "How fresh a read must be. `lease` is currently served as `linearizable`.",
     || json!({"type": "string", "enum": ["linearizable", "lease", "follower", "stale"], "default": "linearizable"}),
 )
 .shared("Consistency");
 
 pub(super) const MAX_LAG: Parameter = Parameter::query(
     "max-lag",
-    "The largest lag to accept, in milliseconds. Only answers to `stale` ever have one.",
+    "The largest lag to accept, in milliseconds. Only `stale` reads can lag.",
     || json::whole(0..=u64::MAX),
 )
 .shared("MaxLag");
 
 pub(super) const TIMEOUT: Parameter = Parameter::query(
     "timeout",
-    "The time to answer in, in milliseconds, counted from when the request has arrived whole.",
+    "The timeout in milliseconds, counted from when the whole request has arrived.",
     || {
         let Config { timeout_ms_default, timeout_ms_max, .. } = Config::default();
         json!({"type": "integer", "minimum": 1, "maximum": timeout_ms_max, "default": timeout_ms_default})
@@ -72,7 +71,7 @@ pub(super) const IF_NONE_MATCH: Parameter = Parameter::header(
 
 pub(super) const ONCE: Parameter = Parameter::header(
     "Idempotency-Key",
-    "The same request under the same name takes effect once, and another write of the same key under it is refused with \
+    "Retries with the same idempotency key take effect once. A different write to the same key that reuses it is refused with \
      422, for as long as the name is remembered: an hour after it was last sent, at least ten minutes under pressure. \
      Visible ASCII.",
     || json!({"type": "string", "pattern": "^[!-~]{1,128}$"}),
@@ -102,7 +101,7 @@ pub(super) const ATTACH_LEASE: Parameter = Parameter::query(
 
 pub(super) const KEY_TTL: Parameter = Parameter::query(
     "ttl",
-    "Removes the key after so many milliseconds, unless it is written again before. Not together with `lease`.",
+    "Removes the key after this many milliseconds, unless it is rewritten first. Not together with `lease`.",
     || json::whole(1..=LEASE_TTL_MS_MAX),
 )
 .shared("KeyTtl");
@@ -116,8 +115,8 @@ fn tags() -> Value {
     json!({"type": "string", "pattern": "^(\\*|[ \\t,]*(W/)?\"[!#-~]*\"([ \\t]*,[ \\t,]*(W/)?\"[!#-~]*\")*[ \\t,]*)$"})
 }
 
-/// `consistency` and `max-lag` of the query. `lease` is answered by ReadIndex, which is more than it asks for. No read but
-/// a stale one ever lags, whatever the bound.
+/// Parses `consistency` and `max-lag`. `lease` is served by ReadIndex, which is stronger. Only stale reads lag, whatever the
+/// bound.
 pub(super) fn consistency(query: &Query<'_>) -> Result<Consistency, Problem> {
     let stale = stale(query)?;
     match query.bytes("consistency") {
@@ -131,7 +130,7 @@ pub(super) fn consistency(query: &Query<'_>) -> Result<Consistency, Problem> {
     }
 }
 
-/// The caller's own name for the request.
+/// Parses the `Idempotency-Key` header.
 pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, Problem> {
     let mut values = headers.get_all(IDEMPOTENCY_KEY).iter();
     match (values.next(), values.next()) {
@@ -144,19 +143,19 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyK
     }
 }
 
-/// Whatever this replica has, as far as `max-lag` allows.
+/// Stale consistency, bounded by `max-lag`.
 pub(super) fn stale(query: &Query<'_>) -> Result<Consistency, Problem> {
     Ok(Consistency::Stale { lag_ms_max: query.number("max-lag", 0, u64::MAX)? })
 }
 
-/// Tells who answered a read that need not come from the leader, how fresh the answer is, and how old it may be.
+/// Adds the node, consistency and lag headers unless the read was linearizable.
 pub(super) fn tell_lag(response: &mut Response, consistency: Consistency, answers: &Answers) {
     if consistency != Consistency::Linearizable {
         tell_served(response, consistency, answers);
     }
 }
 
-/// The same of any read.
+/// Adds the node, consistency and lag headers.
 pub(super) fn tell_served(response: &mut Response, consistency: Consistency, answers: &Answers) {
     let served = match consistency {
         Consistency::Linearizable => "linearizable",
@@ -169,13 +168,13 @@ pub(super) fn tell_served(response: &mut Response, consistency: Consistency, ans
     headers.insert(NODE, HeaderValue::from(answers.node.0));
 }
 
-/// What a write gives its caller, who wants to read it from any replica.
+/// The token with which a caller can read its write from any replica.
 pub(super) fn token(shard: ShardId, revision: Revision) -> HeaderValue {
     let token = Bytes::from(WriteToken { shard, revision }.to_string());
     HeaderValue::from_maybe_shared(token).expect("digits and a dash are a header value")
 }
 
-/// The writes that reads must see, by the header and the query; none if the caller asks for a consistency that sees all.
+/// Parses the write tokens in the header and the query; empty if the requested consistency already sees all writes.
 pub(super) fn read_after(headers: &HeaderMap, query: &Query<'_>) -> Result<Vec<WriteToken>, Problem> {
     let bad = || Problem::bad_request("flotilla-token must be tokens of writes, with commas between them");
     let mut tokens = Vec::new();
@@ -188,7 +187,7 @@ pub(super) fn read_after(headers: &HeaderMap, query: &Query<'_>) -> Result<Vec<W
     Ok(tokens)
 }
 
-/// What a write says of leases; `None` where it says nothing.
+/// Parses a write's lease options; `None` if it has none.
 pub(super) fn lease_terms(headers: &HeaderMap, query: &Query<'_>) -> Result<Option<LeaseTerms>, Problem> {
     let lease = query.number("lease", 0, LEASE_MAX)?;
     let stay = stay(lease, query.number("ttl", 1, LEASE_TTL_MS_MAX)?)?;
@@ -203,7 +202,7 @@ pub(super) fn demanded_lease(headers: &HeaderMap) -> Result<Option<LeaseId>, Pro
     lease.map(Some).ok_or_else(|| Problem::bad_request("if-lease must be the number of a lease"))
 }
 
-/// Until when a key stays that has a lease, or a time to live.
+/// A key's lifetime, from its lease or TTL.
 pub(super) fn stay(lease: Option<u64>, ttl_ms: Option<u64>) -> Result<Stay, Problem> {
     match (lease, ttl_ms) {
         (None, None) => Ok(Stay::Forever),
@@ -214,15 +213,15 @@ pub(super) fn stay(lease: Option<u64>, ttl_ms: Option<u64>) -> Result<Stay, Prob
     }
 }
 
-/// Refuses headers that protect a write elsewhere and are not looked at here: dropped, they would protect nothing.
+/// Rejects headers that guard writes on other routes: ignoring them would silently drop the protection.
 pub(super) fn refuse_unheeded(headers: &HeaderMap, unheeded: &[HeaderName]) -> Result<(), Problem> {
     match unheeded.iter().find(|name| headers.contains_key(*name)) {
         None => Ok(()),
-        Some(name) => Err(Problem::bad_request(format!("header is not taken here: {name}"))),
+        Some(name) => Err(Problem::bad_request(format!("header is not supported on this route: {name}"))),
     }
 }
 
-/// The lease that a number names.
+/// Parses a lease id.
 pub(super) fn lease_in(text: &str) -> Option<LeaseId> {
     text.parse().ok().filter(|number| *number <= LEASE_MAX).map(LeaseId)
 }

@@ -1,8 +1,7 @@
-//! How resources ask the controller: what all changes of its map have in common.
+//! Shared code for routes that change the controller's map.
 //!
-//! Each request makes one change at most, so that its outcome is one: a change whose answer was lost is never said
-//! again here, because a second one would be another change. `If-Match` names the epoch that the operator decided
-//! by.
+//! Each request makes at most one change, so it has a single outcome. A change whose reply was lost is never retried here,
+//! because the retry would be a second change. `If-Match` names the epoch that the operator based the change on.
 
 use crate::api::calls::TIMEOUT;
 use crate::api::headers;
@@ -43,7 +42,8 @@ pub(super) const IF_EPOCH: Parameter = Parameter::header(
 
 /// The documentation that all changes of the map share.
 pub(super) fn change_doc(id: &'static str, summary: &'static str) -> RouteDoc {
-    let changed = ResponseDoc::json::<ChangedJson>(200, "It holds now.").headers(&[headers::EPOCH]);
+    let changed =
+        ResponseDoc::json::<ChangedJson>(200, "The change is in effect.").headers(&[headers::EPOCH]);
     RouteDoc::new(id, summary)
         .parameters(&[IF_EPOCH, TIMEOUT])
         .responses(&[changed, MAP_CONFLICT])
@@ -53,12 +53,12 @@ pub(super) fn change_doc(id: &'static str, summary: &'static str) -> RouteDoc {
 /// The id of a node or a group, in the path.
 pub(super) const ID: Parameter = Parameter::path("id", "", || json::whole(1..=u64::MAX));
 
-/// The same where it is one of a shard.
+/// A shard id in the path.
 pub(super) const fn shard(name: &'static str) -> Parameter {
     Parameter::path(name, "", || json::whole(0..=u32::MAX.into()))
 }
 
-/// How a change is asked for, beside the change itself.
+/// The options of a map change: its timeout and expected epoch.
 pub(super) struct Changing<'a> {
     server: &'a ServerState,
     query: Query<'a>,
@@ -73,17 +73,17 @@ impl<'a> Changing<'a> {
         Ok(Self { server: context.server, query, expect: condition::of_change(&context.head.headers)? })
     }
 
-    /// The space of that name, which must be one that can be changed.
+    /// Resolves a space's name; rejects spaces that cannot be changed.
     pub(super) async fn space(&self, name: &str) -> Result<SpaceId, Problem> {
-        // Without the second, nobody would be known any more.
+        // Without the access space, no caller could authenticate.
         if [DEFAULT_SPACE, access::SPACE].contains(&name) {
-            return Err(Problem::bad_request(format!("the space {name} stays as it is")));
+            return Err(Problem::bad_request(format!("the space {name} cannot be changed")));
         }
         let deadline = self.server.deadline(&self.query)?;
         Ok(self.server.service.call(Request::new(name, deadline, 0, Operation::ResolveSpace)).await?)
     }
 
-    /// Has the controller carry the change out.
+    /// Sends the change to the controller.
     pub(super) async fn carry_out(self, change: ControllerChange) -> Result<Response, Problem> {
         let deadline = self.server.deadline(&self.query)?;
         let asking = self.server.service.change(self.expect, change, deadline);
@@ -98,7 +98,7 @@ impl<'a> Changing<'a> {
         Ok(at_epoch(epoch, &ChangedJson { epoch: epoch.0, groups }))
     }
 
-    /// Has the controller say what the change would bring about.
+    /// Asks the controller which moves the change would cause.
     pub(super) async fn plan(self, change: ControllerChange) -> Result<Response, Problem> {
         let deadline = self.server.deadline(&self.query)?;
         let asking = self.server.service.plan(self.expect, change, deadline);
@@ -108,14 +108,14 @@ impl<'a> Changing<'a> {
     }
 }
 
-/// The body; none at all is an object without members.
+/// Parses the JSON body; an empty body counts as `{}`.
 pub(super) async fn body<T: DeserializeOwned>(context: &mut RequestContext<'_>) -> Result<T, Problem> {
     let limits = context.server.body_limits(BODY_BYTES_MAX, Code::BatchTooLarge);
     let (text, _held) = context.body.read(limits).await?;
     Ok(json::parse("body", if text.is_empty() { b"{}" } else { &text })?)
 }
 
-/// The id that stands in the path under `name`.
+/// Parses the path parameter `name` as an id.
 pub(super) fn id<T: FromStr>(context: &RequestContext<'_>, name: &str) -> Result<T, Problem> {
     number(context.path_parameter(name))
 }
@@ -126,7 +126,7 @@ fn number<T: FromStr>(given: &str) -> Result<T, Problem> {
     number.ok_or_else(|| Problem::bad_request(format!("id in the path must be a whole number, not {given}")))
 }
 
-/// What the controller says within the deadline; `unanswered` is what becomes of the question where it says nothing.
+/// Awaits the controller's reply until the deadline; `unanswered` is the outcome to report on timeout.
 pub(super) async fn in_time<T>(
     deadline: Instant,
     asking: impl Future<Output = Result<T, ExecuteError>>,
@@ -158,7 +158,7 @@ pub(super) fn tagged(mut response: Response, epoch: Epoch) -> Response {
 mod tests {
     use super::*;
 
-    /// What is no number is refused, and so is one that is too large.
+    /// Non-numeric and oversized ids are rejected.
     #[test]
     fn ids() {
         assert_eq!((number("17"), number("2")), (Ok(17_u32), Ok(2_u64)));

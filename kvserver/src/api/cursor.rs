@@ -18,21 +18,21 @@ const VERSION: u8 = 1;
 /// Version and checksum.
 const HEADER: usize = 5;
 
-/// What a cursor belongs to.
+/// The listing that a cursor belongs to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Listing<'a> {
     /// The cluster's name.
     pub(crate) cluster: &'a str,
     /// The space that the path names.
     pub(crate) space: Option<&'a str>,
-    /// Only keys that start so.
+    /// The key prefix.
     pub(crate) prefix: &'a [u8],
     /// Only keys at or after this one.
     pub(crate) start: &'a [u8],
 }
 
 impl Listing<'_> {
-    /// The cursor behind `last`.
+    /// Encodes a cursor that resumes after `last`.
     pub(crate) fn cursor(&self, last: &[u8]) -> String {
         let mut bytes = Vec::with_capacity(HEADER + last.len());
         bytes.push(VERSION);
@@ -41,14 +41,14 @@ impl Listing<'_> {
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// The last key of the page before.
+    /// Decodes a cursor into the previous page's last key.
     ///
     /// # Errors
     /// Why the text is not a cursor of this listing.
     pub(crate) fn last(&self, cursor: &[u8]) -> Result<Vec<u8>, &'static str> {
         let mut bytes = URL_SAFE_NO_PAD.decode(cursor).map_err(|_| "cursor is not one that was given out")?;
         let Some((&[version, a, b, c, d], last)) = bytes.split_first_chunk() else {
-            return Err("cursor is cut short");
+            return Err("cursor is truncated");
         };
         if version != VERSION {
             return Err("cursor is of another release");

@@ -1,4 +1,4 @@
-//! `/v1/cluster/groups`: groups of data added, weighed and removed.
+//! `/v1/cluster/groups`: adds, reweights and removes data groups.
 
 use crate::api::controller::{self, Changing, ID, change_doc};
 use crate::http::context::RequestContext;
@@ -20,16 +20,16 @@ pub(super) fn routes() -> Vec<Route> {
                 .optional_body(Content::request::<Added>()),
         ),
         Route::new(PUT, "/v1/cluster/groups/{id}", Cluster(Right::Admin), limited(weigh)).doc(
-            change_doc("weighGroup", "Give a group another share of shards")
+            change_doc("weighGroup", "Set a group's weight, which determines its share of shards")
                 .parameters(&[ID])
                 .body(Content::request::<Weighed>()),
         ),
         Route::new(DELETE, "/v1/cluster/groups/{id}", Cluster(Right::Admin), limited(remove))
-            .doc(change_doc("removeGroup", "Move all shards off a group, then end it").parameters(&[ID])),
+            .doc(change_doc("removeGroup", "Move all shards off a group, then remove it").parameters(&[ID])),
     ]
 }
 
-/// Groups to add: so many, or these.
+/// The groups to add, by count or by id.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "AddedGroups")]
@@ -38,7 +38,7 @@ struct Added {
     #[serde(default, deserialize_with = "whole_or_null")]
     #[schemars(range(min = 1, max = GROUPS_MAX))]
     count: Option<u32>,
-    /// In place of count: groups that are leaving, which then stay, or new ones above all that there ever were.
+    /// Instead of `count`: ids of leaving groups to keep, or new ids higher than any used before.
     #[schemars(with = "Option<Vec<u64>>", length(min = 1, max = GROUPS_MAX))]
     #[schemars(inner(range(min = 1, max = GROUP_ID_MAX)))]
     ids: Option<BTreeSet<Whole<u64>>>,
@@ -47,7 +47,7 @@ struct Added {
     weight: u32,
 }
 
-/// What a group is to be.
+/// A group's new weight.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "WeighedGroup")]

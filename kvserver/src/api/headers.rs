@@ -1,4 +1,4 @@
-//! The headers of answers, as the API's description tells of them.
+//! Response headers as documented in `/openapi.json`.
 
 use http_routes::Header;
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ pub(super) const ACCEPT_ENCODING: Header = Header::new(
 pub(super) const ETAG: Header = Header::new(
     "ETag",
     "ETag",
-    "Which value it is: the key's version and its shard's revision at that change, in double quotes. No two values of a \
+    "Identifies the value: the key's version and its shard's revision at that change, in double quotes. No two values of a \
      key share a tag. With 412 the version alone.",
     || json!({"type": "string", "pattern": "^\"[0-9]+(-[0-9]+)?\"$"}),
 );
@@ -46,7 +46,7 @@ pub(super) const LENGTH: Header =
 pub(super) const AUTHENTICATE: Header = Header::new(
     "WWW-Authenticate",
     "Authenticate",
-    "How a token is said: `Bearer`.",
+    "The authentication scheme: `Bearer`.",
     || json!({"type": "string", "enum": ["Bearer"]}),
 );
 pub(super) const LAG_MS: Header = Header::new(
@@ -76,7 +76,7 @@ pub(super) const TOKEN: Header = Header::new(
 pub(super) const MAP_EPOCH: Header = Header::new(
     "Flotilla-Epoch",
     "MapEpoch",
-    "To a binary batch: the version of the map that the answering node knows.",
+    "For a binary batch: the responding node's map epoch.",
     whole_number,
 );
 pub(super) const FORWARDED: Header = Header::new(

@@ -1,6 +1,6 @@
 //! `/healthz` and `/readyz`: whether the process serves, and whether its replicas do.
 //!
-//! `/healthz` looks at nothing, and answers while everything else is stuck.
+//! `/healthz` checks nothing, and responds even if everything else is stuck.
 
 use crate::api::refusals::UNAVAILABLE;
 use crate::http::context::RequestContext;
@@ -13,8 +13,11 @@ use proto::{Code, Error};
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::new(GET_AND_HEAD, "/healthz", Public, unlimited(health)).doc(
-            RouteDoc::new("health", "Whether the process serves")
-                .responses(&[ResponseDoc::new(200, "It does.").content(Content::TEXT)]),
+            RouteDoc::new("health", "Whether the process serves").responses(&[ResponseDoc::new(
+                200,
+                "The process is alive.",
+            )
+            .content(Content::TEXT)]),
         ),
         Route::new(GET_AND_HEAD, "/readyz", Public, unlimited(ready)).doc(
             RouteDoc::new("ready", "Whether this node's replicas, tokens and service endpoints are ready")

@@ -1,7 +1,6 @@
-//! `/v1/kv/{key}`: one key read, written, appended to or deleted.
+//! `/v1/kv/{key}`: reads, writes, appends to or deletes one key.
 //!
-//! Everything that can be refused from the head alone is refused before the body is asked for, and nothing is
-//! handed on before the body has arrived whole.
+//! The head is validated before the body is read, and nothing executes until the whole body has arrived.
 
 use crate::api::calls::{
     self, ATTACH_LEASE, CONSISTENCY, IF_LEASE, IF_MATCH, IF_NONE_MATCH, KEY_TTL, MAX_LAG, ONCE, TIMEOUT,
@@ -46,7 +45,7 @@ pub(super) fn routes() -> Vec<Route> {
     let found = |description| ResponseDoc::new(200, description).headers(OF_READS);
     let get = read_doc("get", "Read a value", found("The value.").content(Content::BYTES));
     let exists = found("The key exists; Content-Length is the value's.");
-    let head = read_doc("head", "Read everything but the value", exists);
+    let head = read_doc("head", "Read a key's metadata", exists);
     let put = write_doc("put", "Write a value", "The value was replaced.");
     let append = write_doc("append", "Append to a value", "The bytes were added to the end.");
     let delete = RouteDoc::new("delete", "Delete a key")
@@ -64,21 +63,21 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// A key that may be there since the limit was higher.
+/// A key that may have been written under a higher length limit.
 pub(super) const KEY: Parameter = Parameter::path(
     "key",
-    "Any bytes, percent-encoded; slashes may stand as they are. Nothing is normalised. At most 16,384 bytes.",
+    "Any bytes, percent-encoded; slashes need no encoding. Nothing is normalised. At most 16,384 bytes.",
     || json!({"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX}),
 );
 
 /// A key that may be new.
 const NEW_KEY: Parameter = Parameter::path(
     "key",
-    "Any bytes, percent-encoded; slashes may stand as they are. Nothing is normalised. At most 4,096 bytes.",
+    "Any bytes, percent-encoded; slashes need no encoding. Nothing is normalised. At most 4,096 bytes.",
     || json!({"type": "string", "minLength": 1, "maxLength": Limits::default().key_bytes_max}),
 );
 
-/// What a read is answered with beside the value.
+/// The response headers of a read.
 const OF_READS: &[Header] = &[
     headers::ETAG,
     headers::VERSION,
@@ -89,7 +88,7 @@ const OF_READS: &[Header] = &[
     headers::CONSISTENCY,
 ];
 
-/// What a write is answered with.
+/// The response headers of a write.
 const OF_WRITES: &[Header] =
     &[headers::ETAG, headers::VERSION, headers::REVISION, headers::SHARD, headers::LENGTH, headers::TOKEN];
 
@@ -153,7 +152,7 @@ fn value(
             };
         }
         Err(error) => return Err(error.into()),
-        _ => return Err(Problem::internal("a read was answered by something else", Outcome::None)),
+        _ => return Err(Problem::internal("unexpected reply type for a read", Outcome::None)),
     };
     let mut response = match condition.evaluate(State { version, revision }) {
         Evaluation::Failed => return Err(Problem::version_mismatch(version)),
@@ -201,7 +200,7 @@ async fn write(context: RequestContext<'_>) -> Result<Response, Problem> {
     let writer = KeyWriter { context: &context, deadline: server.deadline(&query)?, name, terms };
     let answer = match condition.expect() {
         Some(expect) => writer.execute(operation(value, expect)).await?,
-        // Few say such a condition: it is to be no part of every write's future.
+        // Such conditions are rare: boxing keeps this out of every write's future.
         None => {
             let operation = |expect| operation(value.clone(), expect);
             Box::pin(writer.write_as_seen(&key, &condition, &operation)).await?
@@ -219,9 +218,9 @@ struct KeyWriter<'a> {
 }
 
 impl KeyWriter<'_> {
-    /// Writes on a condition that no command can carry, such as a list of tags: looks at the key, and writes if it is still
-    /// as it was seen. Whoever is overtaken looks again, while another writer came further; but under a name of the
-    /// caller's there is one write at most, and who is overtaken is told so.
+    /// Writes under a condition that no command can carry, such as a list of tags: reads the key, then writes if it is
+    /// unchanged. Retries if another writer got there first. With an idempotency key it writes at most once and returns the
+    /// conflict.
     async fn write_as_seen(
         &self,
         key: &Bytes,
@@ -272,7 +271,7 @@ fn written(server: &ServerState, key: &[u8], is_delete: bool, answer: Answer) ->
             response
         }
         Err(error) => return Err(error.into()),
-        _ => return Err(Problem::internal("a write was answered by something else", Outcome::Unknown)),
+        _ => return Err(Problem::internal("unexpected reply type for a write", Outcome::Unknown)),
     };
     response.headers_mut().insert(SHARD, HeaderValue::from(shard.0));
     Ok(response)
@@ -283,9 +282,9 @@ pub(crate) fn written_status(version: Version) -> StatusCode {
     if version == Version(1) { StatusCode::CREATED } else { StatusCode::OK }
 }
 
-/// Tells which value this is: its tag, and the version and the revision that the tag is made of, in the tag's memory.
+/// Adds the entity tag, version and revision headers, which share one allocation.
 fn identify(server: &ServerState, response: &mut Response, version: Version, revision: Revision) {
-    // A node of the first release may be asked with it.
+    // The client may send the tag to a node of the first release.
     let short = (server.service.level() < Level::SPACES).then(|| etag(version));
     let tag = Bytes::from(format!("\"{version}-{revision}\""));
     let dash = tag.iter().position(|byte| *byte == b'-').expect("it was written just now");
@@ -300,7 +299,7 @@ fn identify(server: &ServerState, response: &mut Response, version: Version, rev
     }
 }
 
-/// The key in the path, decoded and nothing else done to it.
+/// The key in the path, percent-decoded but not normalised.
 pub(super) fn key(context: &RequestContext<'_>) -> Result<Bytes, Problem> {
     let key = decode(context.path_parameter("key"), Plus::Literal)
         .map_err(|at| Problem::bad_request(format!("key has a malformed percent-encoding at byte {at}")))?;
@@ -314,12 +313,12 @@ pub(super) fn key(context: &RequestContext<'_>) -> Result<Bytes, Problem> {
     Ok(Bytes::copy_from_slice(&key))
 }
 
-/// Refuses a key beyond the limit, which binds what adds.
+/// Rejects a key over the configured limit, which applies to writes that may create a key.
 pub(crate) fn check_new_key(server: &ServerState, key: &[u8]) -> Result<(), Error> {
     check_key_length(key, server.limits.key_bytes_max)
 }
 
-/// Refuses a key, or a part of one, that is longer than any can be: the limit may have been higher when it was written.
+/// Rejects a key or prefix over the format's maximum; the configured limit may have been higher when it was written.
 pub(crate) fn check_key(key: &[u8]) -> Result<(), Error> {
     check_key_length(key, KEY_BYTES_MAX)
 }

@@ -37,7 +37,7 @@ pub(super) fn routes() -> Vec<Route> {
 const GROUP: Parameter =
     Parameter::path("id", "The group; 0 is the controller.", || json::whole(0..=u64::MAX));
 
-/// The node that is to lead.
+/// The transfer's target node.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "LeaderRequest")]

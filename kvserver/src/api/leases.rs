@@ -1,4 +1,4 @@
-//! `/v1/leases`: claims that end by themselves unless they are kept alive.
+//! `/v1/leases`: grants, reads, renews and revokes leases.
 
 use crate::api::calls::{LEASE_MAX, TIMEOUT, lease_in};
 use crate::api::refusals::{INSUFFICIENT_STORAGE, OF_WORK, UNKNOWN_LEASE};
@@ -17,16 +17,16 @@ use serde::Serialize;
 use serde_json::json;
 
 pub(super) fn routes() -> Vec<Route> {
-    let fencing = "Its number serves as a fencing token: it is never given again. Where the caller's token \
-         is for some keys, the lease is its own: other such tokens cannot end it, and use it only \
-         where they are for all keys that are attached to it.";
+    let fencing = "Its number serves as a fencing token: it is never reused. If the caller's token \
+         is limited to some keys, it owns the lease: other limited tokens cannot revoke it, and may use it only \
+         if they cover all attached keys.";
     let doc =
         |id, summary| RouteDoc::new(id, summary).json::<LeaseJson>(200, "The lease.").responses(OF_WORK);
     let of_lease = |id, summary| doc(id, summary).parameters(&[LEASE, TIMEOUT]).responses(&[UNKNOWN_LEASE]);
     let revoke_doc = |id| {
-        of_lease(id, "End a lease").details(
-            "No write that demands it takes effect any more. The keys that are attached to it are \
-             removed at once, or in a moment.",
+        of_lease(id, "Revoke a lease").details(
+            "Writes that require it fail from now on. Attached keys are \
+             removed immediately or shortly afterwards.",
         )
     };
     vec![
@@ -37,11 +37,13 @@ pub(super) fn routes() -> Vec<Route> {
                 .responses(&[INSUFFICIENT_STORAGE]),
         ),
         Route::new(GET, "/v1/leases/{lease}", Anything(Right::Read), limited(look))
-            .doc(of_lease("getLease", "See how long a lease lasts").details(fencing)),
+            .doc(of_lease("getLease", "Get a lease's remaining time").details(fencing)),
         Route::new(DELETE, "/v1/leases/{lease}", Anything(Right::Write), limited(revoke))
             .doc(revoke_doc("revokeLease")),
-        Route::new(POST, "/v1/leases/{lease}/keepalive", Anything(Right::Write), limited(keep_alive))
-            .doc(of_lease("keepLeaseAlive", "Keep a lease alive").details("It has all its time again.")),
+        Route::new(POST, "/v1/leases/{lease}/keepalive", Anything(Right::Write), limited(keep_alive)).doc(
+            of_lease("keepLeaseAlive", "Keep a lease alive")
+                .details("Resets the remaining time to the full TTL."),
+        ),
         Route::new(POST, "/v1/leases/{lease}/revoke", Anything(Right::Write), limited(revoke))
             .doc(revoke_doc("revokeLeaseByPost")),
     ]
@@ -49,19 +51,19 @@ pub(super) fn routes() -> Vec<Route> {
 
 const LEASE: Parameter = Parameter::path("lease", "The number of a lease.", || json::whole(0..=LEASE_MAX));
 
-/// How long a lease lasts where nothing is said of it.
+/// The default TTL.
 const TTL_MS_DEFAULT: u64 = 10_000;
 
 const TTL: Parameter = Parameter::query(
     "ttl",
-    "How long it lasts each time that it is kept alive, in milliseconds.",
+    "The TTL in milliseconds, restarted each time that it is kept alive.",
     || json!({"type": "integer", "minimum": 1, "maximum": LEASE_TTL_MS_MAX, "default": TTL_MS_DEFAULT}),
 );
 
 const NEAR: Parameter = Parameter::query(
     "near",
-    "A key: writes of it that rest on the lease cost no more than others, and of two leases near one key the later has the \
-     higher number. A token for some keys must be for this one.",
+    "Places the lease with this key: writes of the key under the lease cost nothing extra, and of two leases near one key the later has the \
+     higher number. A token limited to some keys must cover this key.",
     || json!({"type": "string"}),
 );
 
@@ -70,9 +72,9 @@ const NEAR: Parameter = Parameter::query(
 #[schemars(rename = "Lease")]
 struct LeaseJson {
     lease: u64,
-    /// How long it lasts each time that it is kept alive, in milliseconds.
+    /// The TTL in milliseconds.
     ttl_ms: u64,
-    /// How long it lasts from now on, in milliseconds; 0 where it has ended.
+    /// The remaining time in milliseconds; 0 if the lease has ended.
     left_ms: u64,
 }
 

@@ -40,7 +40,8 @@ pub(super) fn routes() -> Vec<Route> {
 const LIMIT_DEFAULT: u64 = 100;
 const LIMIT_MAX: u64 = 1_000;
 
-const PREFIX: Parameter = Parameter::query("prefix", "Only keys that start so. At most 16,384 bytes.", text);
+const PREFIX: Parameter =
+    Parameter::query("prefix", "Only keys with this prefix. At most 16,384 bytes.", text);
 const START: Parameter =
     Parameter::query("start", "Only keys at or after this one. At most 16,384 bytes.", text);
 const LIMIT: Parameter = Parameter::query(
@@ -49,7 +50,7 @@ const LIMIT: Parameter = Parameter::query(
     || json!({"type": "integer", "minimum": 1, "maximum": LIMIT_MAX, "default": LIMIT_DEFAULT}),
 );
 const CURSOR: Parameter =
-    Parameter::query("cursor", "From the page before; goes with the same prefix and start.", text);
+    Parameter::query("cursor", "The previous page's cursor; use it with the same prefix and start.", text);
 const KEYS_ONLY: Parameter =
     Parameter::query("keys-only", "", || json!({"type": "boolean", "default": false}));
 
@@ -57,7 +58,7 @@ pub(super) fn text() -> Value {
     json!({"type": "string"})
 }
 
-/// A page, as it is written.
+/// One page of a listing.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Page")]
 struct Page<'a> {
@@ -66,7 +67,7 @@ struct Page<'a> {
     cursor: Option<String>,
 }
 
-/// A record, as it is written.
+/// A listed key with its value and version.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "KeyValue")]
 struct Listed<'a> {
@@ -127,7 +128,7 @@ async fn list(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (records, more) = match answers.answers.pop() {
         Some(Ok(Reply::Page { records, more })) => (records, more),
         Some(Err(error)) => return Err(error.into()),
-        _ => return Err(Problem::internal("a scan was answered by something else", Outcome::None)),
+        _ => return Err(Problem::internal("unexpected reply type for a scan", Outcome::None)),
     };
     let cursor = records.last().filter(|_| more).map(|last| listing.cursor(&last.key));
     let keys = records.iter().map(|record| Listed::of(record, keys_only)).collect();

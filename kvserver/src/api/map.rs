@@ -18,7 +18,7 @@ pub(super) fn routes() -> Vec<Route> {
         json::whole(0..=u64::MAX)
     });
     let found =
-        ResponseDoc::json::<MapJson>(200, "As far as this node knows; of an epoch, as the controller says.");
+        ResponseDoc::json::<MapJson>(200, "This node's copy of the map; with `epoch`, the controller's.");
     vec![
         Route::new(GET_AND_HEAD, "/v1/cluster/map", Cluster(Right::Read), limited(map)).doc(
             RouteDoc::new("map", "The controller's map")

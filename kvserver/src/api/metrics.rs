@@ -1,4 +1,4 @@
-//! `/metrics`: what the front end and the node count.
+//! `/metrics`: the HTTP server's and the node's metrics.
 
 use crate::http::context::RequestContext;
 use crate::http::response::{self, Response};

@@ -1,4 +1,4 @@
-//! `/v1/cluster/moves`: how shards move, and that one stays.
+//! `/v1/cluster/moves`: pauses, resumes, throttles and cancels shard moves.
 
 use crate::api::controller::{self, Changing, change_doc};
 use crate::http::context::RequestContext;
@@ -21,19 +21,18 @@ pub(super) fn routes() -> Vec<Route> {
                 )
                 .body(Content::request::<Pace>()),
         ),
-        Route::new(DELETE, "/v1/cluster/moves/{shard}", Cluster(Right::Admin), limited(cancel)).doc(
-            change_doc("cancelMove", "Leave a shard where it is").parameters(&[controller::shard("shard")]),
-        ),
+        Route::new(DELETE, "/v1/cluster/moves/{shard}", Cluster(Right::Admin), limited(cancel))
+            .doc(change_doc("cancelMove", "Cancel a shard's move").parameters(&[controller::shard("shard")])),
     ]
 }
 
-/// How moves are to go on: `paused` alone, or both limits.
+/// Settings for shard moves: `paused` alone, or both limits.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "PaceOfMoves")]
 struct Pace {
     paused: Option<bool>,
-    /// Null for no limit, which is not the same as nothing said.
+    /// Null means no limit, which differs from omitting the field.
     #[serde(default, deserialize_with = "whole_or_told_null")]
     #[schemars(range(min = 1))]
     copy_bytes_per_second: Option<Option<u64>>,

@@ -1,4 +1,4 @@
-//! `/v1/cluster/nodes`: nodes drained and forgotten, and when a silent one counts as dead.
+//! `/v1/cluster/nodes`: drains and removes nodes, and sets the dead-node timeout.
 
 use crate::api::controller::{self, Changing, ID, change_doc};
 use crate::api::tokens::forget_node;
@@ -17,19 +17,19 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::new(PUT, "/v1/cluster/nodes", Cluster(Right::Admin), limited(set)).doc(
             change_doc("setNodes", "Set when a silent node counts as dead")
-                .details("A node that was silent for so long has its replicas rebuilt on others.")
+                .details("After this long without a heartbeat, a node's replicas are rebuilt on other nodes.")
                 .body(Content::request::<Judgement>()),
         ),
         Route::new(DELETE, "/v1/cluster/nodes/{id}", Cluster(Right::Admin), limited(remove))
-            .doc(change_doc("removeNode", "Forget a node that holds no replica").parameters(&[ID])),
+            .doc(change_doc("removeNode", "Remove a node that holds no replica").parameters(&[ID])),
         Route::new(POST, "/v1/cluster/nodes/{id}/drain", Cluster(Right::Admin), limited(drain))
             .doc(change_doc("drainNode", "Move all replicas off a node").parameters(&[ID])),
         Route::new(POST, "/v1/cluster/nodes/{id}/undrain", Cluster(Right::Admin), limited(undrain))
-            .doc(change_doc("undrainNode", "Take a drain back").parameters(&[ID])),
+            .doc(change_doc("undrainNode", "Cancel a drain").parameters(&[ID])),
     ]
 }
 
-/// How nodes are judged.
+/// The time after which a silent node counts as dead.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "JudgementOfNodes")]
@@ -62,7 +62,7 @@ async fn undrain(context: RequestContext<'_>) -> Result<Response, Problem> {
     changing.carry_out(ControllerChange::NodeUndrain { node }).await
 }
 
-/// The node in the path, of which a change is asked.
+/// Parses the change's options and the node id in the path.
 fn named<'a>(context: &RequestContext<'a>) -> Result<(Changing<'a>, NodeId), Problem> {
     Ok((Changing::of(context)?, NodeId(controller::id(context, "id")?)))
 }

@@ -1,4 +1,4 @@
-//! `/v1/cluster/rebalance` and `/v1/cluster/plan`: shards and replicas balanced, and what a change would move.
+//! `/v1/cluster/rebalance` and `/v1/cluster/plan`: rebalances shards and replicas, and previews a change's moves.
 
 use crate::api::controller::{self, Changing, change_doc};
 use crate::api::headers;
@@ -19,7 +19,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(POST, "/v1/cluster/rebalance", Cluster(Right::Admin), limited(rebalance))
             .doc(change_doc("rebalance", "Balance shards over groups and replicas over nodes")),
         Route::new(POST, "/v1/cluster/plan", Cluster(Right::Read), limited(plan)).doc(
-            change_doc("plan", "Which moves a change would bring about; nothing is changed")
+            change_doc("plan", "Preview the moves that a change would cause, without applying it")
                 .details("Either `add_groups` or `remove_group`.")
                 .body(Content::request::<Planned>())
                 .responses(&[
@@ -29,7 +29,7 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// What to plan: one of the two.
+/// The change to preview: exactly one of the two fields.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "PlannedChange")]

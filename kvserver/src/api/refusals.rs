@@ -1,4 +1,4 @@
-//! How requests are refused: the problems that several endpoints answer, as the API's description tells of them.
+//! Error responses shared by several routes, as documented in `/openapi.json`.
 
 use crate::api::headers::{ACCEPT_ENCODING, AUTHENTICATE, ETAG, RETRY_AFTER, VERSION};
 use http_routes::{Header, Permission, ResponseDoc, Route};
@@ -21,8 +21,8 @@ const fn refusal(
 const BAD_REQUEST: ResponseDoc = refusal(
     400,
     "BadRequest",
-    "The request is wrong in itself; the detail names the part. A write with Content-Range, If-Modified-Since \
-     or If-Unmodified-Since is.",
+    "The request is malformed; the detail names the invalid part. This includes a write with Content-Range, If-Modified-Since \
+     or If-Unmodified-Since.",
     OF_READS,
 );
 const UNAUTHORIZED: ResponseDoc = refusal(
@@ -35,7 +35,7 @@ const UNAUTHORIZED: ResponseDoc = refusal(
 const FORBIDDEN: ResponseDoc = refusal(
     403,
     "Forbidden",
-    "A web page may be misusing a browser: another site asks (`other_site`), or `Host` is no name of this \
+    "A web page may be misusing a browser: the request is cross-site (`other_site`), or `Host` is no name of this \
      node (`host_not_allowed`). `http.allowed_hosts` of the node's configuration lists further names. Or the caller's \
      token is not for this, or the space does not allow it (`forbidden`).",
     OF_READS,
@@ -77,7 +77,7 @@ pub(super) const PRECONDITION_FAILED: ResponseDoc = refusal(
     412,
     "PreconditionFailed",
     "The condition does not hold; `Flotilla-Version` and `version` tell the key's version, 0 where it is \
-     absent. Or the lease that it demands has ended: `lease_ended`.",
+     absent. Or the required lease has ended: `lease_ended`.",
     &[ETAG, VERSION, CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
 );
 pub(super) const UNKNOWN_LEASE: ResponseDoc =
@@ -109,14 +109,14 @@ const UNSUPPORTED_MEDIA_TYPE: ResponseDoc = refusal(
 pub(super) const KEY_REUSED: ResponseDoc = refusal(
     422,
     "KeyReused",
-    "The `Idempotency-Key` was given to another request for this key before: `idempotency_key_reused`. Or the write has \
-     to do with a lease, and takes none: `idempotency_key_not_taken`. This one was not carried out.",
+    "The `Idempotency-Key` was given to another request for this key before: `idempotency_key_reused`. Or the write \
+     involves a lease and accepts no idempotency key: `idempotency_key_not_taken`. The request was not executed.",
     &[],
 );
 pub(super) const TOO_MANY_REQUESTS: ResponseDoc = refusal(
     429,
     "TooManyRequests",
-    "A bound on work or answers in flight is reached. Nothing was done, but for a batch with writes whose \
+    "A bound on work or answers in flight is reached. The request had no effect, except for a batch with writes whose \
      `outcome` is `unknown`.",
     &[RETRY_AFTER, CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
 );
@@ -124,7 +124,7 @@ const INTERNAL: ResponseDoc = refusal(500, "Internal", "A disk or an invariant f
 pub(super) const UNAVAILABLE: ResponseDoc = refusal(
     503,
     "Unavailable",
-    "Not now: `no_leader`, `not_leader`, `too_stale`, `unavailable`, `wrong_group`, `unborn`, `contended`.",
+    "Temporarily unavailable: `no_leader`, `not_leader`, `too_stale`, `unavailable`, `wrong_group`, `unborn`, `contended`.",
     &[RETRY_AFTER, CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
 );
 const TIMEOUT: ResponseDoc = refusal(
@@ -137,7 +137,7 @@ pub(super) const INSUFFICIENT_STORAGE: ResponseDoc = refusal(
     507,
     "InsufficientStorage",
     "The disk or the memory of the key's nodes is nearly full: `insufficient_storage`. Nothing was written; \
-     reads and deletes go on.",
+     reads and deletes still work.",
     &[],
 );
 

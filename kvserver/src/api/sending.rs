@@ -9,7 +9,7 @@ use proto::{Code, Consistency, DEFAULT_SPACE, Error, Outcome};
 use tokio::time::{Instant, timeout_at};
 
 impl<'a> RequestContext<'a> {
-    /// When the answer is due: `timeout` of the query from now on.
+    /// The request's deadline: now plus the query's `timeout`.
     pub(super) fn deadline(&self) -> Result<Instant, Problem> {
         self.server.deadline(&self.query()?)
     }

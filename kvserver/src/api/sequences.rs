@@ -1,4 +1,4 @@
-//! `/v1/sequences/{key}`: values under a prefix and the next number. `/v1/sequences`: which number that is at least.
+//! `/v1/sequences/{key}` writes a value under a prefix and the next number. `/v1/sequences` raises a sequence's counter.
 
 use crate::api::calls::{self, ATTACH_LEASE, IF_LEASE, KEY_TTL, TIMEOUT};
 use crate::api::keys::{KEY, check_new_key, key};
@@ -35,18 +35,16 @@ pub(super) fn routes() -> Vec<Route> {
                 .responses(OF_WORK),
         ),
         Route::new(DELETE, "/v1/sequences/{**key}", Keys(Right::Write), limited(forget)).doc(
-            RouteDoc::new("forgetSequence", "Forget the last number")
-                .details(
-                    "The next number is then the one behind the highest that is there. No key is removed.",
-                )
+            RouteDoc::new("forgetSequence", "Reset a sequence's counter")
+                .details("The next number then follows the highest existing key. No key is removed.")
                 .parameters(&[OLD_PREFIX, TIMEOUT])
                 .responses(&[ResponseDoc::new(204, "It is forgotten, or never was.")])
                 .responses(OF_WORK),
         ),
         Route::new(POST, "/v1/sequences", Anything(Right::Read), limited(raise)).doc(
-            RouteDoc::new("raiseSequence", "Have the next number be above another")
+            RouteDoc::new("raiseSequence", "Raise a sequence's counter")
                 .details(
-                    "It is the one after `last`, or a later one where that was taken before: no number is \
+                    "The next number follows `last`, or is higher if that one was already used: no number is \
                      given twice.",
                 )
                 .parameters(&[TIMEOUT])
@@ -63,7 +61,7 @@ const RAISE_BYTES_MAX: usize = 32 << 10;
 /// A number has ten digits.
 const PREFIX: Parameter = Parameter::path(
     "key",
-    "What the key begins with, as `jobs/`. Any bytes, percent-encoded, at most 4,086.",
+    "The key prefix, such as `jobs/`. Any bytes, percent-encoded, at most 4,086.",
     || json!({"type": "string", "minLength": 1, "maxLength": prefix_bytes_max()}),
 );
 
@@ -72,9 +70,9 @@ fn prefix_bytes_max() -> usize {
 }
 
 /// A prefix that may be from a time when keys could be longer.
-const OLD_PREFIX: Parameter = KEY.description("What the keys begin with.");
+const OLD_PREFIX: Parameter = KEY.description("The key prefix.");
 
-/// Which sequence is to be how far. With `b64`, the prefix is base64.
+/// Raises a sequence's counter to at least `last`. With `b64`, the prefix is base64.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "SequenceRaise")]
@@ -89,7 +87,7 @@ struct Raising<'a> {
     last: u64,
 }
 
-/// How far a sequence is.
+/// A sequence's last number.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "SequenceRaised")]
 struct Raised {

@@ -1,4 +1,4 @@
-//! `/v1/cluster/shards`: shards sent to other groups.
+//! `/v1/cluster/shards`: moves shards between groups.
 
 use crate::api::controller::{self, Changing, change_doc};
 use crate::http::context::RequestContext;
@@ -21,7 +21,7 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Where a shard is to go.
+/// The destination group of a shard move.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ShardDestination")]

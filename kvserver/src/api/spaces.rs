@@ -1,4 +1,4 @@
-//! `/v1/spaces`: spaces listed, created, changed and removed; and the paths of keys, with the name of their space in front.
+//! `/v1/spaces`: lists, creates, changes and removes spaces, and adds the per-space variants of key routes.
 
 use crate::api::calls::TIMEOUT;
 use crate::api::controller::{self, Changing, at_epoch, change_doc};
@@ -18,15 +18,15 @@ pub(super) fn routes() -> Vec<Route> {
         ResponseDoc::json::<SpacesJson>(200, "All of them, `default` first.").headers(&[headers::EPOCH]);
     vec![
         Route::new(GET_AND_HEAD, "/v1/spaces", Cluster(Right::Read), limited(list)).doc(
-            RouteDoc::new("listSpaces", "List the spaces, with what each holds")
+            RouteDoc::new("listSpaces", "List the spaces, with their usage")
                 .parameters(&[TIMEOUT])
                 .responses(&[spaces, TOO_MANY_REQUESTS, UNAVAILABLE]),
         ),
         Route::new(POST, "/v1/spaces", Cluster(Right::Admin), limited(add))
             .doc(change_doc("addSpace", "Create a space").body(Content::request::<NewSpaceJson>())),
         Route::new(PUT, "/v1/spaces/{space}", Cluster(Right::Admin), limited(set)).doc(
-            change_doc("setSpace", "Change what a space may hold, and what callers may do with its keys")
-                .details("What is left out stays as it is; `null` takes a limit away.")
+            change_doc("setSpace", "Change a space's limits and permissions")
+                .details("Omitted fields are unchanged; `null` removes a limit.")
                 .parameters(&[OTHER])
                 .body(Content::request::<SpaceChangeJson>()),
         ),
@@ -41,7 +41,7 @@ const SPACE: Parameter = Parameter::path(
     || json!({"type": "string", "pattern": "^[a-z0-9][a-z0-9._-]{0,63}$"}),
 );
 
-/// One that may be changed.
+/// A space that may be changed.
 const OTHER: Parameter = SPACE.description("The name of a space other than `default`.");
 
 /// `routes`, and for each its twin below `/v1/spaces/{space}`.

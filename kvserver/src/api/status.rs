@@ -10,11 +10,9 @@ use http_routes::{Problem, RouteDoc};
 use proto::Right;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![
-        Route::new(GET_AND_HEAD, "/v1/status", Cluster(Right::Read), unlimited(status)).doc(
-            RouteDoc::new("status", "This node and its replicas").json::<NodeStatus>(200, "At a glance."),
-        ),
-    ]
+    vec![Route::new(GET_AND_HEAD, "/v1/status", Cluster(Right::Read), unlimited(status)).doc(
+        RouteDoc::new("status", "This node and its replicas").json::<NodeStatus>(200, "The node's status."),
+    )]
 }
 
 async fn status(context: RequestContext<'_>) -> Result<Response, Problem> {

@@ -1,4 +1,4 @@
-//! `/v1/tokens` and `/v1/audit`: who may ask, and what admins did.
+//! `/v1/tokens` and `/v1/audit`: access tokens and the audit log.
 
 use crate::api::calls::TIMEOUT;
 use crate::api::controller;
@@ -23,18 +23,18 @@ use serde_json::json;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// For how long a change waits for this node to hear of it.
+/// How long a request waits for its change to reach this node.
 const LEARN_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// How long the token of a node that was removed may take to end.
+/// The timeout for revoking a removed node's token.
 const FORGETTING_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// How many deeds are told where the query does not say.
+/// The default number of audit entries returned.
 const DEEDS_DEFAULT: u64 = 100;
 const DEEDS_MAX: u64 = 10_000;
 
 pub(super) fn routes() -> Vec<Route> {
-    let created = ResponseDoc::json::<MadeTokenJson>(200, "It is known to all nodes in a moment.");
+    let created = ResponseDoc::json::<MadeTokenJson>(200, "The token. All nodes accept it shortly.");
     vec![
         Route::new(GET, "/v1/tokens", Cluster(Right::Admin), limited(list)).doc(
             RouteDoc::new("listTokens", "List the tokens, without their secrets")
@@ -43,10 +43,10 @@ pub(super) fn routes() -> Vec<Route> {
                 .responses(OF_WORK),
         ),
         Route::new(POST, "/v1/tokens", Cluster(Right::Admin), limited(create)).doc(
-            RouteDoc::new("createToken", "Make a token")
+            RouteDoc::new("createToken", "Create a token")
                 .details(
-                    "Its secret is told in this answer alone: the cluster keeps a digest. While tokens are \
-                     optional, who has none makes the first admin's, and no other after it.",
+                    "Only this response contains the secret: the cluster keeps a digest. While tokens are \
+                     optional, a caller without a token may create the first admin token, and no further ones.",
                 )
                 .parameters(&[TIMEOUT])
                 .body(Content::request::<NewTokenJson>())
@@ -56,11 +56,11 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(DELETE, "/v1/tokens/{name}", Cluster(Right::Admin), limited(revoke)).doc(
             RouteDoc::new("revokeToken", "Revoke a token")
                 .details(
-                    "That of a node is refused as long as the node is on the map: it needs it. So is the \
-                     last admin's, unless `last-admin` says otherwise.",
+                    "Revoking a node's token is refused as long as the node is on the map. So is revoking the \
+                     last admin token, unless `last-admin` is set.",
                 )
                 .parameters(&[NAME, LAST_ADMIN, TIMEOUT])
-                .responses(&[ResponseDoc::new(204, "All nodes refuse it in a moment."), NO_TOKEN])
+                .responses(&[ResponseDoc::new(204, "Revoked. All nodes reject it shortly."), NO_TOKEN])
                 .responses(OF_WORK),
         ),
         Route::new(POST, "/v1/tokens/{name}/rotate", Cluster(Right::Admin), limited(rotate)).doc(
@@ -70,9 +70,9 @@ pub(super) fn routes() -> Vec<Route> {
                 .responses(OF_WORK),
         ),
         Route::new(GET, "/v1/audit", Cluster(Right::Admin), limited(audit)).doc(
-            RouteDoc::new("audit", "What admins did")
+            RouteDoc::new("audit", "Read the audit log")
                 .parameters(&[LIMIT, TIMEOUT])
-                .json::<AuditJson>(200, "The latest last.")
+                .json::<AuditJson>(200, "The entries, oldest first.")
                 .responses(OF_WORK),
         ),
     ]
@@ -86,24 +86,24 @@ const NAME: Parameter = Parameter::path(
 
 const KEEP: Parameter = Parameter::query(
     "keep",
-    "For how many milliseconds the old secret is good beside the new one; 0 where it is left out.",
+    "For how many milliseconds the old secret stays valid alongside the new one; default 0.",
     || json::whole(0..=u64::MAX),
 );
 
 const LASTS: Parameter = Parameter::query(
     "lasts",
-    "For how many milliseconds the new secret is good, 0 for ever; for as long as the old one was made for where it is left out.",
+    "For how many milliseconds the new secret is good, 0 for ever; for as long as the old one was issued for, by default.",
     || json::whole(0..=u64::MAX),
 );
 
 const LAST_ADMIN: Parameter = Parameter::query(
     "last-admin",
-    "Whether it is revoked even where it is the last admin's: nobody can make tokens then.",
+    "Revoke even the last admin token, after which no caller can create tokens.",
     || json!({"type": "boolean", "default": false}),
 );
 
 const LIMIT: Parameter =
-    Parameter::query("limit", "How many, the latest ones; 100 where it is left out.", || {
+    Parameter::query("limit", "How many of the latest entries to return; default 100.", || {
         json::whole(1..=DEEDS_MAX)
     });
 
@@ -136,7 +136,7 @@ fn about(name: &str, record: &Record) -> TokenJson {
 async fn list(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (store, deadline) = store(&context)?;
     let records = match store.list(deadline).await {
-        // None was ever made.
+        // No token was ever created.
         Err(error) if error.code == Code::UnknownSpace => Vec::new(),
         records => records?,
     };
@@ -209,13 +209,13 @@ fn store(context: &RequestContext<'_>) -> Result<(Store, Instant), Problem> {
     Ok((server.tokens(), server.deadline(&context.query()?)?))
 }
 
-/// The same for who wants to change who has which token.
+/// Like `store`, but first checks that the caller may manage tokens.
 fn changing(context: &RequestContext<'_>) -> Result<(Store, Instant), Problem> {
     context.server.authenticator.check_maker(&context.caller)?;
     store(context)
 }
 
-/// Has the token of a node that was removed end with it, where nodes have any.
+/// Revokes a removed node's token, unless tokens are off.
 pub(super) async fn forget_node(server: &ServerState, node: NodeId) {
     if server.authenticator.mode() == Mode::Off {
         return;
@@ -229,7 +229,7 @@ pub(super) async fn forget_node(server: &ServerState, node: NodeId) {
     }
 }
 
-/// What the audit log has of a new token, in the words of the command line.
+/// Describes a new token for the audit log, in command-line syntax.
 fn said(name: &str, grant: &Grant, lasts: Option<Duration>) -> String {
     let role = grant.token_role();
     let mut said = format!(" {name} --role {role}");
@@ -254,7 +254,7 @@ fn check_name(name: &str) -> Result<(), Problem> {
     }
 }
 
-/// Refuses to take its token from a node of the cluster.
+/// Rejects revoking the token of a node that is still in the cluster.
 async fn check_gone(context: &RequestContext<'_>, node: &str) -> Result<(), Problem> {
     let map = context.server.reader.read(|node| node.cluster_map()).await?;
     match map.nodes.iter().any(|view| view.node.0.to_string() == node) {
@@ -277,14 +277,14 @@ fn told_deed(Noted { at_ms, who, what, status }: Noted) -> DeedJson {
     DeedJson { at_ms, who, what: redact_audit_entry(&what).into_owned(), status }
 }
 
-/// Tells of a new secret, once this node knows it.
+/// Responds with the new secret once this node accepts it.
 async fn told(context: &RequestContext<'_>, Made { token, record }: Made) -> Response {
     let text = token.reveal();
     here(context, |authenticator| authenticator.identify(Some(&text)).is_ok()).await;
     json::answer(&MadeTokenJson { token: text, about: about(token.name(), &record) })
 }
 
-/// Waits for this node to hear of a change, so that who asked for it finds it so here; it holds in any case.
+/// Waits until this node sees a token change, so that the caller reads its own write here. The change holds even on timeout.
 async fn here(context: &RequestContext<'_>, holds: impl Fn(&Authenticator) -> bool) {
     if timeout(LEARN_TIME_MAX, context.server.authenticator.until(holds)).await.is_err() {
         tracing::warn!("a token was changed, and this node has not heard of it yet");

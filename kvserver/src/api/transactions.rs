@@ -1,5 +1,4 @@
-//! `POST /v1/txn`: conditions and what to do where they hold or do not, over any keys, at one moment. As JSON for people and
-//! as `proto`'s messages for clients.
+//! `POST /v1/txn`: atomic conditional transactions over any keys, as JSON or as `proto` messages.
 
 use crate::api::batch::{BINARY_TYPE, is_binary};
 use crate::api::calls::{self, IF_LEASE, TIMEOUT};
@@ -24,14 +23,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::new(POST, "/v1/txn", Anything(Right::Read), limited(transact)).doc(RouteDoc::new("transact", "Carry out a transaction").details(
-                    "Where all conditions hold, `then` is carried out, else `else`; all of it at one moment, \
+    vec![Route::new(POST, "/v1/txn", Anything(Right::Read), limited(transact)).doc(RouteDoc::new("transact", "Execute a transaction").details(
+                    "Executes `then` if all conditions hold, otherwise `else`. Atomic: everything applies, \
                      or nothing. The Rust client sends `application/vnd.flotilla.batch` instead of JSON, with \
                      the deadline in the message and no query.",
-).parameters(&[TIMEOUT, IF_LEASE]).body(Content::request::<Asking<'static>>()).json::<Told<'static>>(200, "It was carried out.").responses(&[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]).responses(OF_WORK))]
+).parameters(&[TIMEOUT, IF_LEASE]).body(Content::request::<Asking<'static>>()).json::<Told<'static>>(200, "The transaction was executed.").responses(&[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]).responses(OF_WORK))]
 }
 
-/// A transaction. A `space` is that of the path where none is named. With `b64`, key and value are base64.
+/// A transaction. `space` defaults to the space in the path. With `b64`, key and value are base64.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Transaction")]
@@ -40,7 +39,7 @@ struct Asking<'a> {
     #[serde(default)]
     #[schemars(with = "Vec<u64>")]
     leases: Vec<Whole<u64>>,
-    /// What must hold: none, and `then` is carried out.
+    /// The conditions. Without any, `then` is executed.
     #[serde(default, borrow, rename = "if")]
     #[schemars(with = "Vec<ConditionJson<'static>>", length(max = TRANSACTION_ACTIONS_MAX))]
     conditions: Vec<Object<ConditionJson<'a>>>,
@@ -72,7 +71,7 @@ struct ConditionJson<'a> {
     b64: bool,
 }
 
-/// One thing to do. `put` requires `value`, and may have `lease` or `ttl` in milliseconds. `get` reads what was there before the
+/// One action. `put` requires `value`, and may have `lease` or `ttl` in milliseconds. `get` reads the value from before the
 /// transaction.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -101,13 +100,13 @@ enum Kind {
     Delete,
 }
 
-/// The JSON answer.
+/// The result of a transaction.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Transacted")]
 struct Told<'a> {
-    /// Whether all conditions held, so that `then` was carried out.
+    /// Whether all conditions held, so that `then` was executed.
     held: bool,
-    /// For each action that was carried out, in their order: what it read, null where there was nothing or it reads nothing.
+    /// One result per executed action, in order: the value read, or null if the key is absent or the action is a write.
     results: Vec<Option<FoundJson<'a>>>,
 }
 
@@ -175,7 +174,7 @@ fn shown(found: &KeyFound) -> FoundJson<'_> {
     FoundJson { value: json::text(&found.value, b64), b64, version, revision }
 }
 
-/// Says which part of a body is wrong.
+/// Prefixes the problem's detail with the position of the invalid element.
 fn placed(list: &str, at: usize, mut problem: Problem) -> Problem {
     problem.detail = format!("{list} {at}: {}", problem.detail);
     problem

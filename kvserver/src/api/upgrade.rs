@@ -17,12 +17,12 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(GET_AND_HEAD, "/v1/cluster/upgrade", Cluster(Right::Read), limited(look)).doc(
             RouteDoc::new("upgrade", "Which builds the nodes run, and whether an upgrade can be finished")
                 .parameters(&[TIMEOUT])
-                .json::<UpgradeJson>(200, "As the nodes themselves say.")
+                .json::<UpgradeJson>(200, "As reported by each node.")
                 .responses(&[TOO_MANY_REQUESTS, UNAVAILABLE]),
         ),
         Route::new(POST, "/v1/cluster/upgrade/finish", Cluster(Right::Admin), limited(finish)).doc(
-            change_doc("finishUpgrade", "Have the cluster use all that its nodes' builds can do").details(
-                "From then on no node goes back to an earlier build. It is refused with `earlier_build` \
+            change_doc("finishUpgrade", "Finish an upgrade and enable the new builds' features").details(
+                "Afterwards no node can be downgraded. It is refused with `earlier_build` \
                      as long as a node runs one, or does not answer.",
             ),
         ),

@@ -34,7 +34,7 @@ pub(super) fn routes() -> Vec<Route> {
                     "A long poll: pass each response's `token` as `from` of the next request. For an \
                      `EventSource`, leave `wait` out: the response is then `text/event-stream`, with changes \
                      as messages, whose ids are the tokens behind them; `progress`, with a new token and no \
-                     change; `compacted`, where some changes are forgotten: list the keys, what follows comes \
+                     change; `compacted`, if some changes are no longer available: list the keys, what follows comes \
                      after that; `refused`, the last one, with the reason.",
 ).parameters(&[KEY, PREFIX, VALUES, FROM, WAIT]).json::<Changes<'static>>(200, "Changes, in order for each key.").responses(OF_WORK))]
 }
@@ -42,7 +42,7 @@ pub(super) fn routes() -> Vec<Route> {
 /// The longest that a caller may wait for a change.
 const WAIT_MS_MAX: u64 = 60_000;
 
-/// Where a browser says how far it has read, when it connects anew.
+/// The resume token that a browser sends when it reconnects.
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 const KEY: Parameter = Parameter::query(
@@ -52,18 +52,15 @@ const KEY: Parameter = Parameter::query(
 );
 const PREFIX: Parameter = Parameter::query(
     "prefix",
-    "Watches all keys that start so. Without `key` and `prefix`, all keys are watched.",
+    "Watches all keys that start with this prefix. Without `key` and `prefix`, all keys are watched.",
     text,
 );
-const VALUES: Parameter = Parameter::query(
-    "values",
-    "Whether values are told as well.",
-    || json!({"type": "boolean", "default": false}),
-);
+const VALUES: Parameter =
+    Parameter::query("values", "Whether to include values.", || json!({"type": "boolean", "default": false}));
 const FROM: Parameter = Parameter::query(
     "from",
-    "The token of an earlier answer or event about the same keys: what came after it. Otherwise what changes from now on. \
-     `Last-Event-ID`, which browsers send, comes before it.",
+    "Resumes after this token from an earlier response or event for the same keys. By default the watch starts now. \
+     `Last-Event-ID`, which browsers send, takes precedence.",
     text,
 );
 /// Required of generated clients: they read a response to its end, and a stream of events has none.
@@ -75,20 +72,20 @@ const WAIT: Parameter = Parameter::query(
     )
 .required();
 
-/// What has changed, as it is written.
+/// The response to a long poll.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Changes")]
 struct Changes<'a> {
     changes: Vec<Changed<'a>>,
-    /// Whether some changes are forgotten: list the keys, and watch on from the token.
+    /// Whether some changes were compacted away: list the keys, then resume from the token.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schemars(default)]
     compacted: bool,
-    /// Where to go on.
+    /// The resume token.
     token: String,
 }
 
-/// A change, as it is written.
+/// A change to a key.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Change")]
 struct Changed<'a> {
@@ -97,11 +94,11 @@ struct Changed<'a> {
     shard: u32,
     /// The shard's revision after the change. Two changes of a key never share one, and the later has the greater.
     revision: u64,
-    /// The key's version since; left out where it was deleted, and where a later change has replaced it already.
+    /// The key's version after the change; omitted for deletions and for changes that a later one has superseded.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "u64")]
     version: Option<u64>,
-    /// With values, beside the version.
+    /// The value, if `values` is set and `version` is present.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
     value: Option<Cow<'a, str>>,
@@ -170,7 +167,7 @@ async fn watch(context: RequestContext<'_>) -> Result<StreamingResponse, Problem
         let response = server.counted_body(json::TYPE, answer, Outcome::None)?;
         return Ok(StreamingResponse::Sized(response.map(Body::new), None));
     }
-    // The watch's own note of its wait comes only when the body ends.
+    // The watch records its own idle time only when the body ends.
     stages::note_idle(began.elapsed());
     let (revoked, memory) = (server.authenticator.revoked(context.caller.clone()), server.answers.clone());
     let answer = Box::pin(async move {
@@ -200,14 +197,14 @@ fn watched(query: &Query<'_>) -> Result<Watched, Problem> {
     }
 }
 
-/// The watch as server-sent events, from a first one that tells where it begins.
+/// The watch as server-sent events. The first event carries the starting token.
 fn events(watch: Box<dyn Watch>, values: bool) -> Body {
     let begin = event("progress", &watch.token(), b"{}");
     let told = unfold(Some(watch), move |watch| async move {
         let mut watch = watch?;
         let (text, watch) = match watch.next().await {
             Ok(told) => (written(&told, &watch.token(), values), Some(watch)),
-            // The stream ends, and its caller goes on from its last id, here or at another node.
+            // The stream ends, and the caller resumes from its last id on any node.
             Err(error) if error.retryable() => return None,
             Err(error) => (event("refused", "", reason(&error).as_bytes()), None),
         };
@@ -226,7 +223,7 @@ fn written(told: &Told, token: &str, values: bool) -> Vec<u8> {
     match told {
         Told::Progress => event("progress", token, b"{}"),
         Told::Compacted => event("compacted", token, b"{}"),
-        // One message for all of them: a caller who is cut off has read all or none, and hears of none twice.
+        // One message for all changes: a disconnected caller has read all or none, and receives none twice.
         Told::Changes(changes) => {
             event("message", token, &json::write(&Message { changes: Changed::all(changes, values) }))
         }

@@ -1,11 +1,11 @@
-//! What a connection is at: who is slow, who is idle, and by when.
+//! Tracks a connection's phase and computes its slow-client and idle deadlines.
 //!
-//! An answer has a pace beside the idle timer, which each byte resets: a client that took one now and then would hold the
-//! answer's memory for as long as it likes.
+//! Besides the idle timer, which each byte resets, a response has a minimum rate: otherwise a client that reads a byte now
+//! and then could hold the response's memory indefinitely.
 //!
-//! A **stream** is an answer that is made as it goes, or a connection that speaks another protocol than HTTP (WebSocket).
-//! It may rest for as long as it has nothing to say. What it says must be taken like any answer. When the server stops,
-//! it is told to end, and is cut off where it does not.
+//! A **stream** is an incrementally produced response, or a connection upgraded to another protocol (WebSocket). It may stay
+//! idle indefinitely, but its client must read what it sends at the same minimum rate. At shutdown a stream is asked to end,
+//! and is cut off if it does not.
 
 use crate::http::config::Config;
 use access::{Caller, StreamPermit};
@@ -17,28 +17,28 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How fast an answer must be taken, in bytes a second, beside an idle timeout for it to start.
+/// The minimum rate at which a client must read a response, in bytes per second, after a grace of one idle timeout.
 const ANSWER_RATE_MIN: u64 = 64 << 10;
 
 /// How long a stream may take to end once the server stops.
 const ENDING_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// No answer waits to be sent; the server has not stopped.
+/// Marks a time as unset: no response is pending, or the server has not stopped.
 const NEVER: u64 = u64::MAX;
 
-/// Between requests: nothing of the next one has come.
+/// Between requests: no byte of the next one has arrived.
 const IDLE: u8 = 0;
-/// Some of a head has come.
+/// Part of a request head has arrived.
 const HEAD: u8 = 1;
-/// A request is worked on; its own deadlines hold.
+/// A request is in progress; its own deadlines apply.
 const REQUEST: u8 = 2;
-/// An answer is made as it goes.
+/// A response is being streamed.
 const STREAM: u8 = 3;
-/// Another protocol than HTTP is spoken.
+/// The connection was upgraded to another protocol.
 const SWITCHED: u8 = 4;
 
 /// See the [module](self). Shared by the socket, its requests and the timer that watches both. All three run in one task
-/// until the protocol is switched, so the atomics are hardly ever contended: others look only where places are short.
+/// until an upgrade, so the atomics are rarely contended: other tasks read them only when connection slots run out.
 #[derive(Debug)]
 pub(crate) struct Activity {
     opened: Instant,
@@ -46,23 +46,23 @@ pub(crate) struct Activity {
     /// When the phase began or, while idle or while an answer is sent, when the last byte moved; milliseconds since
     /// `opened`.
     since_ms: AtomicU64,
-    /// When the answer began to be sent, later by what the bytes taken since were worth; milliseconds since `opened`.
-    /// An idle timeout after it the answer is late. [`NEVER`] where none is on its way: hyper reads no further request
-    /// meanwhile.
+    /// When sending began, advanced by the time credited for bytes written since; milliseconds since `opened`. The response
+    /// is overdue one idle timeout later. [`NEVER`] if no response is being sent; hyper reads no further request while one
+    /// is.
     pace_ms: AtomicU64,
     /// When the server stopped, in milliseconds since `opened`.
     stopped_ms: AtomicU64,
     /// The peer may still be sending when the connection closes.
     parting: AtomicBool,
-    /// Another client needs its place.
+    /// Another client needs this connection's slot.
     dismissed: AtomicBool,
-    /// The socket reads nothing more and takes nothing more.
+    /// The socket accepts no more reads or writes.
     cut_off: AtomicBool,
     /// The socket was dropped.
     gone: AtomicBool,
-    /// The connection's share of the streams that there may be at once.
+    /// The connection's permit from the stream quota.
     share: Mutex<Option<StreamPermit>>,
-    /// Who has the connection go on in another protocol.
+    /// The caller that upgraded the connection.
     owner: OnceLock<Caller>,
     /// Wakes the task that watches the connection.
     watcher: AtomicWaker,
@@ -95,13 +95,13 @@ impl Activity {
         self.opened
     }
 
-    /// Since when nothing has moved between two requests; `None` for a connection that does not rest, or is dismissed.
+    /// When the connection became idle between requests; `None` if it is busy or evicted.
     pub(crate) fn rests_since(&self) -> Option<Instant> {
         let rests = self.phase() == IDLE && !self.is_sending() && !self.is_dismissed();
         rests.then(|| self.since())
     }
 
-    /// Has the connection close once it has answered what it was asked.
+    /// Closes the connection after its current response.
     pub(crate) fn dismiss(&self) {
         self.dismissed.store(true, Ordering::Release);
         self.watcher.wake();
@@ -111,12 +111,12 @@ impl Activity {
         self.dismissed.load(Ordering::Acquire)
     }
 
-    /// The connection is to close in spite of what its peer still sends.
+    /// Requests a lingering close, because the peer may still be sending.
     pub(crate) fn part_gently(&self) {
         self.parting.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the peer may still be sending: told so, or in the middle of a head.
+    /// Whether the peer may still be sending: a lingering close was requested, or a head is incomplete.
     pub(crate) fn is_parting(&self) -> bool {
         self.parting.load(Ordering::Relaxed) || self.is_in_head()
     }
@@ -131,20 +131,19 @@ impl Activity {
         self.enter(REQUEST);
     }
 
-    /// A request was answered, and the whole answer is to be sent.
+    /// Records that a whole response is ready to be sent.
     pub(crate) fn answered(&self) {
         self.pace_ms.store(self.moved(), Ordering::Relaxed);
         self.phase.store(IDLE, Ordering::Relaxed);
     }
 
-    /// An answer begins that is made as it goes. A connection that was dismissed a moment ago gives its place to no other
-    /// client any more.
+    /// Begins a streamed response. This cancels a pending eviction.
     pub(crate) fn stream(&self, share: StreamPermit) {
         self.hold(share, STREAM);
     }
 
-    /// The answer that was made as it went is whole. What of it was not sent yet is the rest of an answer like any other;
-    /// but once the server has stopped it remains a stream's, which has less time.
+    /// Ends a streamed response. Its unsent rest counts as an ordinary response, except during shutdown, when the stream's
+    /// shorter deadline still applies.
     pub(crate) fn stream_ended(&self) {
         if !self.is_stopping() {
             self.share().take();
@@ -152,13 +151,13 @@ impl Activity {
         }
     }
 
-    /// The connection goes on in another protocol, for `owner`.
+    /// Marks the connection as upgraded by `owner`.
     pub(crate) fn switch(&self, share: StreamPermit, owner: Caller) {
         self.owner.get_or_init(|| owner);
         self.hold(share, SWITCHED);
     }
 
-    /// Who had the connection go on in another protocol.
+    /// The caller that upgraded the connection.
     pub(crate) fn owner(&self) -> Caller {
         self.owner.get().cloned().unwrap_or_default()
     }
@@ -190,7 +189,7 @@ impl Activity {
         self.stopped_ms.load(Ordering::Relaxed) != NEVER
     }
 
-    /// Bytes of a head have come, where none had.
+    /// Records received bytes; an idle connection begins a request head.
     pub(crate) fn read(&self) {
         if self.phase() == IDLE {
             self.enter(HEAD);
@@ -207,21 +206,21 @@ impl Activity {
             let worth_ms = (written as u64).saturating_mul(1_000) / ANSWER_RATE_MIN;
             let pace_ms = self.pace_ms.load(Ordering::Relaxed).saturating_add(worth_ms);
             self.pace_ms.store(pace_ms.min(NEVER - 1), Ordering::Relaxed);
-            // Who speaks another protocol need not flush.
+            // An upgraded connection's handler need not flush.
             if written == offered && self.is_switched() {
                 self.sent();
             }
         }
     }
 
-    /// The peer takes nothing for now. That is the beginning of an answer's time where a stream had been at rest.
+    /// Records a blocked write. For an idle stream this starts the response's deadline.
     pub(crate) fn blocked(&self) {
         if self.is_stream() && !self.is_sending() {
             self.pace_ms.store(self.moved(), Ordering::Relaxed);
         }
     }
 
-    /// All that there is to send was sent.
+    /// Records that all pending bytes were sent.
     pub(crate) fn sent(&self) {
         self.pace_ms.store(NEVER, Ordering::Relaxed);
     }
@@ -230,8 +229,8 @@ impl Activity {
         self.pace_ms.load(Ordering::Relaxed) != NEVER
     }
 
-    /// When the phase has lasted too long, which a request's never does, or the answer is not taken fast enough, or a
-    /// stream has not ended though the server stops.
+    /// When the connection times out: its phase lasts too long (never while a request runs), the client reads too slowly, or
+    /// a stream outlasts shutdown.
     pub(crate) fn deadline(&self, config: &Config) -> Option<Instant> {
         let (phase, since) = (self.phase(), self.since());
         let late = if self.is_sending() {
@@ -250,7 +249,7 @@ impl Activity {
         Some(late.map_or(end, |late| late.min(end)))
     }
 
-    /// Has `cx` be woken when the connection is dismissed or its socket dropped.
+    /// Registers `cx` to wake when the connection is evicted or its socket dropped.
     pub(crate) fn watch(&self, cx: &Context<'_>) {
         self.watcher.register(cx.waker());
     }
@@ -260,20 +259,20 @@ impl Activity {
         self.gone.load(Ordering::Acquire)
     }
 
-    /// Has a socket that speaks another protocol end for those who use it.
+    /// Closes an upgraded socket for its reader and writer.
     pub(crate) fn cut_off(&self) {
         self.cut_off.store(true, Ordering::Release);
         self.reader.wake();
         self.writer.wake();
     }
 
-    /// Ready when nothing more is read. Only a task that goes on in another protocol need ask.
+    /// Ready once reads are cut off. Only upgraded connections need to poll it.
     pub(crate) fn poll_read_cut_off(&self, cx: &Context<'_>) -> Poll<()> {
         self.reader.register(cx.waker());
         self.poll_cut_off()
     }
 
-    /// Ready when nothing more is taken. Only a task that goes on in another protocol need ask.
+    /// Ready once writes are cut off. Only upgraded connections need to poll it.
     pub(crate) fn poll_write_cut_off(&self, cx: &Context<'_>) -> Poll<()> {
         self.writer.register(cx.waker());
         self.poll_cut_off()
@@ -288,7 +287,7 @@ impl Activity {
         self.phase.store(phase, Ordering::Relaxed);
     }
 
-    /// Notes that something moved now; gives the time back.
+    /// Records activity now and returns the time.
     fn moved(&self) -> u64 {
         let now_ms = self.now_ms();
         self.since_ms.store(now_ms, Ordering::Relaxed);
@@ -312,7 +311,7 @@ impl Activity {
     }
 }
 
-/// The activity as the socket holds it: tells the watching task when the socket is dropped.
+/// The socket's handle to the activity; wakes the watching task when the socket is dropped.
 #[derive(Debug)]
 pub(crate) struct OfSocket(pub(crate) Arc<Activity>);
 
@@ -341,8 +340,8 @@ mod tests {
         StreamQuota::new(1, 1).acquire(StreamOwner::new(&Caller::Anybody, None, false)).unwrap()
     }
 
-    /// A stream at rest has no deadline; one whose client takes nothing has an idle timeout, and each byte that is taken
-    /// buys time at the least rate.
+    /// An idle stream has no deadline. One whose client stops reading has an idle timeout, which each byte read extends at
+    /// the minimum rate.
     #[tokio::test(start_paused = true)]
     async fn streams_rest_and_are_read() {
         let (activity, config) = (Activity::new(), Config::default());
@@ -360,7 +359,7 @@ mod tests {
         assert_eq!(activity.deadline(&config), None);
     }
 
-    /// Once the server stops, a stream has a short time to end, also where it was told all and its client does not read.
+    /// At shutdown a stream has a short time to end, even if its body is complete and its client does not read.
     #[tokio::test(start_paused = true)]
     async fn streams_end_when_the_server_stops() {
         let (activity, config) = (Activity::new(), Config::default());
@@ -373,7 +372,7 @@ mod tests {
         assert_eq!(activity.deadline(&config), end);
     }
 
-    /// Who is dismissed just when a stream begins keeps its place, so that another gives up its own.
+    /// A connection that is evicted just as a stream begins keeps its slot.
     #[tokio::test]
     async fn a_stream_keeps_its_place() {
         let activity = Activity::new();

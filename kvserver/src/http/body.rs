@@ -1,7 +1,7 @@
-//! A request's body: read whole, within a size, a time and a share of memory, or refused.
+//! Reads a request's body within limits on size, time and memory.
 //!
-//! A size that is declared is refused before a byte is asked for: hyper sends `100 Continue` only when the body is
-//! first read, so a caller that waits for it never sends what will not be taken.
+//! An oversized declared length is rejected before reading. hyper sends `100 Continue` only on the first read, so a caller
+//! that waits for it never sends a body that would be rejected.
 //!
 //! The caller's token is checked when the head arrives, and the body may take much longer. A body is therefore also refused if
 //! the token is revoked or expires before its last byte.
@@ -35,7 +35,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct BodyLimits<'a> {
     pub(crate) bytes_max: usize,
-    /// What to call a larger one.
+    /// The error code for a larger body.
     pub(crate) too_large: Code,
     pub(crate) timeout: Duration,
     /// Where its bytes are counted while they are held.
@@ -53,11 +53,11 @@ pub(crate) struct RequestBody {
     declared: Option<u64>,
     /// The caller waits for `100 Continue` before it sends.
     waits: bool,
-    /// What it was compressed with, or whatever else was done to it, where it says.
+    /// The `Content-Encoding`, if any.
     encoding: Option<HeaderValue>,
     /// Read to its end: the connection stands at the next request.
     ended: bool,
-    /// Too slow or torn: what follows will not come either.
+    /// Reading timed out or failed, so the rest will not arrive.
     given_up: bool,
     /// The caller whose token must stay valid; `None` where it has no token, or sends no body.
     sender: Option<(Arc<Authenticator>, Caller)>,
@@ -120,7 +120,7 @@ impl RequestBody {
         BodyStream { incoming, timeout, waits: None, has_ended }
     }
 
-    /// Readies the connection for the next request: whether it can be used for one.
+    /// Drains an unread body if possible; returns whether the connection can be reused.
     pub(crate) async fn settle(&mut self) -> bool {
         if self.ended {
             return true;
@@ -209,7 +209,7 @@ impl RequestBody {
     }
 }
 
-/// A body that a handler reads piece by piece. It fails if nothing arrives for too long.
+/// A body that a handler reads in chunks. It fails if nothing arrives for too long.
 pub(crate) struct BodyStream {
     incoming: Incoming,
     timeout: Duration,

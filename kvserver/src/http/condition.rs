@@ -11,8 +11,8 @@ use hyper::header::{
 };
 use proto::{Epoch, Expect, Level, Revision, Version};
 
-/// Refuses what would make a write one of a part, or one that depends on a time: keys have neither, and without it the
-/// write would be another.
+/// Rejects headers that ask for a partial or time-conditional write. Keys support neither, and ignoring the header would
+/// change the write's meaning.
 pub(crate) fn refuse_parts(headers: &HeaderMap) -> Result<(), Problem> {
     let not_taken = [CONTENT_RANGE, IF_MODIFIED_SINCE, IF_UNMODIFIED_SINCE];
     match not_taken.into_iter().find(|name| headers.contains_key(name)) {
@@ -48,7 +48,7 @@ pub(crate) fn of_change(headers: &HeaderMap) -> Result<Option<Epoch>, Problem> {
     }
 }
 
-/// What a key holds, as far as conditions go.
+/// A key's version and revision, against which conditions are evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct State {
     /// 0 where the key is absent.
@@ -60,7 +60,7 @@ pub(crate) struct State {
 impl State {
     pub(crate) const ABSENT: Self = Self { version: Version(0), revision: Revision(0) };
 
-    /// That a write finds the key just so, as exactly as a cluster of this level can say it.
+    /// The expectation that the key is still in this state, as exact as the cluster's level allows.
     pub(crate) fn expect(self, level: Level) -> Expect {
         match self {
             Self::ABSENT => Expect::Absent,
@@ -70,12 +70,12 @@ impl State {
     }
 }
 
-/// What becomes of a request.
+/// The result of evaluating a request's preconditions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Evaluation {
     /// Answer as if there were no condition.
     Serve,
-    /// `If-None-Match` does not hold: a reader has this value already, and a write must not be.
+    /// `If-None-Match` does not hold: a reader already has this value, and a write must fail.
     Matched,
     /// `If-Match` does not hold.
     Failed,
@@ -114,7 +114,7 @@ impl<'a> Condition<'a> {
         }
     }
 
-    /// The condition as a write can carry it; `None` where somebody has to look at the key first.
+    /// The condition as a write command can carry it; `None` if the key must be read first.
     pub(crate) fn expect(&self) -> Option<Expect> {
         match (&self.wanted, &self.unwanted) {
             (None, None) => Some(Expect::Any),
@@ -169,7 +169,7 @@ impl<'a> Tags<'a> {
     }
 }
 
-/// Adds the tags of a list to `tags`; `None` where it is none.
+/// Appends a list's tags to `tags`; `None` if it is malformed.
 fn read<'a>(mut list: &'a str, tags: &mut Vec<Tag<'a>>) -> Option<()> {
     loop {
         list = list.trim_start_matches([' ', '\t', ',']);
@@ -190,7 +190,7 @@ fn read<'a>(mut list: &'a str, tags: &mut Vec<Tag<'a>>) -> Option<()> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Tag<'a> {
     weak: bool,
-    /// What stands between the quotes. Tags of others are understood, and are no value's.
+    /// The text between the quotes. Foreign tags parse, but match no value.
     text: &'a str,
 }
 
@@ -208,7 +208,7 @@ impl std::fmt::Display for Tag<'_> {
     }
 }
 
-/// The version and, where it is said, the revision that a tag of ours names.
+/// Parses one of our tags into its version and optional revision.
 fn named(text: &str) -> Option<(Version, Option<Revision>)> {
     match text.split_once('-') {
         None => Some((Version(number(text)?), None)),
@@ -238,7 +238,7 @@ mod tests {
         State { version: Version(version), revision: Revision(revision) }
     }
 
-    /// A write carries what one command can express; for the rest somebody looks at the key.
+    /// A write carries the conditions that one command can express; others need a read first.
     #[test]
     fn writes() {
         let of = |wanted, unwanted| Condition::of(&headers(wanted, unwanted)).unwrap().expect();

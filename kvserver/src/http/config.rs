@@ -10,8 +10,8 @@ use std::time::Duration;
 /// Room in a request's head for everything but the key.
 const HEADER_BYTES_BESIDE_KEY: usize = 4 << 10;
 
-/// The longest time to answer in that can be configured: machines must remember for longer what a write came to
-/// (`SESSION_IDLE_MIN_MS` in `machine/bounds.rs`; `stamps.rs` holds one against the other).
+/// The longest configurable request timeout. State machines must remember a write's result for longer (`SESSION_IDLE_MIN_MS`
+/// in `machine/bounds.rs`; `stamps.rs` checks this).
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(300);
 
 /// The longest that a front end may be configured to wait for a client, in ms.
@@ -60,7 +60,7 @@ proto::settings! {
     }
 }
 
-/// A setting that cannot be.
+/// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field} {why}, not {value}")]
 pub struct ConfigError {

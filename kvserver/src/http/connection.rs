@@ -1,10 +1,10 @@
-//! One connection: hyper over a [`Socket`], and a timer that notices who is slow and who is idle.
+//! One connection: hyper over a [`Socket`], with timeouts for slow and idle clients.
 //!
-//! hyper has one timer for the head of a request, which also runs between requests. Here the two are told apart: a
-//! head that has begun must arrive soon, while a connection between requests may rest for longer.
+//! hyper's timer for a request's head also runs between requests. This module separates the two: a started head must arrive
+//! soon, while an idle connection may wait longer.
 //!
-//! A connection that goes on in another protocol leaves hyper, and is used by the handler that switched it. It keeps its
-//! place here, and is watched until the handler lets go of it.
+//! An upgraded connection passes from hyper to the handler that upgraded it. It keeps its slot and is monitored until the
+//! handler drops it.
 
 use crate::http::activity::Activity;
 use crate::http::context::{ConnectionState, HyperResult, RequestContext, RoutedRequest};
@@ -31,9 +31,8 @@ use std::task::{Context, Poll};
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
-/// Serves one connection until it ends, is too slow, is dismissed, or `stop` says that it is enough: then the
-/// request in flight is finished and no other taken. Where the process was suspended meanwhile, it ends at
-/// once, unless it is a stream.
+/// Serves one connection until it closes, times out, is evicted, or `stop` fires. In the last two cases the request in
+/// flight finishes first. After a process suspension it closes at once, unless it is a stream.
 pub(crate) async fn serve(stream: Box<dyn Stream>, state: ConnectionState, mut stop: watch::Receiver<bool>) {
     let (server, activity) = (Arc::clone(&state.server), Arc::clone(&state.activity));
     let _open = server.traffic.connection();
@@ -46,7 +45,7 @@ pub(crate) async fn serve(stream: Box<dyn Stream>, state: ConnectionState, mut s
         .with_upgrades();
     let mut timer = std::pin::pin!(sleep(server.config.idle_timeout()));
     let mut stopping = false;
-    // One task polls all of this: it is known once and for all whom to wake.
+    // One task polls all of this, so the waker is registered only once.
     poll_fn(|cx| {
         activity.watch(cx);
         Poll::Ready(())
@@ -101,8 +100,8 @@ pub(crate) async fn serve(stream: Box<dyn Stream>, state: ConnectionState, mut s
     }
 }
 
-/// Watches a connection that goes on in another protocol until its handler lets go of it. A handler whose client does not
-/// read, or that has not ended soon after the server stopped, finds the connection closed.
+/// Monitors an upgraded connection until its handler drops it. Closes it if the client stops reading or the handler outlasts
+/// shutdown.
 async fn accompany(
     activity: &Activity,
     server: &ServerState,
@@ -134,7 +133,7 @@ async fn accompany(
     }
 }
 
-/// Ends when the server is told to stop, or is gone.
+/// Resolves when the server shuts down or is dropped.
 pub(crate) async fn stopped(stop: &mut watch::Receiver<bool>) {
     while !*stop.borrow_and_update() {
         if stop.changed().await.is_err() {

@@ -104,14 +104,14 @@ impl<'a> RequestContext<'a> {
         Ok(self.server.streams.acquire(owner).map_err(|error| Error { outcome, ..error })?)
     }
 
-    /// Says more of what an admin does, for the audit log: no secret.
+    /// Adds detail to the request's audit entry. It must contain no secret.
     pub(crate) fn note(&self, more: &str) {
         if let Some(witness) = self.witness {
             witness.add(more);
         }
     }
 
-    /// The parameters of the query, all of which the endpoint must take.
+    /// Parses the query, rejecting parameters that the route does not document.
     pub(crate) fn query(&self) -> Result<Query<'a>, Problem> {
         Query::parse(self.head.uri.query(), self.query_names())
     }

@@ -25,7 +25,7 @@ impl Guard {
     /// Whether a request with this head may be answered.
     ///
     /// # Errors
-    /// Why not, for people.
+    /// A readable reason for the rejection.
     pub async fn admit(&self, head: &Parts) -> Result<(), String> {
         self.check(head).await.map_err(|problem| problem.detail)
     }

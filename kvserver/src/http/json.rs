@@ -1,5 +1,5 @@
-//! What stands in JSON. Bytes: text where they are UTF-8, base64 (standard alphabet, padded) beside `"b64":
-//! true` otherwise. Objects: by the names of their members, never by their places.
+//! JSON conventions. Bytes are text if they are UTF-8, otherwise base64 (standard alphabet, padded) with `"b64": true`.
+//! Structs are read from objects, never from arrays.
 
 use crate::http::response::{self, Response};
 use base64::Engine;
@@ -18,12 +18,12 @@ use std::ops::RangeInclusive;
 /// The content type of JSON.
 pub(crate) const TYPE: &str = "application/json";
 
-/// An answer of JSON.
+/// A JSON response.
 pub(crate) fn answer(value: &impl Serialize) -> Response {
     response::body(TYPE, write(value))
 }
 
-/// The JSON of an answer.
+/// Serialises a response body.
 pub(crate) fn write(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("plain structs with string keys are always JSON")
 }

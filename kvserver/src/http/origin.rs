@@ -1,15 +1,16 @@
-//! Whether a request may come from where it comes from. A browser asks whatever the pages ask for that its user
-//! visits, from a machine and a network that their authors cannot reach.
+//! Host and origin checks. A web page can make a browser send requests from a machine and network that the page's author
+//! cannot reach.
 //!
 //! A page has two ways to a node, and each shows in another header:
-//! - **The node's own address.** The browser says that another site asks: `Sec-Fetch-Site` where the node is on
-//!   loopback, `Origin` with whatever may change something. The content type proves nothing: `curl -d` sends a form's.
-//! - **A name of its own** that it makes lead to the node (DNS rebinding). To the browser both are one site then, and
-//!   the page may read, too. `Host` holds that name. So a name must be one that nobody can buy, a node's, or allowed
-//!   by the operator.
+//! - **The node's own address.** The browser marks the request as cross-site: with `Sec-Fetch-Site` if the node is on
+//!   loopback, and with `Origin` on any request that may change something. The content type proves nothing: `curl -d` sends
+//!   a form's.
+//! - **The page's own name**, resolved to the node (DNS rebinding). The browser then treats both as one site, and the page
+//!   can also read. `Host` holds that name, so it must be a name that cannot be registered publicly, a node's name, or one
+//!   that the operator allows.
 //!
-//! Who is no browser says neither site nor origin. A request that passes costs one look at each of its headers and no
-//! allocation. What a proxy says of its caller (`X-Forwarded-Host` and the like) is not looked at: anybody can say it.
+//! Non-browser clients send neither site nor origin. An accepted request costs one pass over its headers and no allocation.
+//! Proxy headers such as `X-Forwarded-Host` are ignored, because any client can forge them.
 
 use crate::service::ClusterView;
 use http_routes::Problem;
@@ -23,34 +24,34 @@ use std::sync::{PoisonError, RwLock};
 /// The setting that every refusal names.
 const SETTING: &str = "http.allowed_hosts (FLOTILLA_HTTP_ALLOWED_HOSTS)";
 
-/// Below these the public name service gives nothing away: they are reserved for a machine, its link, a private network
-/// (RFC 6761, 6762, 8375; `internal` by ICANN), and used by Kubernetes for services.
+/// Domains that public DNS does not delegate: reserved for a machine, its link or a private network (RFC 6761, 6762, 8375;
+/// `internal` by ICANN), or used by Kubernetes for services.
 const PRIVATE: [&str; 5] = ["localhost", "local", "internal", "home.arpa", "svc"];
 
 /// Allows every host.
 const ANY: &str = "*";
 
-/// By which names this node may be asked.
+/// The host names under which this node accepts requests.
 #[derive(Debug)]
 pub(crate) struct Origins {
     /// As the operator wrote them: names, `*.domain`, `*`.
     allowed: Vec<String>,
-    /// The hosts of the cluster's nodes, as far as this one knew when it last looked.
+    /// The hosts of the cluster's nodes at the last refresh.
     nodes: RwLock<Vec<String>>,
 }
 
-/// Why a request is not answered.
+/// Why a request fails the host or origin check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stranger<'a> {
-    /// It does not say whom it asks, or not as one can.
+    /// The `Host` header is missing or malformed.
     NoHost(&'static str),
-    /// It asks for a host that this node does not know itself by.
+    /// The host is not one of this node's names.
     OtherHost(&'a str),
-    /// The page of another site asks: its origin, `null` where the browser keeps that to itself.
+    /// A cross-site request, with its origin; `null` if the browser withholds it.
     OtherSite(&'a str),
 }
 
-/// What a head tells of where it comes from.
+/// The headers that identify a request's host and origin.
 #[derive(Default)]
 struct Told<'a> {
     host: Option<&'a HeaderValue>,
@@ -79,8 +80,7 @@ impl<'a> Told<'a> {
         told
     }
 
-    /// Whom the request asks, as `host` or `host:port`: a whole URL as its target goes before the header
-    /// (RFC 9112, section 3.2.2).
+    /// The requested `host` or `host:port`. An absolute URL as the target overrides the header (RFC 9112, section 3.2.2).
     fn authority(&self, head: &'a Parts) -> Result<&'a str, Stranger<'a>> {
         let host = match (self.host, self.hosts) {
             (Some(host), 1) => host,
@@ -101,7 +101,7 @@ impl Origins {
         origins
     }
 
-    /// Takes the names of the cluster's nodes in.
+    /// Refreshes the hosts of the cluster's nodes.
     pub(crate) fn learn(&self, cluster: &ClusterView) {
         let hosts = cluster.nodes.iter().filter_map(|node| Some(host_of(&node.http)?.to_owned()));
         *self.nodes.write().unwrap_or_else(PoisonError::into_inner) = hosts.collect();
@@ -125,7 +125,7 @@ impl Origins {
         self.admit_page(&told, head, authority)
     }
 
-    /// Whether the page that asks is one of this node's own, or its user's own doing.
+    /// Accepts requests from this node's own pages and those that the user initiated.
     fn admit_page<'a>(&self, told: &Told<'a>, head: &Parts, authority: &str) -> Result<(), Stranger<'a>> {
         let origin = told.origin.map(|origin| origin.to_str().unwrap_or("null"));
         let own = match told.site {
@@ -152,7 +152,7 @@ impl Origins {
         nodes.iter().any(|node| node.eq_ignore_ascii_case(host))
     }
 
-    /// `*` says by which names a node is asked, and not that every page may ask.
+    /// `*` allows any host name, but not any origin.
     fn is_allowed(&self, host: &str, or_any: bool) -> bool {
         self.allowed.iter().any(|allowed| match allowed.strip_prefix("*.") {
             Some(domain) => is_below(host, domain),
@@ -177,7 +177,7 @@ impl From<Stranger<'_>> for Problem {
                 StatusCode::FORBIDDEN,
                 "other_site",
                 format!(
-                    "a web page of another site asks, as any could that somebody visits (origin {origin}); if it is \
+                    "a web page of another site sent this request (origin {origin}); if it is \
                      this node's own page behind a proxy, list its host in {SETTING}"
                 ),
             ),
@@ -199,7 +199,7 @@ pub(crate) fn check_allowed(host: &str) -> Result<(), String> {
     }
 }
 
-/// Load balancers ask whether a node is well in HTTP/1.0, which has no `Host`; no browser speaks it.
+/// Whether this is a health probe. Load balancers send those in HTTP/1.0, which has no `Host` and which no browser uses.
 fn is_probe(head: &Parts) -> bool {
     matches!(head.uri.path(), "/healthz" | "/readyz")
 }
@@ -227,7 +227,7 @@ fn is_label(label: &str) -> bool {
     !label.is_empty() && label.bytes().all(is_of_name)
 }
 
-/// Whether no stranger can make `host` lead to a node: an address, a name without a dot, or one that is reserved.
+/// Whether an attacker cannot point `host` at a node: it is an address, a name without a dot, or a reserved name.
 fn is_private(host: &str) -> bool {
     let Some((_, last)) = host.rsplit_once('.') else { return true };
     // Only addresses end in a number.
@@ -240,7 +240,7 @@ fn is_below(host: &str, domain: &str) -> bool {
     end[0] == b'.' && end[1..].eq_ignore_ascii_case(domain.as_bytes())
 }
 
-/// Whether a page's origin, `http://host:port`, is the host that is asked; a port that is not said is the scheme's.
+/// Whether an origin, `http://host:port`, is the requested host. A missing port is the scheme's default.
 fn is_at(origin: &str, authority: &str) -> bool {
     let Some((scheme, page)) = origin.split_once("://") else { return false };
     let port = if scheme == "https" { ":443" } else { ":80" };
@@ -270,7 +270,7 @@ mod tests {
         origins.admit(head).err().map(|stranger| &*Problem::from(stranger).code.into_owned().leak())
     }
 
-    /// A node answers to its addresses, to names that nobody can buy, to its cluster's, and to no other, whatever the port.
+    /// A node accepts its addresses, reserved names and its cluster's names, on any port, and no other host.
     #[test]
     fn hosts() {
         let origins = origins(&[]);
@@ -308,7 +308,7 @@ mod tests {
         }
     }
 
-    /// Whoever looks after a node may ask whether it is well by any name, and so may our own programs ask anything.
+    /// Health probes and flotilla's own programs may use any host name.
     #[test]
     fn programs_use_any_name() {
         let (origins, other) = (origins(&[]), ("host", "kv.example.org:7101"));
@@ -318,7 +318,7 @@ mod tests {
         assert_eq!(refused(&origins, &head("PUT", "/v1/kv/k", &page)), Some("other_site"));
     }
 
-    /// Whom a request asks must be said, once; a whole URL says it before the header.
+    /// A request needs exactly one host; an absolute URL overrides the header.
     #[test]
     fn a_host_is_needed() {
         let origins = origins(&[]);
@@ -335,7 +335,7 @@ mod tests {
         }
     }
 
-    /// The operator's names are taken as written, with all below a domain where they say so; any host is not any page.
+    /// Allowed hosts match exactly or by wildcard domain; `*` does not allow every origin.
     #[test]
     fn allowed_hosts() {
         let ask = |allowed: &[&str], host: &str| {
@@ -358,8 +358,7 @@ mod tests {
         }
     }
 
-    /// The node's own pages may ask for everything, those of other sites for nothing but to be followed here by a link,
-    /// and who is no browser notices nothing.
+    /// The node's own pages may send anything, other sites may only link here, and non-browser clients are unaffected.
     #[test]
     fn pages() {
         let origins = origins(&[]);
@@ -391,7 +390,7 @@ mod tests {
         assert_eq!((ask("GET", &link), ask("POST", &link)), (None, Some("other_site")));
     }
 
-    /// A port that goes without saying is the same as one that is said.
+    /// A default port equals the same port given explicitly.
     #[test]
     fn ports_of_schemes() {
         for (origin, authority, same) in [

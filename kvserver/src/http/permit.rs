@@ -1,5 +1,5 @@
-//! A bound on what is held at once: requests in flight, bytes of bodies, bytes of answers. Nobody waits at it: who
-//! does not fit is told so, because a queue in front of a full queue only makes answers late.
+//! Limits on what is held at once: requests in flight, request bytes, response bytes. Excess is rejected rather than queued,
+//! because a queue in front of a full queue only adds latency.
 
 use bytes::Bytes;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ impl Drop for Permit<'_> {
     }
 }
 
-/// Units of a [`Gate`] that it need not outlive; given back when dropped.
+/// An owned permit for units of a [`Gate`], released on drop.
 #[derive(Debug)]
 pub(crate) struct Share {
     gate: Arc<Gate>,
@@ -75,7 +75,7 @@ impl Drop for Share {
     }
 }
 
-/// Bytes that are units of a [`Gate`].
+/// Bytes that count against a [`Gate`].
 struct Held {
     bytes: Bytes,
     _share: Share,

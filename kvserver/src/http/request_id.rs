@@ -1,4 +1,4 @@
-//! The id that goes with a request through answers, logs and traces of every node that it touches.
+//! The id that follows a request through responses, logs and traces on every node.
 //!
 //! Ids come from the caller where they have the right form, and from [`raftstore::random`] otherwise. They are
 //! names, never secrets and never a proof of anything.

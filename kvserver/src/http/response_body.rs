@@ -24,7 +24,7 @@ pub(crate) enum ResponseBody {
     Whole(Full<Bytes>),
     /// Of a known length, with its share of the memory for answers.
     Sized { body: Body, _share: Option<Share> },
-    /// Made as it goes.
+    /// Produced incrementally.
     Stream(Streaming),
 }
 
@@ -77,12 +77,12 @@ impl HandlerOutput for StreamingResponse {
     }
 }
 
-/// A body that is made as it goes.
+/// A body that is produced incrementally.
 pub(crate) struct Streaming {
     body: Body,
     activity: Arc<Activity>,
-    /// Server-sent events: their client comes back for more, so that the stream may end anywhere between two of them. Of
-    /// any other stream a part would pass for the whole.
+    /// Server-sent events: the client reconnects, so the stream may end between any two events. For other streams, a
+    /// truncated body would look complete.
     is_events: bool,
 }
 

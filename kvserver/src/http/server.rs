@@ -28,8 +28,8 @@ use tokio::task::{JoinError, JoinHandle, JoinSet};
 use tokio::time::{interval, sleep, timeout};
 use traces::Tracer;
 
-/// How many connections wait for a place at once, or are told that there is none; no more than there are places. Those who come after them are not
-/// accepted yet: the system keeps them, and they take no descriptor.
+/// How many accepted connections may wait for a slot or its rejection; never more than there are slots. Later ones stay in
+/// the kernel's backlog, where they use no descriptor.
 pub const WAITING_MAX: usize = 64;
 
 /// How long to wait after the system has refused to accept, for example because file descriptors ran out.
@@ -54,26 +54,26 @@ pub enum BindError {
     Config(#[from] ConfigError),
 }
 
-/// How a front end ended.
+/// The result of a graceful shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Drained {
     /// Every request in flight was answered.
     All,
-    /// Time ran out; so many connections were cut off.
+    /// The timeout elapsed, and this many connections were cut off.
     CutOff(usize),
 }
 
-/// What a front end serves beside its node's own paths, and whom.
+/// The server's extra routes and dependencies.
 pub struct Beside {
-    /// Its paths are served, too, where the node has none of its own. Those who ask for them pass the same checks of host
-    /// and origin and are bounded and counted alike; answers may be streams, and may go on in another protocol. Who asks
-    /// stands in the extensions of a request, an [`access::Caller`]: the router says what they may.
+    /// Extra routes, served where the node has none of its own. Their requests pass the same host and origin checks, limits
+    /// and metrics; responses may be streams or protocol upgrades. The caller is in the request's extensions as an
+    /// [`access::Caller`], and the router checks its permissions.
     pub mounted: Option<Router>,
-    /// Knows who asks; nobody needs a token where that is not said.
+    /// Identifies callers; by default no token is required.
     pub authenticator: Arc<Authenticator>,
     /// The time of day.
     pub clock: Arc<dyn Clock>,
-    /// Knows which requests are traced; none where that is not said.
+    /// Decides which requests are traced; by default none.
     pub tracer: Tracer,
 }
 
@@ -84,7 +84,7 @@ impl Default for Beside {
     }
 }
 
-/// A front end that serves. Dropping it cuts every connection off; [`shutdown`](Self::shutdown) is the gentle way.
+/// A running HTTP server. Dropping it cuts off every connection; [`shutdown`](Self::shutdown) is graceful.
 #[derive(Debug)]
 pub struct Server {
     address: SocketAddr,
@@ -134,7 +134,7 @@ impl Server {
         Self::bind_beside(network, address, config, service, Beside { mounted, ..Beside::default() }).await
     }
 
-    /// Listens as [`bind_on`](Self::bind_on) does, and serves what is said to be `beside`.
+    /// Listens as [`bind_on`](Self::bind_on) does, with the routes and dependencies in `beside`.
     ///
     /// # Errors
     /// [`BindError`]; nothing is left behind then.
@@ -217,7 +217,7 @@ impl Drop for Server {
     }
 }
 
-/// Accepts until told to stop; hands back the connections that are still open.
+/// Accepts until shutdown; returns the connections that are still open.
 async fn accept(
     mut listener: Box<dyn Listener>,
     server: Arc<ServerState>,
@@ -235,7 +235,7 @@ async fn accept(
     let (mut refused, mut pace) = (false, interval(suspension::PACE));
     loop {
         let arrival = async {
-            let room = Arc::clone(&rooms).acquire_owned().await.expect("rooms to wait in are never closed");
+            let room = Arc::clone(&rooms).acquire_owned().await.expect("the semaphore is never closed");
             (listener.accept().await, room)
         };
         let (accepted, room) = tokio::select! {
@@ -264,11 +264,11 @@ async fn accept(
                 connections.spawn(visit.clone().receive(stream, peer, room));
                 refused = false;
             }
-            // Who came has left again.
+            // The client disconnected before the accept.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
                 if !std::mem::replace(&mut refused, true) {
-                    tracing::warn!("cannot accept connections, tries again until it can: {error}");
+                    tracing::warn!("cannot accept connections, retrying: {error}");
                 }
                 visit.places.dismiss_idlest();
                 sleep(ACCEPT_PAUSE).await;
@@ -277,7 +277,7 @@ async fn accept(
     }
 }
 
-/// What each connection gets to see of the server.
+/// The server state that each accepted connection receives.
 #[derive(Clone)]
 struct Visit {
     places: Arc<ConnectionSlots>,
@@ -287,7 +287,7 @@ struct Visit {
 }
 
 impl Visit {
-    /// Serves a connection once it has a place, or says that there is none.
+    /// Serves a connection once it has a slot, or rejects it.
     async fn receive(self, stream: Box<dyn Stream>, peer: Option<IpAddr>, room: OwnedSemaphorePermit) {
         let Self { places, server, routes, stop } = self;
         let Some(place) = places.take().await else {
@@ -300,7 +300,7 @@ impl Visit {
     }
 }
 
-/// Says 503 once the caller has begun to ask, so that it knows what the answer answers.
+/// Sends 503 once the client has begun a request, so that it can match the response to it.
 async fn refuse(mut stream: Box<dyn Stream>, connections_max: usize) {
     let asked = timeout(PARTING_TIMEOUT, stream.read(&mut [0; 1])).await;
     if let Ok(Ok(1..)) = asked {

@@ -1,8 +1,8 @@
-//! The places for connections: so many are served at once, because each takes a descriptor, which the disk and other
-//! nodes need as well. Where all are taken, who has rested for longest gives its place to who comes.
+//! Limits concurrent connections, because each takes a descriptor that storage and peers also need. When all slots are
+//! taken, the longest-idle connection is evicted for a new one.
 //!
-//! A connection in the middle of a request, or with an answer on its way, is never dismissed. One that rests may be: its
-//! peer sees it closed, as after an idle timeout.
+//! A connection with a request or response in progress is never evicted. An evicted peer sees a close, as after an idle
+//! timeout.
 
 use crate::http::activity::Activity;
 use std::collections::BTreeMap;
@@ -11,10 +11,10 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long a connection must have rested before it is dismissed: what its peer may just have sent has arrived by then.
+/// The minimum idle time before eviction, so that bytes the peer just sent have arrived.
 const REST_MIN: Duration = Duration::from_millis(100);
 
-/// How long who comes waits for a place: a few times as long as it takes connections between two requests to rest.
+/// How long a new connection waits for a slot: a few times the minimum idle time.
 const WAIT_MAX: Duration = Duration::from_millis(400);
 
 /// See the [module](self).
@@ -26,14 +26,14 @@ pub(crate) struct ConnectionSlots {
 
 #[derive(Debug, Default)]
 struct Taken {
-    /// Who has a place, by number.
+    /// The open connections, by slot number.
     by: BTreeMap<u64, Arc<Activity>>,
     next: u64,
-    /// How many wait for a place.
+    /// How many connections wait for a slot.
     waiting: usize,
 }
 
-/// A place; free again when dropped.
+/// A connection's slot; released on drop.
 #[derive(Debug)]
 pub(crate) struct ConnectionSlot {
     pub(crate) activity: Arc<Activity>,
@@ -47,7 +47,7 @@ impl ConnectionSlots {
         Arc::new(Self { free: Arc::new(Semaphore::new(connections_max)), taken: Mutex::default() })
     }
 
-    /// A place for one connection; `None` where none became free in time.
+    /// Acquires a slot; `None` if none became free in time.
     pub(crate) async fn take(self: &Arc<Self>) -> Option<ConnectionSlot> {
         let permit = match Arc::clone(&self.free).try_acquire_owned() {
             Ok(permit) => permit,
@@ -61,8 +61,8 @@ impl ConnectionSlots {
         Some(ConnectionSlot { activity, number, places: Arc::clone(self), _permit: permit })
     }
 
-    /// Waits for a place. Who waits sees to it that as many leave as wait: whoever waits longest gets the first place that
-    /// becomes free, whomever it was given up for.
+    /// Waits for a slot, evicting until as many connections are closing as are waiting. Freed slots go to waiters in FIFO
+    /// order.
     async fn freed(&self) -> OwnedSemaphorePermit {
         self.lock().waiting += 1;
         let _waits = Waits(self);
@@ -71,18 +71,18 @@ impl ConnectionSlots {
             self.lock().dismiss_for_those_who_wait();
             tokio::select! {
                 biased;
-                permit = &mut freed => return permit.expect("places are never closed"),
+                permit = &mut freed => return permit.expect("the semaphore is never closed"),
                 () = sleep(REST_MIN / 4) => {}
             }
         }
     }
 
-    /// Dismisses the connection that has rested for longest, where there is one.
+    /// Evicts the longest-idle connection, if any.
     pub(crate) fn dismiss_idlest(&self) {
         self.lock().dismiss_idlest();
     }
 
-    /// Has each connection close once it has answered what it was asked.
+    /// Closes each connection after its current response.
     pub(crate) fn dismiss_all(&self) {
         self.lock().by.values().for_each(|activity| activity.dismiss());
     }
@@ -93,7 +93,7 @@ impl ConnectionSlots {
 }
 
 impl Taken {
-    /// Dismisses one more where fewer are leaving than wait.
+    /// Evicts one more connection if fewer are closing than waiting.
     fn dismiss_for_those_who_wait(&self) {
         if self.by.values().filter(|activity| activity.is_dismissed()).count() < self.waiting {
             self.dismiss_idlest();
@@ -110,7 +110,7 @@ impl Taken {
     }
 }
 
-/// Counts one who waits, until dropped.
+/// Counts a waiter until dropped.
 struct Waits<'a>(&'a ConnectionSlots);
 
 impl Drop for Waits<'_> {
@@ -129,7 +129,7 @@ impl Drop for ConnectionSlot {
 mod tests {
     use super::*;
 
-    /// Who rests longest leaves for who comes; who does not rest stays, and who finds no place in time is told so.
+    /// The longest-idle connection is evicted for a new one; busy ones stay, and a waiter without a slot times out.
     #[tokio::test(start_paused = true)]
     async fn the_idlest_leaves() {
         let places = ConnectionSlots::new(2);
@@ -153,7 +153,7 @@ mod tests {
         assert!(places.take().await.is_some());
     }
 
-    /// As many leave as come, in whatever order those who wait look for somebody, so that all of them find a place.
+    /// One connection is evicted per waiter, in whatever order the waiters poll, so all get a slot.
     #[tokio::test(start_paused = true)]
     async fn all_who_wait_find_a_place() {
         let places = ConnectionSlots::new(4);

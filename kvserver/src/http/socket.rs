@@ -1,7 +1,7 @@
-//! A connection's socket: counted, watched, and polite to a peer that still sends when it closes.
+//! A connection's socket, with byte counters, activity tracking and a lingering close.
 //!
-//! Closing with bytes unread makes the kernel reset the connection, and the peer would lose the answer that says why. So
-//! this side first reads what comes, for a bounded time.
+//! Closing with unread bytes makes the kernel reset the connection, and the peer would lose the error response. So this side
+//! first drains incoming bytes, for a bounded time.
 
 use crate::http::activity::{Activity, OfSocket};
 use crate::http::state::ServerState;
@@ -47,7 +47,7 @@ impl Socket {
         self.activity.wrote(written, offered);
     }
 
-    /// Writes by `write`, which offers so many bytes, as many as the peer takes.
+    /// Calls `write`, which offers `offered` bytes, and records the result.
     fn offer(
         &mut self,
         cx: &mut Context<'_>,
@@ -70,8 +70,8 @@ impl Socket {
         }
     }
 
-    /// Fails where the client of a stream has left. hyper does not look: it reads nothing before an answer is whole. A
-    /// client that only closes its own side has left, too: the two look alike until something is sent.
+    /// Fails if a stream's client has disconnected. hyper does not check: it reads nothing until the response is complete. A
+    /// half-close counts as a disconnect, because the two look alike until something is sent.
     fn look_ahead(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let mut scratch = [0; 1 << 10];
         let mut into = ReadBuf::new(&mut scratch);
@@ -84,7 +84,7 @@ impl Socket {
         Ok(())
     }
 
-    /// Reads and forgets until the peer closes, too.
+    /// Reads and discards until the peer also closes.
     fn poll_part(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let timer = || Box::pin(sleep_until(Instant::now() + PARTING_TIMEOUT));
         let closing = self.closing.get_or_insert_with(|| Closing { timer: timer(), read: 0 });
@@ -162,12 +162,12 @@ impl AsyncWrite for Socket {
     }
 }
 
-/// Sends a last message and reads what still comes, so that the peer gets to see the message.
+/// Sends a last message, then drains incoming bytes so that the peer receives it.
 pub(crate) async fn part(mut stream: Box<dyn Stream>, message: &[u8]) {
     let parting = async {
         stream.write_all(message).await?;
         stream.shutdown().await?;
-        // On the heap: here it would be a part of each connection, for as long as that rests.
+        // On the heap, so that it does not enlarge every idle connection's future.
         let mut scratch = vec![0; 4 << 10];
         let mut read = 0;
         while read < PARTING_BYTES_MAX {
@@ -180,7 +180,7 @@ pub(crate) async fn part(mut stream: Box<dyn Stream>, message: &[u8]) {
     };
     match timeout(PARTING_TIMEOUT, parting).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::debug!("peer left before it was told: {error}"),
-        Err(_) => tracing::debug!("peer goes on sending, closing"),
+        Ok(Err(error)) => tracing::debug!("peer disconnected before the final response: {error}"),
+        Err(_) => tracing::debug!("peer is still sending, closing"),
     }
 }

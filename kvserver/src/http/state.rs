@@ -27,14 +27,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 use traces::Tracer;
 
-/// How much longer than the deadline the service is waited for, so that its own answer, which knows the outcome,
-/// comes first.
+/// How long to wait for the service past the deadline, so that its own reply, which knows the outcome, arrives first.
 pub(crate) const GRACE: Duration = Duration::from_millis(500);
 
 /// Answers of up to this many bytes are not counted. A connection holds one at most: all 4,096 hold 256 MiB of them.
 const ANSWER_BYTES_UNCOUNTED: usize = 64 << 10;
 
-/// The most bytes of larger answers that are held at once, until they are sent; what finds no room is answered 429.
+/// The most bytes of larger responses held until sent; beyond that, requests get 429.
 const ANSWER_BYTES_IN_FLIGHT_MAX: usize = 256 << 20;
 
 /// A caller may hold this many streams for each one that is free: two thirds of all streams, which is half of all connections.
@@ -42,7 +41,7 @@ const STREAMS_PER_FREE_STREAM: usize = 2;
 
 /// What all connections share.
 pub(crate) struct ServerState {
-    /// The node. Of keys and leases it is asked through [`keys`](Self::keys), which looks at who asks.
+    /// The node. Key and lease requests go through [`keys`](Self::keys), which checks permissions.
     pub(crate) service: Arc<dyn Service>,
     pub(crate) authenticator: Arc<Authenticator>,
     leases: Leases,
@@ -154,7 +153,7 @@ impl ServerState {
         }
     }
 
-    /// The way to keys, for `caller`.
+    /// The node's key operations, restricted to what `caller` may do.
     pub(crate) fn keys<'a>(&'a self, caller: &'a Caller) -> Permitted<'a> {
         Permitted {
             service: &*self.service,
@@ -174,7 +173,7 @@ impl ServerState {
     /// byte is written or its connection is gone: hyper drops it no sooner.
     ///
     /// # Errors
-    /// `overloaded` where there is no room, with `outcome`: what was asked was done by now.
+    /// `overloaded` with `outcome` if the response memory is full; the request has already executed.
     pub(crate) fn counted_body(
         &self,
         content_type: &'static str,
@@ -200,7 +199,7 @@ impl ServerState {
         Ok(Some(self.answers.share(bytes).ok_or_else(|| answers_full(outcome))?))
     }
 
-    /// When the answer is due: `timeout` of the query from now on.
+    /// The request's deadline: now plus the query's `timeout`.
     pub(crate) fn deadline(&self, query: &Query<'_>) -> Result<Instant, Problem> {
         let given = query.number("timeout", 1, self.config.timeout_ms_max)?;
         Ok(Instant::now() + Duration::from_millis(given.unwrap_or(self.config.timeout_ms_default)))
@@ -213,7 +212,7 @@ impl ServerState {
 }
 
 fn token_ended(caller: &Caller, outcome: Outcome) -> Problem {
-    let message = format!("the token {} was good no more before the answer was there", caller.name());
+    let message = format!("the token {} was revoked or expired before the response was ready", caller.name());
     Error { code: Code::Unauthorized, outcome, message }.into()
 }
 

@@ -1,9 +1,8 @@
-//! Notices that this process did not run for a while: it was stopped, or its machine slept.
+//! Detects that the process was suspended: it was stopped, or its machine slept.
 //!
-//! Callers have given up by then and have written elsewhere. What they had sent here still waits in sockets,
-//! and the cluster may have forgotten the sessions by which it would know such a write again: carried out
-//! now, it would undo later ones. So what was connected before the end of a suspension is not listened to any
-//! more.
+//! By then callers have timed out and written elsewhere. Their old requests still wait in sockets, and the cluster may have
+//! dropped the sessions that would deduplicate them, so executing them could undo later writes. The server therefore closes
+//! connections opened before the suspension ended.
 
 use raftstore::Clock;
 use std::sync::Arc;
@@ -11,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often it is noted that the process runs.
+/// How often the server records that the process runs.
 pub(crate) const PACE: Duration = Duration::from_secs(1);
 
 /// A process that did not run for longer was suspended. Sessions are remembered for ten times as long at
@@ -41,7 +40,7 @@ impl SuspensionDetector {
         Self { clock, started: Instant::now(), ran_ms, ran_wall_ms, over_ms }
     }
 
-    /// Notes that the process runs; whether it was suspended before.
+    /// Records that the process runs; returns whether it was suspended before.
     pub(crate) fn note(&self) -> bool {
         let (now_ms, wall_ms) = (self.ms_of(Instant::now()), self.clock.now_ms());
         let was_suspended = self.look(now_ms, wall_ms);
@@ -50,14 +49,14 @@ impl SuspensionDetector {
         was_suspended
     }
 
-    /// Nobody notes any more that the process runs.
+    /// Disables detection, because ticks stop at shutdown.
     pub(crate) fn end(&self) {
         self.ran_ms.store(u64::MAX, Ordering::Relaxed);
         self.ran_wall_ms.store(u64::MAX, Ordering::Relaxed);
     }
 
-    /// Whether the process was suspended since the connection was opened that this asks for. It is found out
-    /// at once: connections may be read before anybody notes that the process runs again.
+    /// Whether the process was suspended since `opened`. Checks the clocks itself, because connections may be read before
+    /// the next tick.
     pub(crate) fn was_suspended_since(&self, opened: Instant) -> bool {
         self.look(self.ms_of(Instant::now()), self.clock.now_ms());
         self.ms_of(opened) < self.over_ms.load(Ordering::Relaxed)

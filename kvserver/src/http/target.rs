@@ -19,7 +19,7 @@ pub(crate) enum Plus {
 /// The bytes that `text` encodes.
 ///
 /// # Errors
-/// Where a `%` is not followed by two hexadecimal digits: its place.
+/// The offset of a `%` that is not followed by two hexadecimal digits.
 pub(crate) fn decode(text: &str, plus: Plus) -> Result<Cow<'_, [u8]>, usize> {
     let bytes = text.as_bytes();
     let special = |byte: u8| byte == b'%' || (byte == b'+' && plus == Plus::Space);

@@ -6,7 +6,7 @@ use hyper::http::request::Parts;
 use tokio::time::Instant;
 use traces::{Context, Span, Tracer};
 
-/// Programs ask for these all the time: traces of that would hide all others.
+/// Probes poll these paths constantly; their traces would hide all others.
 const PROBED: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 
 /// Begins a request's span, in its caller's trace where it has one; `None` where it is not to be traced.
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
     use hyper::Request;
 
-    /// Whoever asks whether a node is well begins no trace, and goes on with one of its own.
+    /// A health probe starts no trace, but continues one that its caller started.
     #[tokio::test]
     async fn probes_begin_no_trace() {
         let (tracer, _ended) = Tracer::new(1.0, || 0, || 1);

@@ -1,5 +1,4 @@
-//! The front end's own counters. Every place that counts touches a few atomics and nothing else; what is worth
-//! adding up is added up when somebody reads the page.
+//! The HTTP server's metrics. Recording touches only a few atomics; sums are computed on scrape.
 
 use crate::service::{MetricKind, MetricsText};
 use http_routes::{PathEntry, RouteTable};
@@ -12,8 +11,8 @@ const METHODS: [&str; 6] = ["GET", "HEAD", "PUT", "POST", "DELETE", "other"];
 
 /// The statuses that this front end answers; 0 counts all others.
 const STATUSES: [u16; 27] = [
-    200, 201, 204, 304, 400, 401, 403, 404, 405, 408, 409, 412, 413, 415, 422, 429, 500, 503, 504, 507, 101, 202,
-    206, 302, 303, 307, 0,
+    200, 201, 204, 304, 400, 401, 403, 404, 405, 408, 409, 412, 413, 415, 422, 429, 500, 503, 504, 507, 101,
+    202, 206, 302, 303, 307, 0,
 ];
 
 /// Upper bounds of the latency buckets, in microseconds.
@@ -92,10 +91,7 @@ pub(crate) enum Event {
 /// The metric and its help for each [`Event`], in the same order.
 const EVENTS: [(&str, &str); 6] = [
     ("flotilla_http_connections_refused_total", "Connections refused because too many were open."),
-    (
-        "flotilla_http_connections_dismissed_total",
-        "Idle connections closed because others needed their places.",
-    ),
+    ("flotilla_http_connections_dismissed_total", "Idle connections closed to make room for new ones."),
     (
         "flotilla_http_heads_timed_out_total",
         "Connections closed because a request's head did not arrive in time.",

@@ -1,7 +1,7 @@
 //! Keeps the record of each key's last change, in the same command that changes the key.
 //!
-//! A write with an [`Author`] replaces the record, and every other change removes it. A write that is refused, or answered from its
-//! session, changes no key and so no record. The records are among the shard's own keys, so snapshots and moves carry them.
+//! A write with an [`Author`] replaces the record, and every other change removes it. A rejected or deduplicated write
+//! changes no key and so no record. The records are system keys of the shard, so snapshots and moves include them.
 
 use super::author::Author;
 use super::bookkeeping::keep;

@@ -3,7 +3,7 @@
 //! ```text
 //!   log entry    0xA1 · message of (Author, Command)
 //! ```
-//! Both need [`Level::AUDIT`](proto::Level::AUDIT). An earlier build takes the first byte for a format that it does not read.
+//! Both need [`Level::AUDIT`](proto::Level::AUDIT). An earlier build reads the first byte as an unknown format version.
 
 use bincode::{Decode, Encode};
 use proto::{Command, DecodeError, SpaceId};
@@ -11,7 +11,7 @@ use proto::{Command, DecodeError, SpaceId};
 /// The first byte of a log entry with an author. No version of a plain command may ever be this.
 const MARK: u8 = 0xA1;
 
-/// Who sent a write, as the node that authenticated the request says.
+/// The sender of a write, as recorded by the node that authenticated the request.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Author {
     /// The token's name.
@@ -28,7 +28,7 @@ pub(crate) fn encode_authored(author: &Author, command: &Command<'_>, bytes: &mu
     proto::encode_into(&(author, command), bytes);
 }
 
-/// The command of a log entry, and its author where it has one.
+/// Decodes a log entry into its command and its optional author.
 pub(super) fn decode_entry(entry: &[u8]) -> Result<(Option<Author>, Command<'_>), DecodeError> {
     match entry {
         [MARK, message @ ..] => proto::decode(message).map(|(author, command)| (Some(author), command)),

@@ -1,7 +1,7 @@
-//! Copies of all keys, for backups: what is handed out, and what it says.
+//! Copies of all keys for backups, and the decoding of their chunks.
 //!
-//! Like those of single shards these copies are no part of the state that replicas agree on, and are gone with the machine in
-//! which they were begun. They have the format of all copies; [`backup_records`] tells of it what matters outside of a group.
+//! Like shard copies, they are not replicated and end with the machine that began them. They use the common copy format;
+//! [`backup_records`] extracts the records that matter outside a group.
 
 use super::KvMachine;
 use super::copy::{Copy, Now};
@@ -12,27 +12,27 @@ use super::shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused};
 use proto::{CopyToken, Epoch, KnownSpaces, LeaseId, ShardId, ShardState, SpaceId, Version};
 use raftstore::CopyStep;
 
-/// Until when a key stays.
+/// When a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyStay {
-    /// As long as this lease is alive.
+    /// With this lease.
     Lease(LeaseId),
-    /// Until then, by the group's time.
+    /// At this replicated time.
     Until(u64),
 }
 
-/// What a backup hears of a group. A later word about the same replaces an earlier one.
+/// A record in a group's backup stream. A later record for the same item replaces an earlier one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackupRecord<'a> {
     /// The group's time, in milliseconds.
     Time(u64),
-    /// The spaces of which the group was told.
+    /// The spaces that the group knows.
     Spaces(KnownSpaces),
-    /// Where a shard stands in its life here.
+    /// A shard's lifecycle state in this group.
     Shard(ShardId, ShardState),
-    /// Of all that was told of a shard but its state, nothing is here any more.
+    /// Discards all earlier records of a shard except its state.
     Cleared(ShardId),
-    /// A key; `None` where it is no more.
+    /// A key, or its deletion.
     Key {
         /// Its shard.
         shard: ShardId,
@@ -40,10 +40,10 @@ pub enum BackupRecord<'a> {
         space: SpaceId,
         /// The key.
         key: &'a [u8],
-        /// Its version and its value.
+        /// Its version and value; `None` if it was deleted.
         held: Option<(Version, &'a [u8])>,
     },
-    /// Until when a key stays; `None` where that is as long as nobody removes it.
+    /// A key's expiry.
     Stay {
         /// The key's shard.
         shard: ShardId,
@@ -51,18 +51,18 @@ pub enum BackupRecord<'a> {
         space: SpaceId,
         /// The key.
         key: &'a [u8],
-        /// Until when.
+        /// The expiry; `None` if the key never expires.
         stay: Option<KeyStay>,
     },
-    /// How long a lease lasts each time that it is kept alive, in milliseconds; `None` where it has ended.
+    /// A lease's TTL in milliseconds; `None` if the lease has ended.
     Lease(LeaseId, Option<u64>),
-    /// The last number of a sequence; `None` where it is forgotten.
+    /// The last number of a sequence; `None` if the sequence was deleted.
     Sequence {
         /// The shard of the prefix.
         shard: ShardId,
         /// The space of its keys.
         space: SpaceId,
-        /// What its keys begin with.
+        /// The prefix of its keys.
         prefix: &'a [u8],
         /// The number.
         last: Option<u64>,
@@ -70,7 +70,7 @@ pub enum BackupRecord<'a> {
 }
 
 impl KvMachine {
-    /// Begins a copy of all keys that are here. One that runs goes on.
+    /// Begins a copy of all keys in this group. Does nothing if the copy is already running.
     ///
     /// # Errors
     /// [`ShardCopyRefused::TooMany`].
@@ -87,11 +87,11 @@ impl KvMachine {
         Ok(())
     }
 
-    /// The next piece of such a copy: about `bytes_max` bytes (more only for a single larger record). Where nothing remains,
-    /// all pieces together say how the keys are now.
+    /// Returns the copy's next chunk of about `bytes_max` bytes (more only for a single larger record). When nothing
+    /// remains, the chunks together describe the current keys.
     ///
     /// # Errors
-    /// [`ShardCopyEnded`] where another machine took this one's place.
+    /// [`ShardCopyEnded`] if another machine has replaced the one that began the copy.
     pub fn backup_next(&self, copy: CopyToken, bytes_max: usize) -> Result<CopyStep, ShardCopyEnded> {
         let mut copies = self.copies.of_shards();
         let running = copies.get_mut(&copy).ok_or(ShardCopyEnded(copy))?;
@@ -99,8 +99,8 @@ impl KvMachine {
         Ok(running.step(now, &self.shards, bytes_max))
     }
 
-    /// The shards that are served here, each with the move that brought it; `None` while a transaction holds a key of any shard
-    /// that is here.
+    /// The served shards, each with the epoch of the move that brought it; `None` while a transaction locks any key in this
+    /// group.
     pub(crate) fn still_shards(&self) -> Option<Vec<(ShardId, Epoch)>> {
         let since = |(id, shard): (ShardId, &Shard)| match shard.state {
             ShardState::Serving { epoch, .. } => Some((id, epoch)),
@@ -110,10 +110,10 @@ impl KvMachine {
     }
 }
 
-/// What a piece of such a copy says, in its order.
+/// Decodes the records of a backup chunk, in order.
 ///
 /// # Errors
-/// Why this build cannot read it.
+/// The reason why this build cannot decode the chunk.
 pub fn backup_records(
     piece: &[u8],
 ) -> Result<impl Iterator<Item = Result<BackupRecord<'_>, String>>, String> {
@@ -143,7 +143,7 @@ fn told(space: SpaceId, record: StateRecord<'_>) -> Result<Option<BackupRecord<'
     })
 }
 
-/// What a key says: one of a caller, or one that the shard keeps for itself.
+/// Converts a user key or a system key to a backup record.
 fn told_key<'a>(
     shard: ShardId,
     space: SpaceId,

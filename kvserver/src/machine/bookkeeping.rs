@@ -1,11 +1,11 @@
-//! How a shard keeps its own [records](super::records), and tells the copies of it.
+//! Writes a shard's system [records](super::records) and marks them in the running copies.
 
 use super::copy::{Copies, Part};
 use super::shard::Shard;
 use proto::{Expect, Revision, ShardId, SpaceId};
 use std::borrow::Cow;
 
-/// Keeps a record of the shard's own, or forgets it. No caller sees it, so it is no change of the shard: there is no event.
+/// Stores or deletes a system record. Clients cannot see it, so it produces no event.
 pub(super) fn keep(id: ShardId, shard: &mut Shard, key: &[u8], record: Option<&[u8]>, copies: &mut Copies) {
     let revision = shard.events.revision().max(Revision(1));
     let existed = shard.own(key).is_some();

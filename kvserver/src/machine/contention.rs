@@ -1,7 +1,6 @@
-//! Which keys a write needs for itself, and which of them transactions have locked.
+//! Finds the keys that a write needs exclusively, and which of them transactions have locked.
 //!
-//! Owns no state, and replicas do not agree on any of this: a leader asks before it proposes a command, so that locks are granted
-//! in a fair order.
+//! Owns no state and is not replicated: the leader checks before it proposes a command, so that locks are granted fairly.
 
 use super::KvMachine;
 use super::leases;
@@ -10,13 +9,13 @@ use super::ranges::KeyRange;
 use super::records::{ATTACHED, Bond, Due, lease_key, place_in, place_of};
 use proto::{LeaseId, LeaseWord, Operation, Part, ShardId, SpaceId, Step, Write};
 
-/// The most keys of a lease that are looked at: it may have any number.
+/// The most keys of a lease that are checked; a lease may have any number.
 const LEASE_KEYS_MAX: usize = 64;
 
 /// The most expired keys of a shard that are compared with a range, the earliest first.
 const DUE_KEYS_MAX: usize = 64;
 
-/// A key that transactions can lock: a caller's, or one that stands for a lease or a sequence.
+/// A key that transactions can lock: a user key, or one that represents a lease or a sequence.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LockKey {
     pub(crate) shard: ShardId,
@@ -29,13 +28,13 @@ impl LockKey {
         Self { shard, space, key: key.into() }
     }
 
-    /// What a part of a transaction locks once it has prepared, and whether for itself alone.
+    /// The keys that a transaction part locks once prepared, each with whether the lock is exclusive.
     pub(crate) fn of_part(shard: ShardId, part: &Part<'_>) -> impl Iterator<Item = (Self, bool)> {
         let held = held_by(part).into_iter();
         held.map(move |(space, key, is_exclusive)| (Self { shard, space, key }, is_exclusive))
     }
 
-    /// The keys that a write needs for itself.
+    /// The keys that a write needs exclusively.
     pub(crate) fn exclusive_of(space: SpaceId, write: &Write<'_>, step: Option<&Step<'_>>) -> Vec<Self> {
         if let Some(step) = step {
             let parts = step.parts_elsewhere().iter().map(|(shard, part)| (*shard, part));
@@ -55,7 +54,7 @@ impl LockKey {
 }
 
 impl KvMachine {
-    /// The keys that a write needs for itself and that transactions have locked.
+    /// The keys that a write needs exclusively and that transactions have locked.
     pub(crate) fn contested(
         &self,
         space: SpaceId,
@@ -78,13 +77,13 @@ impl KvMachine {
         let prefix = lease_key(ATTACHED, lease);
         let attached = shard.own_records_of(&prefix).take(LEASE_KEYS_MAX);
         let places = attached.filter_map(|(key, _)| place_in(&key[prefix.len()..]));
-        // Who is about to attach a key has locked the prefix itself.
+        // A transaction that will attach a key locks the prefix itself.
         let places = places.chain([(SpaceId::SYSTEM, &*prefix)]);
         let locked = places.filter(|(space, key)| shard.derived.locks.of(*space, key) != Hold::default());
         locked.map(|place| LockKey::new(id, place)).collect()
     }
 
-    /// Whether a part of a transaction relies on a lease or a key whose time is over at `now_ms`, though it is still there.
+    /// Whether a transaction part relies on a lease or key that has expired at `now_ms` but is not yet removed.
     pub(crate) fn relies_on_expired(&self, shard: ShardId, part: &Part<'_>, now_ms: u64) -> bool {
         let Ok(shard) = self.served(shard) else { return false };
         let has_ended = |lease| leases::expires_ms(shard, lease).is_some_and(|at_ms| at_ms <= now_ms);

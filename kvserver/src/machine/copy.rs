@@ -1,27 +1,23 @@
-//! Copies of a machine, or of one of its shards, made while it goes on working.
+//! Incremental copies of a machine or of one shard, made while commands are still applied.
 //!
-//! Owns, for each copy under way, how far the first pass has come and which records changed behind it. The
-//! state is an ordered set of places: for each shard its state, then its keys, space by space, then its
-//! sessions, then its tail (the events and with them the revision). The first pass hands all of them out in order; a change
-//! ahead of it needs no note, a change behind it makes its place dirty, and sweeps hand dirty places out
-//! again, round and round, until none is left. Time, and the spaces that the machine was told of, are handed out
-//! at the start of every step in which they have changed.
+//! Tracks, for each running copy, the progress of the first pass and the records that changed behind it. The state is an
+//! ordered set of positions: for each shard its state, its keys by space, its sessions, then its tail (the events, and so
+//! the revision). The first pass emits them in order. A change ahead of it needs no tracking; a change behind it marks the
+//! position dirty, and repeated sweeps emit dirty positions until none is left. The time and the known spaces are emitted at
+//! the start of every step in which they have changed.
 //!
-//! A dirty place remembers whether the loader holds its record. One that the loader does not hold and that is
-//! gone again is forgotten, hence a place is dirty only if its record exists or was handed out: the memory of
-//! a copy is bounded by the keys (not values) and sessions that exist or did when they were handed out,
-//! however many come and go meanwhile. Events need no dirty places at all: a copy remembers for each shard
-//! the revision up to which it has handed them out. A shard that is emptied at once needs none either: one
-//! record tells the loader to do the same, before anything else of that shard is handed out.
+//! A dirty position records whether the loader has its record. If the loader does not and the record is deleted, the
+//! position is dropped. A copy's memory is therefore bounded by the keys (not values) and sessions that exist or existed
+//! when emitted, regardless of churn. Events need no dirty positions: a copy tracks the last emitted revision per shard. Nor
+//! does a cleared shard: one record, emitted before anything else of that shard, tells the loader to clear it too.
 //!
-//! What changes in a shard that is exported is noted by every replica from the same place of the log on,
-//! whether it hands a copy out or not: one that takes over hands out what lies ahead of what the loader
-//! holds, and what was noted behind it. It cannot know which of these places the loader holds, so it tells it
-//! of keys that are absent whether or not the loader ever had them.
+//! Every replica tracks the changes of an exported shard from the same log index on, whether or not it serves the copy. A
+//! replica that takes over emits everything beyond the loader's position, and the tracked changes before it. It cannot know
+//! which of those the loader has, so it reports absent keys even if the loader never had them.
 //!
-//! A copy of one shard is the same without the shard's state, which is the group's and stays, and with the
-//! time in every piece: the group that takes it in lives by another clock. It ends when its shard is emptied.
-//! One for a backup is of all shards, without sessions and events.
+//! A single-shard copy omits the shard's state, which belongs to the group, and has the time in every chunk, because the
+//! destination has a different clock. It ends when its shard is cleared. A backup copy covers all shards, without sessions
+//! and events.
 
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::held::Held;
@@ -39,25 +35,25 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 type Shards = BTreeMap<ShardId, Shard>;
 
-/// Up to how many bytes the dirty records are summed one by one, once the first pass is over; beyond, what
-/// remains is a mere estimate above this. As much as raftstore copies in one hold of its lock, and no more:
-/// all of them are looked up at every step.
+/// After the first pass, the sizes of dirty records are summed exactly up to this many bytes; beyond it the remainder is an
+/// estimate above this. It equals what raftstore copies under one hold of its lock, and is no larger because every step
+/// looks up all these records.
 const EXACT_BYTES_MAX: u64 = raftstore::COPY_LAST_BYTES;
 
-/// A key with the longest value must travel in one piece: a copy that is refused stops every replica.
+/// The longest key with the longest value must fit into one chunk: a rejected copy stops every replica.
 const _: () = assert!(
     KEY_BYTES_MAX + VALUE_BYTES_MAX + SPACES_BYTES_MAX + 4 * RECORD_OVERHEAD_BYTES
         <= raftstore::PIECE_BYTES_MAX
 );
 
-/// The most bytes that the list of the spaces takes which a machine was told of.
+/// The largest encoded size of the list of known spaces.
 const SPACES_BYTES_MAX: usize = 5 * SPACES_MAX;
 
-/// The most bytes that the places take, about, that changed in a shard since it was exported: they are copied
-/// at once where a copy is taken over, in milliseconds. Beyond it the copy begins again instead.
+/// The approximate memory limit for the positions that changed since a shard was exported. A takeover clones them at once,
+/// in milliseconds. Beyond the limit the copy restarts instead.
 pub const EXPORT_BYTES_MAX: usize = 8 << 20;
 
-/// What a place that changed takes beside its key, in bytes.
+/// The memory of a changed position in addition to its key, in bytes.
 const EXPORT_PLACE_BYTES: usize = 64;
 
 /// A part of a shard's state, in the order of a copy.
@@ -87,21 +83,19 @@ struct CopyPlace<'a> {
     part: Part<'a>,
 }
 
-/// The dirty parts of one shard, at least one: `true` where the loader holds a record there, `false` only
-/// where the record exists.
+/// The dirty parts of one shard, never empty. `true` if the loader has a record there; `false` only if the record exists.
 pub(super) type Dirty = BTreeMap<Part<'static>, bool>;
 
-/// The copies under way. The caller that begins them bounds their number.
+/// The running copies. The caller that begins them bounds their number.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
-    /// How many were ever begun of the whole machine; ids are never used again.
+    /// The number of whole-machine copies ever begun; ids are never reused.
     begun: u64,
     running: BTreeMap<CopyId, Copy>,
-    /// Copies of one shard each. Their steps change nothing but themselves, so they are made through shared
-    /// references.
+    /// Single-shard copies. Their steps change only the copy, so they work through shared references.
     of_shards: Mutex<BTreeMap<CopyToken, Copy>>,
-    /// What changed in each shard since it was exported. No part of the state that replicas agree on: one
-    /// that was loaded meanwhile has none.
+    /// The changes in each shard since it was exported. Not replicated: a replica that was restored from a snapshot since
+    /// then has none.
     exports: Mutex<BTreeMap<ShardId, Export>>,
 }
 
@@ -110,14 +104,14 @@ pub(super) struct Copies {
 struct Export {
     epoch: Epoch,
     copy: CopyToken,
-    /// As the dirty places of a copy that has handed out everything. The tail is not among them.
+    /// Like the dirty positions of a copy that has emitted everything, without the tail.
     places: Dirty,
-    /// About how many bytes they take.
+    /// Their approximate size in bytes.
     bytes: usize,
 }
 
 impl Export {
-    /// Its places, to look up one that is borrowed.
+    /// The changed positions, for lookup with a borrowed key.
     fn noted(&self) -> &BTreeMap<Part<'_>, bool> {
         &self.places
     }
@@ -139,7 +133,7 @@ impl Copies {
         self.running.is_empty() && self.of_shards.get_mut().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
-    /// The next piece of copy `id`, out of the state as it is now.
+    /// Returns the next chunk of copy `id` from the current state.
     pub(super) fn step(&mut self, id: CopyId, now: Now<'_>, shards: &Shards, bytes_max: usize) -> CopyStep {
         let copy = self.running.get_mut(&id).expect("only a running copy takes a step");
         copy.step(now, shards, bytes_max)
@@ -150,11 +144,11 @@ impl Copies {
         self.of_shards.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes a change: whether its record existed before it, and whether it does now.
+    /// Records a change, with whether its record existed before and whether it exists now.
     pub(super) fn mark(&mut self, shard: ShardId, part: &Part<'_>, existed: bool, exists: bool) {
         let of_shards = self.of_shards.get_mut().unwrap_or_else(PoisonError::into_inner);
         let exports = self.exports.get_mut().unwrap_or_else(PoisonError::into_inner);
-        // Asked several times for every write, and mostly nobody copies.
+        // Called several times per write, usually with no copy running.
         if self.running.is_empty() && of_shards.is_empty() && exports.is_empty() {
             return;
         }
@@ -164,7 +158,7 @@ impl Copies {
         self.note(shard, part);
     }
 
-    /// Notes a change for a replica that may take a copy over. Too many changes rule that out.
+    /// Tracks a change so that this replica can take over a copy. Too many changes end the tracking.
     fn note(&mut self, shard: ShardId, part: &Part<'_>) {
         let exports = self.exports.get_mut().unwrap_or_else(PoisonError::into_inner);
         let Some(export) = exports.get_mut(&shard) else { return };
@@ -180,10 +174,10 @@ impl Copies {
         }
     }
 
-    /// Notes from now on what changes in a shard; gives back what was noted before.
+    /// Starts tracking a shard's changes; returns the previously tracked positions.
     pub(super) fn export(&mut self, shard: ShardId, epoch: Epoch, copy: CopyToken) -> Option<Dirty> {
         let exports = self.exports.get_mut().unwrap_or_else(PoisonError::into_inner);
-        // Two steps of one entry of the log: the earlier one has noted more.
+        // Two steps in one log entry: the earlier one has tracked more.
         if exports.get(&shard).is_some_and(|export| export.copy == copy) {
             return None;
         }
@@ -191,21 +185,20 @@ impl Copies {
         exports.insert(shard, export).map(|export| export.places)
     }
 
-    /// Notes nothing more of a shard for a move up to `epoch`; gives back what was noted.
+    /// Stops tracking a shard for moves up to `epoch`; returns the tracked positions.
     pub(super) fn export_end(&self, shard: ShardId, epoch: Epoch) -> Option<Dirty> {
         let mut exports = self.exports.lock().unwrap_or_else(PoisonError::into_inner);
         let ended = exports.get(&shard).is_some_and(|export| export.epoch <= epoch);
         if ended { exports.remove(&shard).map(|export| export.places) } else { None }
     }
 
-    /// The shards that are exported, the moves, and the copies.
+    /// The exported shards with their move epochs and copy tokens.
     pub(super) fn exports(&self) -> Vec<(ShardId, Epoch, CopyToken)> {
         let exports = self.exports.lock().unwrap_or_else(PoisonError::into_inner);
         exports.iter().map(|(shard, export)| (*shard, export.epoch, export.copy)).collect()
     }
 
-    /// A copy that goes on behind what its loader holds, where all that has changed since its beginning was
-    /// noted.
+    /// Creates a copy that resumes at the loader's position, if all changes since its start were tracked.
     pub(super) fn resumed(&self, shard: ShardId, copy: CopyToken, held: &Held) -> Option<Copy> {
         let exports = self.exports.lock().unwrap_or_else(PoisonError::into_inner);
         let export = exports.get(&shard).filter(|export| export.copy == copy)?;
@@ -229,8 +222,7 @@ impl Copies {
         Some(resumed)
     }
 
-    /// Notes that a shard has been emptied at once; gives back what is now known for nothing, and may take a
-    /// while to free.
+    /// Records that a shard was cleared; returns the obsolete dirty sets, which may be slow to free.
     pub(super) fn clear(&mut self, shard: ShardId) -> Vec<Dirty> {
         let of_shards = self.of_shards.get_mut().unwrap_or_else(PoisonError::into_inner);
         let ended = of_shards.extract_if(.., |_, copy| copy.only == Some(shard));
@@ -248,12 +240,12 @@ impl Copies {
 enum Reach {
     #[default]
     Nothing,
-    /// All places up to this one, inclusive.
+    /// All positions up to this one, inclusive.
     UpTo(CopyPlace<'static>),
     Everything,
 }
 
-/// What the machine holds beside its shards.
+/// The machine's state outside its shards.
 #[derive(Clone, Copy)]
 pub(super) struct Now<'a> {
     pub(super) time_ms: u64,
@@ -267,23 +259,21 @@ pub(super) struct Copy {
     /// Whether sessions and events are left out.
     is_of_keys: bool,
     reach: Reach,
-    /// Bytes handed out by the first pass of the shard that it is in.
+    /// The bytes that the first pass has emitted for its current shard.
     reached_bytes: u64,
-    /// Shards that were emptied since something of them was handed out, of which the loader is still to hear.
+    /// Shards that were cleared after part of them was emitted, and whose `Cleared` record is still pending.
     cleared: BTreeSet<ShardId>,
-    /// Places that changed since they were handed out, none ahead of `reach`.
+    /// Positions that changed since they were emitted; none is ahead of `reach`.
     dirty: BTreeMap<ShardId, Dirty>,
-    /// The place at which the present sweep stands, so that a hot place is not handed out again before the
-    /// others had their turn.
+    /// The current sweep's position, so that a hot record is not emitted again before the others.
     swept: Option<CopyPlace<'static>>,
-    /// The revision up to which each shard's events were handed out.
+    /// The last emitted revision of each shard's events.
     events: BTreeMap<ShardId, Revision>,
-    /// The time that was handed out last.
+    /// The last emitted time.
     time_ms: Option<u64>,
-    /// The spaces that were handed out last.
+    /// The last emitted list of spaces.
     spaces: KnownSpaces,
-    /// Whether another replica has begun it, so that a dirty place says nothing of what the loader holds
-    /// there.
+    /// Whether another replica began the copy, in which case a dirty position does not tell what the loader has.
     resumed: bool,
 }
 
@@ -303,7 +293,7 @@ impl Copy {
         self.only
     }
 
-    /// Whether the first pass has handed out what was at this place, or knew that nothing was.
+    /// Whether the first pass is past this position.
     fn has_passed(&self, shard: ShardId, part: &Part<'_>) -> bool {
         match &self.reach {
             Reach::Nothing => false,
@@ -321,7 +311,7 @@ impl Copy {
         }
         let dirty: Option<&BTreeMap<Part<'_>, bool>> = self.dirty.get(&shard);
         match dirty.and_then(|dirty| dirty.get(part)) {
-            // Behind the first pass and not dirty: the loader holds just what was here before the change.
+            // Behind the first pass and clean: the loader has exactly the record from before the change.
             None => {
                 if existed || exists {
                     self.dirty.entry(shard).or_default().insert(part.clone().into_owned(), existed);
@@ -336,7 +326,7 @@ impl Copy {
         }
     }
 
-    /// Forgets that a place is dirty.
+    /// Marks a position clean.
     fn clean(&mut self, shard: ShardId, part: &Part<'static>) {
         if let Some(dirty) = self.dirty.get_mut(&shard) {
             dirty.remove(part);
@@ -346,7 +336,7 @@ impl Copy {
         }
     }
 
-    /// Of a shard that is emptied, the loader is to forget all; gives back the places that were dirty.
+    /// Schedules a `Cleared` record for a shard; returns its dirty positions.
     fn clear(&mut self, shard: ShardId) -> Option<Dirty> {
         if !self.has_passed(shard, &Part::State) {
             return None;
@@ -372,7 +362,7 @@ impl Copy {
             piece.push_time(time_ms);
             self.time_ms = Some(time_ms);
         }
-        // The group that takes in one shard hears of spaces from its own leader.
+        // The destination of a single shard learns of spaces from its own leader.
         if self.only.is_none() && self.spaces != *spaces {
             piece.push_spaces(spaces);
             self.spaces.clone_from(spaces);
@@ -385,7 +375,7 @@ impl Copy {
         CopyStep { bytes, remaining: self.remaining(shards) }
     }
 
-    /// Tells of shards that were emptied; says whether all are told of.
+    /// Emits the pending `Cleared` records; returns whether all fit.
     fn hand_cleared(&mut self, piece: &mut Piece) -> bool {
         while let Some(&shard) = self.cleared.first() {
             if !piece.has_room(0) {
@@ -402,7 +392,7 @@ impl Copy {
         (self.only.unwrap_or(ShardId(0)), self.only.unwrap_or(ShardId(u32::MAX)))
     }
 
-    /// Goes on with the first pass until the piece is full; says whether the pass is over.
+    /// Continues the first pass until the chunk is full; returns whether the pass is complete.
     fn first_pass(&mut self, shards: &Shards, piece: &mut Piece) -> bool {
         let (least, last) = self.bounds();
         let first = match &self.reach {
@@ -423,7 +413,7 @@ impl Copy {
         true
     }
 
-    /// Hands out what of shard `id` lies ahead; says whether nothing of it is left.
+    /// Emits the rest of shard `id`; returns whether it is complete.
     fn first_pass_shard(&mut self, id: ShardId, shard: &Shard, piece: &mut Piece) -> bool {
         let reached = match &self.reach {
             Reach::UpTo(place) if place.shard == id => Some(&place.part),
@@ -469,7 +459,7 @@ impl Copy {
         }
     }
 
-    /// Hands out the shard's events that were not yet, then their end; says whether the end is reached.
+    /// Emits the shard's new events, then its tail record; returns whether all fit.
     fn hand_tail(&mut self, id: ShardId, shard: &Shard, piece: &mut Piece) -> bool {
         let handed = self.events.entry(id).or_default();
         for event in shard.events.after(*handed) {
@@ -488,7 +478,7 @@ impl Copy {
         true
     }
 
-    /// Hands out dirty places, each once before any again, until none is left or the piece is full.
+    /// Emits dirty positions in turn until none is left or the chunk is full.
     fn sweep(&mut self, shards: &Shards, piece: &mut Piece) {
         while let Some(place) = self.next_dirty() {
             if !self.hand_again(&place, shards, piece) {
@@ -500,8 +490,8 @@ impl Copy {
         self.swept = None;
     }
 
-    /// The first dirty place behind the last one that was swept, or else of all. Within a shard that the
-    /// loader does not know its state is the first, and no place of it was swept before.
+    /// The first dirty position after the last swept one, wrapping around. In a shard that the loader does not know, the
+    /// state comes first and no position has been swept yet.
     fn next_dirty(&self) -> Option<CopyPlace<'static>> {
         let ahead = self.swept.as_ref().and_then(|swept| {
             let rest = self.dirty.get(&swept.shard);
@@ -519,7 +509,7 @@ impl Copy {
         })
     }
 
-    /// Hands out what is at `place` now; says whether it fitted.
+    /// Emits the current record at `place`; returns whether it fit.
     fn hand_again(&mut self, place: &CopyPlace<'static>, shards: &Shards, piece: &mut Piece) -> bool {
         let id = place.shard;
         let shard = shards.get(&id).expect("only places of present shards are marked");
@@ -554,8 +544,8 @@ impl Copy {
         fits
     }
 
-    /// About how many bytes are still to be handed out, 0 if and only if nothing is. Once the first pass is
-    /// over, never less than there are, as long as they are at most [`EXACT_BYTES_MAX`].
+    /// The approximate bytes left to emit; 0 if and only if nothing is left. After the first pass it never understates a
+    /// remainder of at most [`EXACT_BYTES_MAX`].
     fn remaining(&self, shards: &Shards) -> u64 {
         let (least, last) = self.bounds();
         let again = self.dirty_bytes(shards) + (self.cleared.len() * RECORD_OVERHEAD_BYTES) as u64;
@@ -570,8 +560,8 @@ impl Copy {
         (ahead.saturating_sub(self.reached_bytes) + again).max(1)
     }
 
-    /// The sizes of the dirty records, as long as they are few and nothing else is left; the average of all
-    /// records says nothing of them where a few large ones are written all the time.
+    /// The size of the dirty records, summed exactly while they are few and the first pass is complete. The average record
+    /// size would mislead if a few large records are rewritten constantly.
     fn dirty_bytes(&self, shards: &Shards) -> u64 {
         let count: usize = self.dirty.values().map(BTreeMap::len).sum();
         let mut bytes = (RECORD_OVERHEAD_BYTES * count) as u64;
@@ -585,7 +575,7 @@ impl Copy {
         bytes.max(total.record_bytes() * count as u64)
     }
 
-    /// What the records of a dirty place take beside the overhead of one record, in bytes.
+    /// The size of a dirty position's records, without the overhead of one record.
     fn payload_bytes(&self, id: ShardId, part: &Part<'_>, shards: &Shards) -> u64 {
         let shard = shards.get(&id).expect("only places of present shards are marked");
         match part {
@@ -605,7 +595,7 @@ impl Copy {
     }
 }
 
-/// Hands out keys in order, from a place in a space on; the last one handed out, and whether none is left.
+/// Emits keys in order from a position; returns the last one emitted and whether none is left.
 fn hand_keys<'a>(
     id: ShardId,
     shard: &'a Shard,
@@ -626,7 +616,7 @@ fn hand_keys<'a>(
     (last, true)
 }
 
-/// Hands out sessions in order; the last one handed out, and whether none is left.
+/// Emits sessions in order; returns the last one emitted and whether none is left.
 fn hand_sessions(
     id: ShardId,
     shard: &Shard,

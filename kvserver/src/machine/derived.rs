@@ -1,5 +1,5 @@
-//! What follows from a shard's [own records](super::records), kept up as they come and go: which keys are held, what time brings,
-//! and which spaces they are about.
+//! Indexes over a shard's [system records](super::records), updated as the records change: locked keys, timers, and the
+//! spaces that the records refer to.
 
 use super::locks::Locks;
 use super::records::{BOND, Due, LAST_CHANGE, Open, Timed, space_in, timed};
@@ -11,22 +11,22 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Derived {
     pub(super) locks: Locks,
-    /// What the shard does by itself, and when.
+    /// Expirations that the shard applies itself, by time.
     due: BTreeSet<(u64, Due)>,
-    /// What is left to its leader, and since when.
+    /// Cross-shard work for the leader, by the time it becomes due.
     open: BTreeSet<(u64, Open)>,
-    /// How many records are about keys of each space; none is kept without any.
+    /// The number of records per space; no entry is zero.
     spaces: BTreeMap<SpaceId, u64>,
-    /// How many keys go by themselves.
+    /// The number of keys with a TTL or a lease.
     bonds: u64,
-    /// How many keys of each space have a record of their last change; none is kept without any.
+    /// The number of last-change records per space; no entry is zero.
     last_changes: BTreeMap<SpaceId, u64>,
-    /// The keys of those records that are of deletions, the oldest first.
+    /// The keys of the last-change records of deletions, oldest first.
     deletions: BTreeSet<(Revision, Box<[u8]>)>,
 }
 
 impl Derived {
-    /// Takes in a record that is there from now on.
+    /// Indexes a new record.
     pub(super) fn learn(&mut self, key: &[u8], record: &[u8]) {
         self.locks.learn(key, record);
         match timed(key, record) {
@@ -46,7 +46,7 @@ impl Derived {
         }
     }
 
-    /// Takes in that a record is there no more.
+    /// Removes a record from the indexes.
     pub(super) fn forget(&mut self, key: &[u8], record: &[u8]) {
         self.locks.forget(key, record);
         match timed(key, record) {
@@ -77,28 +77,28 @@ impl Derived {
         self.last_changes.contains_key(&space)
     }
 
-    /// The key of the oldest record of a deletion, where there are more than `most`.
+    /// The key of the oldest deletion record, if there are more than `most`.
     pub(super) fn deletion_beyond(&self, most: usize) -> Option<Box<[u8]>> {
         self.deletions.first().filter(|_| self.deletions.len() > most).map(|(_, key)| key.clone())
     }
 
-    /// Whether any key goes by itself.
+    /// Whether any key has a TTL or a lease.
     pub(super) fn has_bonds(&self) -> bool {
         self.bonds > 0
     }
 
-    /// Whether the shard is to do anything by itself, at whatever time.
+    /// Whether any expiration is scheduled.
     pub(super) fn awaits_time(&self) -> bool {
         !self.due.is_empty()
     }
 
-    /// What the shard is to do by itself by `now_ms`, the earliest first.
+    /// The expirations due at `now_ms`, earliest first.
     pub(super) fn due(&self, now_ms: u64) -> impl Iterator<Item = &Due> {
         self.due.iter().take_while(move |(at_ms, _)| *at_ms <= now_ms).map(|(_, due)| due)
     }
 
-    /// What is left to the leader by `now_ms`. What cannot be done yet must not keep the rest waiting: so it begins somewhere, as
-    /// `draw` says, from 0 to 1, and each item is as likely to be the first, however many are of one time.
+    /// The leader's work that is due at `now_ms`. So that a blocked item cannot starve the rest, `draw` (0 to 1) picks the
+    /// start; each item is equally likely to be first, even among equal times.
     pub(super) fn open(&self, now_ms: u64, draw: f64) -> impl Iterator<Item = Open> {
         let by_now =
             || self.open.iter().take_while(move |(at_ms, _)| *at_ms <= now_ms).map(|(_, open)| *open);
@@ -106,13 +106,13 @@ impl Derived {
         by_now().skip(before).chain(by_now().take(before))
     }
 
-    /// The spaces that records are about.
+    /// The spaces that the records refer to.
     pub(super) fn spaces(&self) -> impl Iterator<Item = SpaceId> {
         self.spaces.keys().copied()
     }
 }
 
-/// The space and the contents of a record, where it is that of a key's last change.
+/// Decodes a last-change record and its space; `None` for other records.
 fn last_change(key: &[u8], record: &[u8]) -> Option<(SpaceId, LastChange)> {
     if key.first() == Some(&LAST_CHANGE) { space_in(key).zip(proto::decode(record).ok()) } else { None }
 }

@@ -1,8 +1,8 @@
-//! One number for a machine's whole state.
+//! A hash of a machine's whole state.
 //!
-//! Owns the digest: FNV-1a over the records of a copy, in their order, each key's space in front of it. Machines of equal state have equal
-//! digests, on every node and in every build that writes the same format of copies. It is no seal against
-//! people: FNV collides on purpose with ease.
+//! The digest is FNV-1a over the records of a copy, in order, each key preceded by its space. Equal states have equal
+//! digests on every node and in every build with the same copy format. It does not protect against tampering: FNV collisions
+//! are easy to construct.
 
 use super::KvMachine;
 use super::copy::key_record;

@@ -1,11 +1,11 @@
-//! The last changes of a shard, by revision: what a watch resumes from.
+//! A shard's latest changes by revision, from which watches resume.
 //!
-//! Owns the window and, with it, the shard's revision: every revision has exactly one event, so the window is
-//! always the run of revisions `floor + 1 ..= revision`. It keeps keys and kinds, never values. How much it
-//! forgets is a function of the events alone, so that replicas and copies forget alike.
+//! Owns the event window and so the shard's revision: every revision has exactly one event, so the window is always `floor +
+//! 1 ..= revision`. It stores keys and event types, never values. Eviction depends only on the events, so replicas and
+//! copies evict alike.
 //!
-//! What the window has forgotten is remembered for a while longer, as *history*: for watchers who were away, and for
-//! those who follow a shard that changes faster than they look. It is no part of the state, and no copy has it.
+//! Events that leave the window stay a while longer as *history*, for disconnected or slow watchers. The history is not
+//! replicated and is not part of any copy.
 
 use super::bounds::{COUNTER_MAX, EVENT_BYTES_MAX, EVENTS_MAX, HISTORY_BYTES_MAX, HISTORY_MAX};
 use bincode::{Decode, Encode};
@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 /// What happened to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Change {
-    /// It was created or got another value.
+    /// It was created or updated.
     Written,
     /// It was removed.
     Deleted,
@@ -30,25 +30,25 @@ pub struct Event<'a> {
     pub change: Change,
     /// The key's space.
     pub space: SpaceId,
-    /// The key it happened to.
+    /// The changed key.
     pub key: &'a [u8],
 }
 
 /// The newest events of a shard that fit [`EVENTS_MAX`] and [`EVENT_BYTES_MAX`], and its history.
 #[derive(Debug, Default)]
 pub(super) struct Events {
-    /// The newest revision whose event the window has forgotten; 0 before any was.
+    /// The newest revision evicted from the window; 0 before the first eviction.
     floor: u64,
     /// Oldest first; the one at `i` has revision `floor + 1 + i - history`.
     kept: VecDeque<Kept>,
-    /// How many of `kept` the window has forgotten: those in front.
+    /// How many events at the front of `kept` have left the window.
     history: usize,
     /// The bytes of the window's keys.
     window_bytes: usize,
     keys: EventKeys,
 }
 
-/// An event, but for its key.
+/// An event without its key.
 #[derive(Clone, Copy, Debug)]
 struct Kept {
     change: Change,
@@ -56,11 +56,11 @@ struct Kept {
     key_bytes: u32,
 }
 
-/// The keys of events, one behind the other: an event costs no allocation, and the next one's memory is near.
+/// The events' keys in one buffer, which avoids an allocation per event and keeps them adjacent.
 #[derive(Debug, Default)]
 struct EventKeys {
     bytes: Vec<u8>,
-    /// How many of them are forgotten.
+    /// The length of the evicted prefix.
     gone: usize,
 }
 
@@ -69,8 +69,7 @@ impl EventKeys {
         &self.bytes[self.gone..]
     }
 
-    /// Grows by a quarter, and not while a quarter may be taken from what is forgotten: there are as many of these as
-    /// shards.
+    /// Grows by a quarter, unless compaction frees as much: there is one buffer per shard.
     fn push(&mut self, key: &[u8]) {
         if self.bytes.capacity() - self.bytes.len() < key.len() {
             if self.gone > self.kept().len() / 4 {
@@ -86,12 +85,12 @@ impl EventKeys {
         self.gone = 0;
     }
 
-    /// Forgets the first `length` bytes. For each byte that is forgotten, four of those that are kept move at most.
+    /// Evicts the first `length` bytes. At most four bytes are moved per evicted byte.
     fn forget(&mut self, length: usize) {
         self.gone += length;
         if self.gone > self.bytes.len() - self.gone {
             self.close_up();
-            // Room that long keys took is given back once short ones have taken their place.
+            // Releases capacity once short keys have replaced long ones.
             if self.bytes.capacity() / 4 > self.bytes.len() {
                 self.bytes.shrink_to(2 * self.bytes.len());
             }
@@ -105,12 +104,12 @@ impl Events {
         Revision(self.floor + (self.kept.len() - self.history) as u64)
     }
 
-    /// The newest revision whose event is forgotten.
+    /// The newest revision evicted from the window.
     pub(super) fn floor(&self) -> Revision {
         Revision(self.floor)
     }
 
-    /// Takes in the event of the next revision.
+    /// Appends the event of the next revision.
     pub(super) fn push(&mut self, change: Change, space: SpaceId, key: &[u8]) {
         self.keys.push(key);
         let key_bytes = u32::try_from(key.len()).expect("keys are short");
@@ -124,33 +123,33 @@ impl Events {
         self.hold_history_to(HISTORY_BYTES_MAX);
     }
 
-    /// Forgets the oldest of the history until it and the window have no more bytes of keys than that, or it is gone.
+    /// Evicts the oldest history until history and window hold at most `bytes_max` key bytes, or the history is empty.
     pub(super) fn hold_history_to(&mut self, bytes_max: usize) {
         while self.history > 0 && (self.kept.len() > HISTORY_MAX || self.keys.kept().len() > bytes_max) {
             self.forget_oldest();
         }
     }
 
-    /// The events after `revision`, oldest first: all of the window, where it lies below the floor.
+    /// The events after `revision`, oldest first; the whole window if `revision` is below the floor.
     pub(super) fn after(&self, revision: Revision) -> impl Iterator<Item = Event<'_>> {
         self.kept_after(revision.max(self.floor()))
     }
 
-    /// The events after `revision`, oldest first, the history's too; `None` where some of them are forgotten.
+    /// The events after `revision`, including the history, oldest first; `None` if some were evicted.
     pub(super) fn history_after(&self, revision: Revision) -> Option<impl Iterator<Item = Event<'_>>> {
         (revision.0 >= self.oldest()).then(|| self.kept_after(revision))
     }
 
-    /// The newest revision whose event is forgotten by the history as well.
+    /// The newest revision evicted from the history.
     fn oldest(&self) -> u64 {
         self.floor - self.history as u64
     }
 
-    /// The events after `revision`, which are all kept.
+    /// The events after `revision`, none of which may have been evicted.
     fn kept_after(&self, revision: Revision) -> impl Iterator<Item = Event<'_>> {
         let skipped = usize::try_from(revision.0 - self.oldest()).unwrap_or(usize::MAX);
         let skipped = skipped.min(self.kept.len());
-        // Most who ask know nearly all: the keys are counted from the nearer end.
+        // Most watchers are nearly current, so the key offset is summed from the nearer end.
         let bytes = |range| self.kept.range(range).map(|kept| kept.key_bytes as usize).sum::<usize>();
         let mut keys = self.keys.kept();
         let begin = match skipped > self.kept.len() / 2 {
@@ -166,8 +165,8 @@ impl Events {
         })
     }
 
-    /// Takes in an event out of a copy. Events come in the order of their revisions; those that were
-    /// forgotten before they could be copied leave a gap, behind which the window starts afresh.
+    /// Loads an event from a copy. Events arrive in revision order; those evicted before they were copied leave a gap, after
+    /// which the window restarts.
     pub(super) fn load(&mut self, event: &Event<'_>) -> Result<(), String> {
         let Revision(revision) = event.revision;
         let Revision(known) = self.revision();
@@ -181,8 +180,8 @@ impl Events {
         Ok(())
     }
 
-    /// Checks that all events of a copied shard came in: a copy forgets by the same rule as its original, so
-    /// that its window must by now be the same.
+    /// Checks that all events of a copied shard arrived: a copy evicts by the same rule as its source, so the windows must
+    /// now be equal.
     pub(super) fn load_end(&self, floor: Revision, revision: Revision) -> Result<(), String> {
         if (self.floor(), self.revision()) == (floor, revision) {
             return Ok(());
@@ -223,7 +222,7 @@ mod tests {
         assert_eq!(events.after(Revision(u64::MAX)).count(), 0);
     }
 
-    /// The history goes further back than the window, without a gap between them, and says where it ends.
+    /// The history extends the window without a gap, and reports where it ends.
     #[test]
     fn history_goes_further_back() {
         let mut events = Events::default();
@@ -241,7 +240,7 @@ mod tests {
         assert!(events.history_after(Revision(49)).is_none());
     }
 
-    /// Where memory is short the history gives way, and the window, on which replicas agree, stays.
+    /// A memory limit shrinks the history but never the replicated window.
     #[test]
     fn the_history_gives_way() {
         let mut events = Events::default();
@@ -253,7 +252,7 @@ mod tests {
         assert_eq!((events.history, events.after(Revision(0)).count()), (0, EVENTS_MAX));
     }
 
-    /// A window copied with a gap, because events were forgotten before they could be copied, ends up equal.
+    /// A window copied with a gap of evicted events ends up equal to its source.
     #[test]
     fn gaps_heal() {
         let mut source = Events::default();
@@ -267,7 +266,7 @@ mod tests {
         assert!(copy.after(Revision(0)).eq(source.after(Revision(0))));
     }
 
-    /// Events out of order, and ends that do not fit, are refused.
+    /// Out-of-order events and mismatched tails are rejected.
     #[test]
     fn disorder_is_refused() {
         let mut copy = Events::default();

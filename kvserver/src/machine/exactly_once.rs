@@ -1,30 +1,26 @@
-//! How a stamped write takes effect once, however often it arrives.
+//! Deduplicates stamped writes, so that each takes effect once however often it arrives.
 //!
-//! Owns admission by sessions, and when sessions are forgotten. Relies on time that never goes back. It must
-//! never let a write through whose session may have carried it out already.
+//! Owns session admission and expiry. Relies on monotonic time. It must never execute a write that its session may already
+//! have executed.
 //!
-//! A session is opened only by a stamp whose lowest open sequence is 1: by a client that has seen no answer
-//! yet. Any other stamp without a session once had one, and is refused with `session_expired`, outcome
-//! unknown. What remains is a late duplicate of a client's *first* requests, arriving after the session was
-//! forgotten: it would open another session and take effect again. The machine therefore forgets a session
-//! only when no client may send that request any more: after an idle [`SESSION_TTL_MS`], or, when there are
-//! too many or they keep too many answers, the idlest first but none before an idle [`SESSION_IDLE_MIN_MS`].
-//! Where even that does not make room, the newcomer is refused with `overloaded`, not the old one evicted:
-//! exactly-once wins over availability for new writes. Requests that are named one by one take at most
-//! [`SESSIONS_MAX_FOR_NAMED`] of the places for sessions. Where they hold that many, a new one replaces one
-//! of its own kind or none: a client that names many requests shuts out others of their kind and no other
-//! session.
+//! Only a stamp whose lowest open sequence is 1, from a client that has seen no reply yet, opens a session. Any other stamp
+//! without a session has lost it and is rejected with `session_expired`, outcome unknown. The remaining hazard is a late
+//! duplicate of a client's *first* requests: after the session is removed, it would open a new one and take effect again.
+//! The machine therefore removes a session only when no client may still send that request: after [`SESSION_TTL_MS`] of
+//! idleness or, if there are too many sessions or cached replies, longest idle first but never before
+//! [`SESSION_IDLE_MIN_MS`]. If that frees nothing, the new write is rejected with `overloaded`: exactly-once takes priority
+//! over availability. Named requests use at most [`SESSIONS_MAX_FOR_NAMED`] sessions. At that limit a new one can evict only
+//! another named session, so a client with many idempotency keys blocks only other named requests.
 //!
-//! A *named* session ([`ClientId::is_named`]) holds one write under one sequence, a digest of the request.
-//! Any stamp opens it, and another sequence in it says that two requests got the same name: the second is
-//! refused.
+//! A *named* session ([`ClientId::is_named`]) holds one write under one sequence number, a digest of the request. Any stamp
+//! opens it. A different number means that two requests used the same name, and the second is rejected.
 //!
-//! Work per command is bounded and depends on nothing but the state: a replica that was restored from a copy
-//! forgets the same sessions at the same commands as one that never stopped.
+//! Work per command is bounded and depends only on the state: a replica restored from a snapshot removes the same sessions
+//! at the same commands as one that never stopped.
 //!
-//! Sessions travel with their shard. Sessions open only in a shard that is served; one that is frozen forgets
-//! none, one that comes in may: what counts is how long a session was idle, wherever its shard was. The
-//! machine takes in sessions that arrive beyond all bounds: to refuse one would be to forget it.
+//! Sessions move with their shard and open only in a served shard. A frozen shard removes none; an importing one may,
+//! because idle time counts wherever the shard was. Imported sessions are accepted beyond all limits: rejecting one would
+//! lose it.
 
 use super::bounds::{
     ANSWERS_MAX, EVICTED_PER_COMMAND_MAX, EXPIRED_PER_COMMAND_MAX, SESSION_IDLE_MIN_MS, SESSION_TTL_MS,
@@ -38,7 +34,7 @@ use super::shard::Shard;
 use super::{KvMachine, carry_out};
 use proto::{Answer, ClientId, Code, Error, Operation, Sequence, ShardId, SpaceId, Stamp};
 
-/// How many sessions and answers a machine holds: [`FORMAT`](Self::FORMAT) everywhere but in tests.
+/// The limits on a machine's sessions and cached replies; [`FORMAT`](Self::FORMAT) except in tests.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SessionBounds {
     pub(super) sessions_max: u64,
@@ -54,26 +50,26 @@ impl SessionBounds {
     };
 }
 
-/// Which sessions may have to make room.
+/// Which sessions may be evicted.
 #[derive(Clone, Copy)]
 enum Among {
     All,
     Named,
 }
 
-/// How far a stamped write has come.
+/// The result of one attempt at a stamped write.
 enum Progress {
-    /// This is what it came to, now or when it was carried out before.
+    /// The outcome, new or cached.
     Done(Outcome),
     /// Its client has no session.
     NoSession,
-    /// It is new, and there is no room for its answer.
+    /// The write is new, and the reply cache is full.
     NoRoom,
 }
 
 impl KvMachine {
-    /// Carries out a stamped write, opening its session where it is the client's first, or answers it as it was
-    /// answered before. One that other shards have `refused` comes to that.
+    /// Executes a stamped write or returns its cached reply; a client's first write opens its session. If other shards have
+    /// `refused` the write, that is its outcome.
     pub(super) fn execute_once(
         &mut self,
         id: ShardId,
@@ -83,8 +79,8 @@ impl KvMachine {
         refused: Option<Outcome>,
     ) -> Answer<'static> {
         check(stamp)?;
-        // Three turns at most: each but the last provides what the one before lacked, and neither a session that was
-        // opened now nor room that was made now is taken back by what this does.
+        // At most three iterations: each but the last supplies what was missing, and none undoes a session just opened or
+        // capacity just freed.
         loop {
             match self.attempt(id, stamp, space, operation, refused)? {
                 Progress::Done(outcome) => return outcome.answer(),
@@ -94,8 +90,7 @@ impl KvMachine {
         }
     }
 
-    /// Notes the stamp's arrival in its session, frees the answers that the client has seen, and carries the
-    /// write out where nothing is lacking.
+    /// Touches the session, frees the acknowledged replies, and executes the write if there is a session and capacity.
     fn attempt(
         &mut self,
         id: ShardId,
@@ -140,7 +135,7 @@ impl KvMachine {
         })
     }
 
-    /// Forgets sessions that have been idle for too long, the idlest first, a bounded number at a time.
+    /// Removes a bounded number of expired sessions, longest idle first.
     pub(super) fn expire_sessions(&mut self) {
         let mut left = EXPIRED_PER_COMMAND_MAX;
         while left > 0 && self.idleness.idlest_s().is_some_and(|active_s| is_expired(active_s, self.time_ms))
@@ -151,7 +146,7 @@ impl KvMachine {
         }
     }
 
-    /// Opens the session of a stamp that has none, or says why it cannot be.
+    /// Opens a session for a stamp that has none.
     fn open_session(&mut self, shard: ShardId, stamp: &Stamp) -> Result<(), Error> {
         let client = stamp.client;
         if stamp.lowest_open > Sequence(1) && !client.is_named() {
@@ -169,7 +164,7 @@ impl KvMachine {
         Ok(())
     }
 
-    /// The idlest session of those that may be forgotten, and when it was active last.
+    /// The longest-idle evictable session, and when it was last active.
     fn idlest(&self, among: Among) -> Option<(u64, ShardId, ClientId)> {
         let first = |shards: &Order<ShardId>, sessions: fn(&Shard) -> &Order<ClientId>| {
             let &(active_s, id) = shards.first()?;
@@ -185,7 +180,7 @@ impl KvMachine {
         named.into_iter().chain(others).min()
     }
 
-    /// Forgets the idlest session, unless it may still be in use; says whether it did.
+    /// Evicts the longest-idle session unless it may still be in use; returns whether it did.
     fn evict_idlest(&mut self, among: Among) -> bool {
         match self.idlest(among) {
             Some((active_s, shard, client)) if is_idle(active_s, self.time_ms, SESSION_IDLE_MIN_MS) => {
@@ -196,8 +191,8 @@ impl KvMachine {
         }
     }
 
-    /// Makes sure that `client` may open one more session. Where names hold their share, only another name can
-    /// make room for one, and that is room enough in a full house, too.
+    /// Ensures capacity for a session of `client`. At the limit for named sessions only a named one can be evicted, which
+    /// also suffices at the overall limit.
     fn make_room_for_session(&mut self, client: ClientId) -> Result<(), Error> {
         let (held, bounds) = (self.total, self.bounds);
         if client.is_named() && held.named_sessions >= bounds.sessions_max_for_named {
@@ -212,7 +207,7 @@ impl KvMachine {
         Ok(())
     }
 
-    /// Makes sure that one more answer may be kept. Never evicts the session that asks: it is active now.
+    /// Ensures capacity for one more cached reply. Never evicts the requesting session, which is active.
     fn make_room_for_answer(&mut self) -> Result<(), Error> {
         let full = |machine: &Self| machine.total.answers >= machine.bounds.answers_max;
         let mut left = EVICTED_PER_COMMAND_MAX;
@@ -234,7 +229,7 @@ impl KvMachine {
     }
 }
 
-/// Whether a stamp makes sense in itself.
+/// Checks a stamp's own invariants.
 fn check(stamp: &Stamp) -> Result<(), Error> {
     let Stamp { sequence, lowest_open, .. } = *stamp;
     if lowest_open < Sequence(1) || sequence < lowest_open {
@@ -252,7 +247,7 @@ fn check(stamp: &Stamp) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether a stamp asks for what its session was opened for, where that was one request.
+/// Checks that a named session's stamp is for the request that opened it.
 fn check_name(stamp: &Stamp, session: &Session) -> Result<(), Error> {
     if stamp.client.is_named() && stamp.sequence != session.lowest() {
         let message = "idempotency key was given to another request for this key before";

@@ -1,7 +1,7 @@
-//! What the loader of a copy holds: where another replica of the source goes on.
+//! The loader's position in a copy, at which another source replica can resume.
 //!
-//! Owns how that crosses the wire. In front of the key a byte says whether there is one (1), and whether its space follows
-//! first (2): a key in `default` has the bytes that it had before there were other spaces.
+//! Owns its wire format. A byte before the key says whether there is none (0), one in `default` (1), or one preceded by its
+//! space (2). A key in `default` thus keeps the encoding from before spaces existed.
 
 use bincode::de::Decoder;
 use bincode::enc::Encoder;
@@ -13,7 +13,7 @@ const NONE: u8 = 0;
 const IN_DEFAULT: u8 = 1;
 const IN_SPACE: u8 = 2;
 
-/// All that was handed out to the loader of a copy, up to its last key or, where it holds any, its last session.
+/// How much of a copy the loader has: everything up to its last key or, if it has sessions, its last session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Held {
     /// The space of the last key.
@@ -24,7 +24,7 @@ pub struct Held {
     pub session: Option<ClientId>,
     /// The revision of the last event.
     pub revision: Revision,
-    /// About how many bytes it is.
+    /// The approximate size in bytes.
     pub bytes: u64,
 }
 

@@ -1,7 +1,7 @@
-//! The order in which sessions are forgotten: the idlest first, those of named requests and all others apart,
-//! because each kind must be able to make room for its own.
+//! The eviction order of sessions, longest idle first. Named sessions are ordered separately, because each kind must be able
+//! to evict its own.
 //!
-//! Owns no sessions: everything here is derived from them, and kept up as they change.
+//! Owns no sessions: everything here is an index that is updated as they change.
 
 use proto::{ClientId, ShardId};
 use std::collections::BTreeSet;
@@ -13,21 +13,21 @@ pub(super) struct ByKind<T> {
     pub(super) others: T,
 }
 
-/// The idlest first, each by the second in which it was active last.
+/// Ordered by the second of last activity, longest idle first.
 pub(super) type Order<T> = BTreeSet<(u64, T)>;
 
 /// A shard's sessions, each once.
 pub(super) type IdleSessions = ByKind<Order<ClientId>>;
 
-/// The second in which the idlest session of each kind was active last.
+/// The second of last activity of the longest-idle session of each kind.
 pub(super) type Idlest = ByKind<Option<u64>>;
 
-/// The shards that have a session which may be forgotten, each by its idlest one. Within a shard its sessions
-/// have an order of their own, so that a shard comes and goes at once however many it has.
+/// The shards with an evictable session, ordered by their longest-idle one. Each shard orders its own sessions, so adding or
+/// removing a shard does not depend on their number.
 pub(super) type Idleness = ByKind<Order<ShardId>>;
 
 impl IdleSessions {
-    /// The order in which the session of `client` has its place.
+    /// The order that holds the session of `client`.
     pub(super) fn of(&mut self, client: ClientId) -> &mut Order<ClientId> {
         if client.is_named() { &mut self.named } else { &mut self.others }
     }
@@ -39,13 +39,13 @@ impl IdleSessions {
 }
 
 impl Idleness {
-    /// The second in which the idlest session of all was active last.
+    /// The second of last activity of the longest-idle session.
     pub(super) fn idlest_s(&self) -> Option<u64> {
         let first = |order: &Order<ShardId>| order.first().map(|(active_s, _)| *active_s);
         first(&self.named).into_iter().chain(first(&self.others)).min()
     }
 
-    /// Notes that the idlest sessions of shard `id` are no longer `before` but `now`.
+    /// Updates the idle times of shard `id` from `before` to `now`.
     pub(super) fn exchange(&mut self, id: ShardId, before: Idlest, now: Idlest) {
         exchange(&mut self.named, id, before.named, now.named);
         exchange(&mut self.others, id, before.others, now.others);

@@ -1,14 +1,14 @@
 //! The keys of one space in one shard, with their values and counters.
 //!
-//! Owns what a change does to a key, and how much the keys take. It knows nothing of revisions but what it is told:
-//! they are the shard's, and count the changes of all its spaces.
+//! Owns the effect of a change on a key, and the size accounting. The caller supplies revisions, which belong to the shard
+//! and count changes in all its spaces.
 
 use super::usage::SpaceUsage;
 use proto::{Expect, Record, Revision, Version};
 use std::collections::BTreeMap;
 
-/// What a key holds. Keys and values are exact boxes: a machine lives in memory, so that every byte counts;
-/// an append pays for it by moving the value where the allocator cannot grow it in place.
+/// A key's value and counters. Keys and values are exact-size boxes to save memory; in return an append moves the value if
+/// the allocator cannot grow it in place.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) value: Box<[u8]>,
@@ -36,13 +36,13 @@ pub(super) struct Keys {
 
 /// Why a key was not removed.
 pub(super) enum Kept {
-    /// The condition did not hold: it is at this version.
+    /// The condition failed; the key has this version.
     Mismatch(Version),
     Absent,
 }
 
 impl Keys {
-    /// All of them, in order.
+    /// All entries, in key order.
     pub(super) fn entries(&self) -> &BTreeMap<Box<[u8]>, Entry> {
         &self.entries
     }
@@ -55,11 +55,10 @@ impl Keys {
         SpaceUsage { keys: self.entries.len() as u64, bytes: self.bytes }
     }
 
-    /// Gives `key` the value that `change` makes of the one before, at the shard's next `revision`; the key's version
-    /// then.
+    /// Replaces the value of `key` with the result of `change`, at the shard's next `revision`; returns the new version.
     ///
     /// # Errors
-    /// The version that the key is at, where it does not meet `expect`.
+    /// The key's current version, if it does not meet `expect`.
     pub(super) fn store(
         &mut self,
         key: &[u8],
@@ -75,7 +74,7 @@ impl Keys {
             entry.value = change(std::mem::take(&mut entry.value));
             self.bytes += entry.value.len() as u64;
             entry.version.0 += 1;
-            // Less than `created` only where a copy was damaged and made sense all the same: its copies are to load, too.
+            // `revision` is below `created` only after a corrupt but well-formed copy; copies of this state must still load.
             entry.created = entry.created.min(revision);
             entry.modified = revision;
             return Ok(entry.version);
@@ -89,12 +88,12 @@ impl Keys {
         Ok(version)
     }
 
-    /// Removes a key. The condition is judged before the key's absence: `If-Match` on an absent key is a mismatch.
+    /// Removes a key. The condition is checked first: `If-Match` on an absent key is a mismatch.
     ///
     /// # Errors
     /// Why it was not removed.
     pub(super) fn delete(&mut self, key: &[u8], expect: Expect) -> Result<(), Kept> {
-        // The search is most of a delete's cost, and without a condition one is enough.
+        // The lookup dominates a delete's cost, and an unconditional delete needs only one.
         if expect != Expect::Any {
             let at = |entry: &Entry| (entry.version, entry.modified);
             let (current, modified) = self.get(key).map_or((Version(0), Revision(0)), at);
@@ -105,28 +104,27 @@ impl Keys {
         if self.remove(key) { Ok(()) } else { Err(Kept::Absent) }
     }
 
-    /// Removes a key, whatever it is at; says whether it was there.
+    /// Removes a key unconditionally; returns whether it existed.
     pub(super) fn remove(&mut self, key: &[u8]) -> bool {
         let removed = self.entries.remove(key);
         self.bytes -= removed.as_ref().map_or(0, |entry| key.len() + entry.value.len()) as u64;
         removed.is_some()
     }
 
-    /// Removes the first key; what it was.
+    /// Removes and returns the first key.
     pub(super) fn pop_first(&mut self) -> Option<(Box<[u8]>, Entry)> {
         let (key, entry) = self.entries.pop_first()?;
         self.bytes -= (key.len() + entry.value.len()) as u64;
         Some((key, entry))
     }
 
-    /// Puts a key as a copy has it; says whether it was there.
+    /// Stores a key from a copy; returns whether it existed.
     ///
     /// # Errors
-    /// Where the key would go back in time.
+    /// If the key's revision would decrease.
     pub(super) fn load(&mut self, key: &[u8], entry: Entry) -> Result<bool, String> {
         let bytes = entry.value.len() as u64;
-        // A copy is handed out in the keys' order, so nearly every record is beyond all that are there, and the end is
-        // at hand where any other place has to be looked for.
+        // A copy arrives in key order, so nearly every record follows the last key, which needs no search.
         let is_beyond_all = self.entries.last_key_value().is_none_or(|(last, _)| **last < *key);
         if let Some(present) = if is_beyond_all { None } else { self.entries.get_mut(key) } {
             if entry.modified < present.modified {
@@ -144,7 +142,7 @@ impl Keys {
     }
 }
 
-/// Whether a key at `current` (0: absent), changed last at the revision `modified`, meets the condition.
+/// Whether a key with version `current` (0: absent), last changed at revision `modified`, meets the condition.
 pub(crate) fn holds(expect: Expect, current: Version, modified: Revision) -> bool {
     match expect {
         Expect::Any => true,

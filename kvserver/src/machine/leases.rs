@@ -1,11 +1,11 @@
-//! Leases by replicated time, and keys that go by themselves.
+//! Leases and key expiry, by replicated time.
 //!
-//! A lease is in one shard, which keeps its term and knows which shards have keys attached to it; those know which. It ends in
-//! steps where others have any, so that no key is left behind: from the first on nothing can be attached to it or rest on it,
-//! then each shard removes its keys, then it is forgotten.
+//! A lease lives in one shard, which stores its expiry and the shards that have keys attached to it; those shards store
+//! which keys. If other shards have keys, the lease ends in steps so that none is left behind: first it stops accepting keys
+//! and transactions, then each shard removes its keys, then the lease is deleted.
 //!
-//! Relies on the leader to say that time has passed; by the machine's own time it is then judged. Must never end a lease on
-//! which a transaction under way rests, nor forget one to which such a transaction is about to attach a key.
+//! The leader triggers expiry, and the machine decides by its own time. It must never end a lease on which an in-flight
+//! transaction relies, nor delete one to which such a transaction is about to attach a key.
 
 use super::bookkeeping::keep;
 use super::bounds::FREED_PER_COMMAND_MAX;
@@ -25,13 +25,13 @@ pub(super) fn is_alive(shard: &Shard, lease: LeaseId) -> bool {
     shard.own(&lease_key(ALIVE, lease)).is_some()
 }
 
-/// Whether a transaction under way rests on a lease.
+/// Whether an in-flight transaction relies on a lease.
 pub(super) fn is_relied_on(locks: &Locks, lease: LeaseId) -> bool {
     let (space, key) = place_of(lease);
     locks.of(space, &key).readers > 0
 }
 
-/// Notes where keys are attached to a lease.
+/// Records that a shard has keys attached to a lease.
 pub(super) fn tie(id: ShardId, shard: &mut Shard, tie: &Tie, copies: &mut Copies) {
     if let Some(home) = tie.home {
         let key = [lease_key(HOME, tie.lease), home.0.to_be_bytes().to_vec()].concat();
@@ -48,13 +48,12 @@ pub(super) fn homes(shard: &Shard, lease: LeaseId) -> Vec<ShardId> {
     homes.map(|home| ShardId(u32::from_be_bytes(*home))).collect()
 }
 
-/// What the keys of the records begin with, in [`SpaceId::SYSTEM`], that tell of the keys of a lease; all of them begin with its
-/// first byte.
+/// The prefix, in [`SpaceId::SYSTEM`], of the records of a lease's attached keys. Its first byte is the same for all leases.
 pub(crate) fn attached_to(lease: LeaseId) -> Vec<u8> {
     lease_key(ATTACHED, lease)
 }
 
-/// The key of a lease that such a record tells of, by the record's key; `None` where it is about another lease.
+/// The attached key that such a record names; `None` if it belongs to another lease.
 pub(crate) fn attached_in(record: &[u8], lease: LeaseId) -> Option<(SpaceId, &[u8])> {
     place_in(record.strip_prefix(&*attached_to(lease))?)
 }
@@ -63,12 +62,12 @@ fn bond_key(place: (SpaceId, &[u8])) -> Vec<u8> {
     [vec![BOND], place_key(place)].concat()
 }
 
-/// What makes a key of this shard go by itself.
+/// The lease or deadline with which a key of this shard expires.
 pub(super) fn bond(shard: &Shard, place: (SpaceId, &[u8])) -> Option<Bond> {
     proto::decode(shard.own(&bond_key(place))?).ok()
 }
 
-/// Has a key of this shard go by itself that would stay for ever.
+/// Sets the expiry of a key that has none.
 pub(super) fn bind(id: ShardId, shard: &mut Shard, place: (SpaceId, &[u8]), bond: Bond, copies: &mut Copies) {
     if let Bond::Lease(lease) = bond {
         keep(id, shard, &[lease_key(ATTACHED, lease), place_key(place)].concat(), Some(&[]), copies);
@@ -76,7 +75,7 @@ pub(super) fn bind(id: ShardId, shard: &mut Shard, place: (SpaceId, &[u8]), bond
     keep(id, shard, &bond_key(place), Some(&proto::encode(&bond)), copies);
 }
 
-/// Has a key that was written or removed stay for ever.
+/// Clears the expiry of a key that was written or removed.
 pub(super) fn unbind(id: ShardId, shard: &mut Shard, place: (SpaceId, &[u8]), copies: &mut Copies) {
     let Some(bond) = bond(shard, place) else { return };
     keep(id, shard, &bond_key(place), None, copies);
@@ -85,7 +84,7 @@ pub(super) fn unbind(id: ShardId, shard: &mut Shard, place: (SpaceId, &[u8]), co
     }
 }
 
-/// Does what is asked of a lease.
+/// Executes a lease operation.
 pub(super) fn answer(
     id: ShardId,
     shard: &mut Shard,
@@ -137,13 +136,13 @@ fn term(shard: &Shard, lease: LeaseId) -> Option<Term> {
     proto::decode(shard.own(&lease_key(ALIVE, lease))?).ok()
 }
 
-/// When a lease of this shard ends, where it is alive.
+/// When a live lease of this shard expires.
 pub(super) fn expires_ms(shard: &Shard, lease: LeaseId) -> Option<u64> {
     term(shard, lease).map(|term| term.expires_ms)
 }
 
-/// Does what has become due in a shard, a bounded number of things at a time: leases end, keys go, transactions that were called
-/// off are forgotten. What a transaction under way relies on waits for it.
+/// Applies a bounded number of due expirations: leases, keys, and the records of aborted transactions. Anything that an
+/// in-flight transaction relies on is skipped.
 pub(super) fn expire(id: ShardId, shard: &mut Shard, (now_ms, copies): (u64, &mut Copies)) -> Outcome {
     let mut left = FREED_PER_COMMAND_MAX;
     let due: Vec<Due> = shard.derived.due(now_ms).take(left).cloned().collect();
@@ -164,7 +163,7 @@ pub(super) fn expire(id: ShardId, shard: &mut Shard, (now_ms, copies): (u64, &mu
     Outcome::Released { more: shard.derived.due(now_ms).next().is_some() }
 }
 
-/// Ends a lease and removes its keys here, `left` at most. It is forgotten at once where there are no others.
+/// Ends a lease and removes at most `left` of its keys here. Deletes the lease at once if no other keys remain.
 fn end(
     id: ShardId,
     shard: &mut Shard,
@@ -181,7 +180,7 @@ fn end(
     }
 }
 
-/// Forgets a lease of which no key is left.
+/// Deletes a lease that has no keys left.
 fn forget(id: ShardId, shard: &mut Shard, lease: LeaseId, copies: &mut Copies) {
     let prefix = lease_key(HOME, lease);
     let homes: Vec<Vec<u8>> = shard.own_records_of(&prefix).map(|(key, _)| key.to_vec()).collect();
@@ -189,8 +188,8 @@ fn forget(id: ShardId, shard: &mut Shard, lease: LeaseId, copies: &mut Copies) {
     keep(id, shard, &lease_key(ENDED, lease), None, copies);
 }
 
-/// Removes keys that are attached to a lease, `left` at most; whether there are more, or there may be: a transaction under way
-/// is about to attach one.
+/// Removes at most `left` keys attached to a lease. Returns whether more remain or an in-flight transaction is about to
+/// attach one.
 fn release(
     id: ShardId,
     shard: &mut Shard,
@@ -213,7 +212,7 @@ fn release(
     more
 }
 
-/// Removes a key that goes by itself, unless a transaction under way holds it.
+/// Removes an expiring key, unless an in-flight transaction has locked it.
 fn remove(
     id: ShardId,
     shard: &mut Shard,
@@ -225,14 +224,14 @@ fn remove(
     }
     let operation = Operation::Delete { key, expect: Expect::Any };
     if carry_out(id, shard, space, &operation, (now_ms, copies)) == Outcome::NotFound {
-        // A dropped space took it along.
+        // The key was freed with its dropped space.
         unbind(id, shard, (space, key), copies);
     }
     true
 }
 
 impl KvMachine {
-    /// Leases that are alive in shards that are served here, so many at most, with how long each lasts and has left at `now_ms`.
+    /// At most `most` live leases of the served shards, each with its TTL and its remaining time at `now_ms`.
     pub fn leases(&self, now_ms: u64, most: usize) -> Vec<(LeaseId, u64, u64)> {
         let alive = self.serving().flat_map(|(_, shard)| {
             shard.own_records_of(&[ALIVE]).filter_map(|(key, record)| {

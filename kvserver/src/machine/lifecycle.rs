@@ -1,17 +1,16 @@
-//! Shards come and go: what a step of a move does to a shard's state.
+//! The shard lifecycle: how each step of a move changes a shard's state.
 //!
-//! Owns the rules by which at most one group serves a shard, see [`proto::ShardState`]:
+//! Owns the rules that ensure that at most one group serves a shard, see [`proto::ShardState`]:
 //!
-//! - A shard begins to be served by its birth in the one group that the cluster was born with for it, or with
-//!   the last piece of a copy that was made where it was frozen for that same move.
-//! - It thaws only where the destination has aborted that move, and a destination that has aborted a move
-//!   never activates it.
-//! - A step of a move that is not the latest known here changes nothing.
+//! - A group starts serving a shard either at bootstrap, as its one initial owner, or with the last chunk of a copy from a
+//!   source that was frozen for the same move.
+//! - A shard thaws only if the destination has aborted that move, and a destination never activates a move that it has
+//!   aborted.
+//! - A step of any move but the latest known here changes nothing.
 //!
-//! Relies on the driver for what one group cannot know: that a piece is the last one only where the source
-//! was frozen, that a source drops only what the destination serves and thaws only what it aborted, and that
-//! a move has ended before another of the same shard starts. Must never block: what is dropped is moved aside
-//! as [`Garbage`], whatever its size.
+//! Relies on the driver for what one group cannot know: a chunk is the last only if the source was frozen; a source drops
+//! only what the destination serves and thaws only what it aborted; a move ends before the shard's next one starts. Must
+//! never block: dropped data of any size is set aside as [`Garbage`].
 
 use super::bounds::SHARDS_MAX;
 use super::copy::{Dirty, Part};
@@ -25,16 +24,15 @@ use proto::{
 use raftstore::mutation::{Mutation, is_on};
 use std::sync::PoisonError;
 
-/// Dropped data that waits to be freed. That takes a second or so for a gigabyte, so no request should wait
-/// for it. Nor should it happen at once: an allocator that is given millions of pieces sorts them while the
-/// next callers that want memory wait, for as long again.
+/// Dropped data that waits to be freed. Freeing takes about a second per gigabyte, so no request should wait for it. It
+/// should also be gradual: an allocator that gets millions of blocks back stalls the next allocations for as long again.
 #[derive(Debug, Default)]
 #[must_use = "dropping it frees the memory: not under a lock for which others wait"]
 pub struct Garbage {
     shards: Vec<Shard>,
-    /// Of keys in spaces that were dropped.
+    /// The values of keys in dropped spaces.
     entries: Vec<Entry>,
-    /// What copies under way kept about these shards.
+    /// The dirty sets that running copies kept for these shards.
     places: Vec<Dirty>,
 }
 
@@ -44,7 +42,7 @@ impl Garbage {
         self.shards.is_empty() && self.entries.is_empty() && self.places.is_empty()
     }
 
-    /// Frees up to so many records.
+    /// Frees at most `records` records.
     pub fn free(&mut self, records: usize) {
         for _ in 0..records {
             if let Some(shard) = self.shards.last_mut() {
@@ -64,27 +62,27 @@ impl Garbage {
     }
 }
 
-/// What a step makes of a shard.
+/// The effect of a move step on a shard.
 #[derive(Debug, PartialEq, Eq)]
 enum Effect {
-    /// Nothing: the step was taken before.
+    /// None: the step was already applied.
     Done,
     Enter(ShardState),
-    /// Nothing that replicas agree on: they note what changes from here on.
+    /// No replicated change: replicas start tracking the shard's changes.
     Export,
-    /// As `Enter`, and all that is held of the shard is forgotten.
+    /// Like `Enter`, and the shard's contents are dropped.
     Empty(ShardState),
-    /// As `Enter`, once the step's piece is taken in.
+    /// Like `Enter`, once the step's chunk is imported.
     TakeIn(ShardState),
 }
 
 impl KvMachine {
-    /// Where a shard stands in its life here.
+    /// A shard's lifecycle state in this group.
     pub fn lifecycle(&self, shard: ShardId) -> ShardState {
         self.shards.get(&shard).map(|shard| shard.state).unwrap_or_default()
     }
 
-    /// All shards that are known here, and what is held of each: for one that comes in, what has come so far.
+    /// All shards known here with their sizes; for an importing shard, the size so far.
     pub fn shards(&self) -> impl Iterator<Item = ShardView> + '_ {
         self.shards.iter().map(|(&id, shard)| ShardView {
             shard: id,
@@ -99,12 +97,12 @@ impl KvMachine {
         self.garbage.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
-    /// Takes the dropped data that waits to be freed. Every replica has its own, which only its driver frees.
+    /// Takes the dropped data that waits to be freed. Each replica has its own, which only its driver frees.
     pub fn take_garbage(&self) -> Garbage {
         std::mem::take(&mut *self.garbage.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The shard, where it is served here.
+    /// The shard, if it is served here.
     ///
     /// # Errors
     /// [`Code::WrongGroup`].
@@ -119,7 +117,7 @@ impl KvMachine {
         }
     }
 
-    /// The shards that were never here are served from now on.
+    /// Starts serving those of `shards` that were never here.
     pub(super) fn own(&mut self, shards: &ShardSet, epoch: Epoch) -> LifecycleAnswer {
         if let Some(shard) = shards.iter().find(|shard| shard.0 >= SHARDS_MAX) {
             return Err(LifecycleError::Invalid { shard });
@@ -132,7 +130,7 @@ impl KvMachine {
         Ok(())
     }
 
-    /// Takes a step of a move.
+    /// Applies a step of a move.
     pub(super) fn step(&mut self, index: u64, command: &MoveCommand<'_>) -> LifecycleAnswer {
         let id = command.shard;
         if id.0 >= SHARDS_MAX {
@@ -171,7 +169,7 @@ impl KvMachine {
         Ok(())
     }
 
-    /// Changes a shard's state, or makes a shard that holds nothing.
+    /// Sets a shard's state, creating an empty shard if necessary.
     pub(super) fn enter(&mut self, id: ShardId, state: ShardState) {
         let is_new = !self.shards.contains_key(&id);
         if is_new {
@@ -184,18 +182,18 @@ impl KvMachine {
         });
     }
 
-    /// Leaves what a copy kept about a shard to be freed.
+    /// Queues a copy's dirty set to be freed.
     fn leave_places(&mut self, places: Option<Dirty>) {
         let garbage = self.garbage.get_mut().unwrap_or_else(PoisonError::into_inner);
         garbage.places.extend(places);
     }
 
-    /// Leaves what keys held to be freed.
+    /// Queues values to be freed.
     pub(super) fn leave_entries(&mut self, entries: Vec<Entry>) {
         self.garbage.get_mut().unwrap_or_else(PoisonError::into_inner).entries.extend(entries);
     }
 
-    /// Forgets all that is held of a shard, and leaves the freeing for later.
+    /// Drops a shard's contents and queues them to be freed.
     fn empty(&mut self, id: ShardId) {
         if !self.shards.contains_key(&id) {
             return;
@@ -206,7 +204,7 @@ impl KvMachine {
         garbage.places.extend(places);
     }
 
-    /// Forgets what has come in of a copy, a part of a damaged piece perhaps, and waits for its first piece.
+    /// Discards a partial import, which may include part of a corrupt chunk, and waits for the first chunk again.
     fn start_over(&mut self, id: ShardId, copy: CopyToken) {
         self.empty(id);
         if let ShardState::Importing { from, epoch, .. } = self.lifecycle(id) {
@@ -215,8 +213,8 @@ impl KvMachine {
     }
 }
 
-/// The copy that an [`MoveStep::Export`] at a place of the log begins: the same on every replica, and never
-/// that of another step, be it the same command once more. Mixed as splitmix64 does.
+/// The token of the copy that a [`MoveStep::Export`] at a log index begins: equal on all replicas, and different for every
+/// other step, even a repeat of the command. Mixed as in splitmix64.
 fn export_token(index: u64, command: &MoveCommand<'_>) -> CopyToken {
     let mix = |seed: u64, word: u64| {
         let mixed = (seed ^ word).wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -227,11 +225,11 @@ fn export_token(index: u64, command: &MoveCommand<'_>) -> CopyToken {
     CopyToken(mix(mix(mix(0, index), command.epoch.0), u64::from(command.shard.0)))
 }
 
-/// What a step makes of a shard in `state`.
+/// Decides the effect of a step on a shard in `state`.
 fn judge(state: ShardState, command: &MoveCommand<'_>) -> Result<Effect, LifecycleError> {
     use ShardState::{Aborted, Absent, Dropped, Frozen, Importing, Serving};
     let MoveCommand { epoch: e, ref step, .. } = *command;
-    // What remains where nothing else is said of a state: a move that is past, or one that is not there yet.
+    // The default for all other cases: the move is either past or has not reached this state yet.
     let refused = || match e <= state.epoch() {
         true => Err(LifecycleError::Stale { epoch: state.epoch() }),
         false => Err(LifecycleError::State { state }),
@@ -286,7 +284,7 @@ fn judge(state: ShardState, command: &MoveCommand<'_>) -> Result<Effect, Lifecyc
         (MoveStep::Thaw, Frozen { epoch, since, .. }) if epoch == e => {
             Ok(Effect::Enter(Serving { epoch: since, fence: e }))
         }
-        // Not frozen for this move, or thawed before: a step that froze it may still be on its way.
+        // Not frozen for this move, or already thawed: a `Freeze` may still be in flight.
         (MoveStep::Thaw, Serving { epoch, fence }) if e > epoch => {
             Ok(Effect::Enter(Serving { epoch, fence: fence.max(e) }))
         }
@@ -294,7 +292,7 @@ fn judge(state: ShardState, command: &MoveCommand<'_>) -> Result<Effect, Lifecyc
     }
 }
 
-/// What a piece makes of a shard that comes in with the same move.
+/// Decides the effect of a chunk on a shard that is importing for the same move.
 fn judge_piece(
     state: ShardState,
     copy: CopyToken,
@@ -328,7 +326,7 @@ mod tests {
     use proto::{Command, Expect, GroupId, Operation, Write};
     use raftstore::{Machine, Moment};
 
-    /// Dropped data is freed as little at a time as the caller asks for, to its end.
+    /// Dropped data is freed in increments of the requested size until none is left.
     #[test]
     fn garbage_is_freed_bit_by_bit() {
         const KEYS: usize = 100;

@@ -1,9 +1,8 @@
-//! Taking in a copy: a whole machine's, or one shard's on its way here.
+//! Loads a copy of a whole machine, or of a shard that moves here.
 //!
-//! Owns the checks on what a copy says. Records come in the order in which they were handed out, so each one
-//! simply replaces what was at its place; whatever cannot be the next record of such a copy is refused, for
-//! it says that pieces were lost, swapped or damaged. It must never panic on bytes, nor allocate more than
-//! they pay for. Everything derived (counters, the order of idleness) is kept up record by record.
+//! Owns the validation of copies. Records arrive in the order they were emitted, so each replaces the one at its position. A
+//! record that cannot come next is rejected, because chunks were lost, reordered or corrupted. It must never panic on input,
+//! nor allocate out of proportion to it. Counters and the idle order are updated record by record.
 
 use super::KvMachine;
 use super::bounds::{COUNTER_MAX, KEY_BYTES_MAX, SHARDS_MAX, VALUE_BYTES_MAX};
@@ -19,7 +18,7 @@ use raftstore::mutation::{Mutation, is_on};
 use std::borrow::Cow;
 
 impl KvMachine {
-    /// Takes in all records of a piece of a copy of a whole machine.
+    /// Loads all records of a chunk of a whole-machine copy.
     pub(super) fn load_piece(&mut self, piece: &[u8]) -> Result<(), String> {
         if !self.copies.is_empty() {
             return Err("the machine is itself being copied".into());
@@ -81,11 +80,10 @@ impl KvMachine {
         self.shards.get(&id).ok_or_else(|| format!("shard has no state: {id}"))
     }
 
-    /// Takes in all records of a piece of a copy of shard `id`. Where the piece is none, some of them may
-    /// have been taken in.
+    /// Imports all records of a chunk of shard `id`. If the chunk is malformed, some may already have been imported.
     ///
-    /// A session stays as idle as it was: its last activity is told by the time of the group that handed it
-    /// out, which the piece holds, and kept by this one's.
+    /// A session keeps its idle time: its last activity is converted from the source's clock, which the chunk carries, to
+    /// this group's.
     pub(super) fn import_piece(&mut self, id: ShardId, piece: &[u8]) -> Result<(), String> {
         let (mut there_ms, here_ms) = (None, self.time_ms);
         for record in piece::records(piece)? {
@@ -123,7 +121,7 @@ impl KvMachine {
     }
 }
 
-/// Takes one record into its shard.
+/// Loads one record into its shard.
 fn load_into(
     id: ShardId,
     shard: &mut Shard,
@@ -158,7 +156,7 @@ fn load_into(
             copies.mark(id, &Part::Session(client), existed, true);
         }
         StateRecord::SessionGone { client, .. } => {
-            // One that comes in may have been forgotten here before it was there.
+            // An imported session may expire here before it does at the source.
             if shard.remove_session(client) {
                 copies.mark(id, &Part::Session(client), true, false);
             }
@@ -180,10 +178,10 @@ fn load_into(
     Ok(())
 }
 
-/// How much longer a shard's own key may be that tells of a caller's.
+/// How much longer a system key may be than the user key it refers to.
 const OWN_KEY_BYTES: usize = 16;
 
-/// Refuses a key that no machine can have handed out.
+/// Rejects an entry that no machine can have emitted.
 fn check_entry(space: SpaceId, key: &[u8], entry: &Entry) -> Result<(), String> {
     check_key(space, key)?;
     let Entry { ref value, version, created, modified } = *entry;

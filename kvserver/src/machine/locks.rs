@@ -1,8 +1,8 @@
-//! The keys that transactions under way hold in one shard.
+//! The key locks of prepared transactions in one shard.
 //!
-//! Owns no transactions: everything here is derived from the records of those that have prepared, and kept up as they come
-//! and go. A key whose value a transaction relies on may be read by all and relied on by others; one that it changes is its
-//! own until it has ended. A [range](super::ranges) that it relies on is a shared lock on all its keys, also on those that do not exist.
+//! Owns no transactions: the locks are derived from the records of prepared transactions. A key that a transaction relies on
+//! has a shared lock; a key that it changes has an exclusive lock until it ends. A [range](super::ranges) that it relies on
+//! is a shared lock on all its keys, including absent ones.
 
 use super::ranges::{KeyRange, RANGE};
 use super::records::{ATTACHED, lease_key, place_of, prepared_part, sequence_key};
@@ -10,32 +10,32 @@ use proto::{Guard, Part, SpaceId, Stay};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// How many transactions hold a key.
+/// How many transactions lock a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Hold {
-    /// Those that rely on it.
+    /// Shared locks.
     pub(super) readers: u32,
-    /// Those that change it: one at most, unless a copy was damaged.
+    /// Exclusive locks: at most one, unless a copy was corrupt.
     pub(super) writers: u32,
 }
 
 /// See the [module](self).
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Locks {
-    /// None is kept that nothing holds.
+    /// Only locked keys have an entry.
     keys: BTreeMap<SpaceId, BTreeMap<Box<[u8]>, Hold>>,
     count: u64,
 }
 
-/// A place, and whether it is changed there.
+/// A space, a key, and whether the lock is exclusive.
 pub(super) type Held = (SpaceId, Box<[u8]>, bool);
 
-/// What a shard's own record holds, where it is that of a transaction which has prepared.
+/// The locks of a system record, if it is that of a prepared transaction.
 fn held(key: &[u8], record: &[u8]) -> Vec<Held> {
     prepared_part(key, record).map_or_else(Vec::new, |part| held_by(&part))
 }
 
-/// What a transaction holds that has prepared this part.
+/// The locks that a transaction takes when it prepares this part.
 pub(super) fn held_by(part: &Part<'_>) -> Vec<Held> {
     let mut held: Vec<Held> =
         part.guards.iter().map(|guard| (guard.space, guard.key.into(), false)).collect();
@@ -54,12 +54,12 @@ pub(super) fn held_by(part: &Part<'_>) -> Vec<Held> {
 }
 
 impl Locks {
-    /// How many keys are held.
+    /// The number of locked keys.
     pub(super) fn count(&self) -> u64 {
         self.count
     }
 
-    /// How a key is held.
+    /// The locks on a key, including range locks.
     pub(super) fn of(&self, space: SpaceId, key: &[u8]) -> Hold {
         let mut hold = self.keys.get(&space).and_then(|keys| keys.get(key)).copied().unwrap_or_default();
         for (guard_key, of_range) in self.held_from(SpaceId::SYSTEM, &[RANGE]) {
@@ -71,14 +71,14 @@ impl Locks {
         hold
     }
 
-    /// The held keys of a space in order, from `start` on.
+    /// The locked keys of a space in order, from `start` on.
     fn held_from(&self, space: SpaceId, start: &[u8]) -> impl Iterator<Item = (&[u8], &Hold)> {
         let from = (Bound::Included(start), Bound::Unbounded);
         let keys = self.keys.get(&space).map(|keys| keys.range::<[u8], _>(from));
         keys.into_iter().flatten().map(|(key, hold)| (&**key, hold))
     }
 
-    /// Whether a key is about to change that a guard relies on.
+    /// Whether a key that a guard relies on is locked exclusively.
     fn changes_guarded(&self, guard: &Guard<'_>) -> bool {
         let Some(range) = KeyRange::of_guard(guard) else {
             return self.of(guard.space, guard.key).writers > 0;
@@ -87,13 +87,13 @@ impl Locks {
         keys.take_while(|(key, _)| range.contains(range.space, key)).any(|(_, hold)| hold.writers > 0)
     }
 
-    /// Whether a key is about to change that begins so.
+    /// Whether a key under `prefix` is locked exclusively.
     pub(super) fn changes_under(&self, space: SpaceId, prefix: &[u8]) -> bool {
         let keys = self.held_from(space, prefix);
         keys.take_while(|(key, _)| key.starts_with(prefix)).any(|(_, hold)| hold.writers > 0)
     }
 
-    /// Whether a part may not be carried out or prepared beside those that are.
+    /// Whether a part conflicts with the prepared transactions.
     pub(super) fn hinder(&self, part: &Part<'_>) -> bool {
         let of_sequence = |tally| self.of(SpaceId::SYSTEM, &sequence_key(tally));
         self.count > 0
@@ -102,7 +102,7 @@ impl Locks {
                 || part.tallies.iter().any(|tally| of_sequence(tally) != Hold::default()))
     }
 
-    /// Takes in a record of the shard's own that is there from now on.
+    /// Adds the locks of a new system record.
     pub(super) fn learn(&mut self, key: &[u8], record: &[u8]) {
         for (space, key, writes) in held(key, record) {
             let keys = self.keys.entry(space).or_default();
@@ -117,7 +117,7 @@ impl Locks {
         }
     }
 
-    /// Takes in that a record of the shard's own is there no more.
+    /// Releases the locks of a removed system record.
     pub(super) fn forget(&mut self, key: &[u8], record: &[u8]) {
         for (space, key, writes) in held(key, record) {
             let keys = self.keys.get_mut(&space).expect("what is freed was held");

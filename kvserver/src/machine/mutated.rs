@@ -1,4 +1,4 @@
-//! What the machine does where a guarantee is left out, see [`raftstore::mutation`]: otherwise nothing of its own.
+//! Faults for mutation tests, see [`raftstore::mutation`]. Without a mutation, this changes nothing.
 
 use super::KvMachine;
 use super::piece::StateRecord;
@@ -7,7 +7,7 @@ use proto::{Error, ShardId, ShardState, SpaceId};
 use raftstore::mutation::{Mutation, is_on};
 
 impl KvMachine {
-    /// The shard, where reads of it are answered here: where it is served.
+    /// The shard, if it may be read here, which means that it is served.
     ///
     /// # Errors
     /// As [`served`](Self::served).
@@ -19,12 +19,12 @@ impl KvMachine {
         }
     }
 
-    /// Whether a whole machine's copy leaves a record out: never.
+    /// Whether loading a whole-machine copy skips a record; only under a mutation.
     pub(super) fn leaves_out(&self, space: SpaceId, record: &StateRecord<'_>) -> bool {
         is_on(Mutation::RestoreSnapshotWithoutTail) && self.is_changed(space, record)
     }
 
-    /// Whether a record says what has changed since the first pass of its copy.
+    /// Whether a record is a change made after its copy's first pass.
     fn is_changed(&self, space: SpaceId, record: &StateRecord<'_>) -> bool {
         let Some(shard) = record.shard().and_then(|shard| self.shards.get(&shard)) else { return false };
         match record {

@@ -1,21 +1,20 @@
-//! What a write came to, in the few bytes that a session keeps.
+//! The outcome of a write, in the compact form that a session caches.
 //!
-//! Owns the translation from [`Outcome`] to [`Answer`]. An answer is a pure function of its outcome, so a
-//! write that is sent again gets the first answer byte for byte. An outcome never contains keys or values, and
-//! its encoding is part of the format of copies: variants are only ever added at the end.
+//! Owns the conversion from [`Outcome`] to [`Answer`]. It is a pure function, so a retry gets the first reply byte for byte.
+//! An outcome never contains keys or values. Its encoding is part of the copy format: variants are only added at the end.
 
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use bincode::{Decode, Encode};
 use proto::{Answer, Code, Error, LeaseId, Reply, Revision, Standing, Version};
 
-/// What one write came to, refusals included.
+/// The outcome of one write, including rejections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) enum Outcome {
     /// A put or an append took effect.
     Written { version: Version, revision: Revision, length: u64 },
     /// A delete took effect.
     Deleted { revision: Revision },
-    /// A delete met an absent key.
+    /// A delete found no key.
     NotFound,
     /// The condition did not hold.
     VersionMismatch { current: Version },
@@ -23,20 +22,20 @@ pub(super) enum Outcome {
     KeyTooLarge { length: u64 },
     /// The value is, or would have become, longer than the format allows.
     ValueTooLarge { length: u64 },
-    /// The command was a read, which has no place in a log.
+    /// The command was a read, which does not belong in a log.
     NotAWrite,
-    /// A transaction stands so.
+    /// A transaction's status.
     Transaction { standing: Standing, revision: Revision },
-    /// A lease stands so.
+    /// A lease's status.
     Lease { lease: LeaseId, ttl_ms: u64, left_ms: u64 },
-    /// A lease that a transaction rests on has ended or never was.
+    /// A lease that a transaction relies on has ended or never existed.
     LeaseEnded { lease: LeaseId },
     /// Keys of a lease that has ended were removed.
     Released { more: bool },
 }
 
 impl Outcome {
-    /// The answer that the client gets, the first time and every time after it.
+    /// The client's reply, identical for every retry.
     pub(super) fn answer(self) -> Answer<'static> {
         match self {
             Self::Written { version, revision, length } => Ok(Reply::Written { version, revision, length }),
@@ -65,7 +64,7 @@ impl Outcome {
         }
     }
 
-    /// Whether sessions kept it before there were transactions and leases.
+    /// Whether this variant predates transactions and leases.
     pub(super) fn is_of_writes(self) -> bool {
         !matches!(
             self,
@@ -73,7 +72,7 @@ impl Outcome {
         )
     }
 
-    /// Whether the key was there before, and whether it is there now; `None` where nothing changed.
+    /// Whether the key existed before and whether it exists now; `None` if nothing changed.
     pub(super) fn presence(self) -> Option<(bool, bool)> {
         match self {
             Self::Written { version, .. } => Some((version > Version(1), true)),

@@ -1,12 +1,11 @@
-//! The bytes of a copy.
+//! The chunk format of copies.
 //!
-//! Owns the format: a piece is a version byte, then records one after another, each in bincode 2 (standard
-//! configuration: little-endian, variable-length integers), the record's kind first. Byte strings borrow from
-//! the piece, so reading allocates nothing that the piece's own bytes do not pay for. The golden tests
-//! hold the layout fast; kinds are only ever added at the end.
+//! A chunk is a version byte followed by records in bincode 2 (standard configuration: little-endian, variable-length
+//! integers), each starting with its kind. Byte strings borrow from the chunk, so decoding allocates no more than the input
+//! justifies. Golden tests pin the layout; kinds are only added at the end.
 //!
-//! A record about a key says nothing of the key's space: that stands in a record of its own in front of the first key of
-//! each space, and a piece begins in `default`.
+//! A key's record does not name its space: a separate record precedes the first key of each space, and a chunk starts in
+//! `default`.
 
 use super::events::Change;
 use super::records::{AUTHOR, LAST_CHANGE};
@@ -14,26 +13,26 @@ use bincode::config::{Configuration, standard};
 use bincode::{BorrowDecode, Encode};
 use proto::{ClientId, KnownSpaces, Revision, Sequence, ShardId, ShardState, SpaceId, Version};
 
-/// The version of a piece that knows of no space but `default`. Before the second, shards had no states. Another kind of
-/// record is another version: a machine that does not know it must stop at it.
+/// The version of a chunk with no space but `default`. Before version 2, shards had no states. A new kind of record needs a
+/// new version, so that a machine that does not know it stops.
 pub(super) const VERSION: u8 = 2;
 
-/// The version of a piece with a record that spaces brought, and only of such.
+/// The version of a chunk with a record that spaces introduced; used only for such chunks.
 pub(super) const SPACES_VERSION: u8 = 3;
 
-/// The version of a piece with [records of a shard's own](super::records), or answers in sessions that transactions and leases
-/// brought, and only of such.
+/// The version of a chunk with [system records](super::records) or cached replies of transactions and leases; used only for
+/// such chunks.
 pub(super) const OWN_VERSION: u8 = 4;
 
-/// The version of a piece with the author of a change, and only of such.
+/// The version of a chunk with the author of a change; used only for such chunks.
 pub(super) const AUDIT_VERSION: u8 = 5;
 
 const CONFIG: Configuration = standard();
 
-/// What a record takes at most beside its byte strings.
+/// The largest size of a record without its byte strings.
 pub(super) const RECORD_OVERHEAD_BYTES: usize = 64;
 
-/// One record of a machine's state. A later record of the same place replaces an earlier one.
+/// One record of a machine's state. A later record at the same position replaces an earlier one.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub(super) enum StateRecord<'a> {
     /// The machine's replicated time.
@@ -47,32 +46,30 @@ pub(super) enum StateRecord<'a> {
         created: Revision,
         modified: Revision,
     },
-    /// A key that was handed out before and is no more.
+    /// A key that was emitted earlier and has been deleted.
     KeyGone { shard: ShardId, key: &'a [u8] },
     /// A session; `answers` as in [`Session::encode_answers`](super::session::Session::encode_answers).
     Session { shard: ShardId, client: ClientId, lowest: Sequence, active_s: u64, answers: &'a [u8] },
-    /// A session that was handed out before and is no more.
+    /// A session that was emitted earlier and has been removed.
     SessionGone { shard: ShardId, client: ClientId },
-    /// A change that the shard remembers.
+    /// An event of the shard's window.
     Event { shard: ShardId, revision: Revision, change: Change, key: &'a [u8] },
-    /// The end of a shard's events: those above `floor` and up to `revision` have been handed out.
+    /// The end of a shard's events: those above `floor` and up to `revision` have been emitted.
     Tail { shard: ShardId, floor: Revision, revision: Revision },
-    /// Where a shard stands in its life; comes before all else of the shard. A copy of one shard has none.
+    /// A shard's lifecycle state; precedes its other records. A single-shard copy has none.
     State { shard: ShardId, state: ShardState },
-    /// All that was handed out of a shard, but its state, is no more.
+    /// Discards all earlier records of a shard except its state.
     Cleared { shard: ShardId },
-    /// A key that is not present. The copy may or may not have handed it out: a replica that took the copy
-    /// over does not know.
+    /// An absent key that may or may not have been emitted: a replica that took over the copy cannot know.
     KeyAbsent { shard: ShardId, key: &'a [u8] },
-    /// The keys that follow in this piece are of this space, those of events as well.
+    /// The space of the keys and events that follow in this chunk.
     Space { space: SpaceId },
-    /// The spaces that the machine was told of: a [`KnownSpaces`] as [`proto::encode`] writes it. A copy of one shard has
-    /// none.
+    /// The known spaces: a [`KnownSpaces`] encoded with [`proto::encode`]. A single-shard copy has none.
     Spaces { known: &'a [u8] },
 }
 
 impl StateRecord<'_> {
-    /// The shard that it is about; `None` for what concerns the whole machine.
+    /// The record's shard; `None` for records of the whole machine.
     pub(super) fn shard(&self) -> Option<ShardId> {
         match *self {
             Self::Time { .. } | Self::Space { .. } | Self::Spaces { .. } => None,
@@ -94,18 +91,18 @@ impl StateRecord<'_> {
     }
 }
 
-/// A piece being filled.
+/// Builds one chunk of a copy.
 pub(super) struct Piece {
     bytes: Vec<u8>,
     bytes_max: usize,
-    /// Whether it holds a record yet: the first one fits always, so that every step gets somewhere.
+    /// Whether it holds a record yet. The first always fits, so that every step makes progress.
     begun: bool,
     /// The space of the keys that come next.
     space: SpaceId,
 }
 
 impl Piece {
-    /// An empty piece of about `bytes_max` bytes. It starts small: many last steps of a copy are.
+    /// An empty chunk that holds about `bytes_max` bytes. It starts small, because a copy's last steps often are.
     pub(super) fn new(bytes_max: usize) -> Self {
         Self { bytes: vec![VERSION], bytes_max, begun: false, space: SpaceId::DEFAULT }
     }
@@ -133,13 +130,12 @@ impl Piece {
         self.push(record);
     }
 
-    /// Adds the spaces that the machine was told of. Like the time they do not count as the piece's first record: any
-    /// record fits behind them.
+    /// Adds the known spaces. Like the time, they do not count as the first record, so any record fits after them.
     pub(super) fn push_spaces(&mut self, known: &KnownSpaces) {
         self.push_new_kind(SPACES_VERSION, &StateRecord::Spaces { known: &proto::encode(known) });
     }
 
-    /// Only builds that know this version, or a later one, can read it.
+    /// Raises the chunk's format version to at least `version`.
     pub(super) fn knows(&mut self, version: u8) {
         self.bytes[0] = self.bytes[0].max(version);
     }
@@ -149,7 +145,7 @@ impl Piece {
         record.encode(&mut self.bytes);
     }
 
-    /// Adds the time, which is small and does not count as the piece's first record.
+    /// Adds the time, which is small and does not count as the first record.
     pub(super) fn push_time(&mut self, time_ms: u64) {
         StateRecord::Time { time_ms }.encode(&mut self.bytes);
     }
@@ -164,25 +160,25 @@ impl Piece {
         self.bytes.len()
     }
 
-    /// The bytes: none at all where no record was added.
+    /// The encoded chunk; empty if no record was added.
     pub(super) fn into_bytes(self) -> Vec<u8> {
         if self.bytes.len() > 1 { self.bytes } else { Vec::new() }
     }
 }
 
-/// The version that brought keys of a space.
+/// The format version that introduced keys of `space`.
 fn version_of(space: SpaceId) -> u8 {
     if space == SpaceId::SYSTEM { OWN_VERSION } else { SPACES_VERSION }
 }
 
-/// The records of a piece; nothing for no bytes.
+/// Iterates over a chunk's records; an empty chunk has none.
 pub(super) fn records(piece: &[u8]) -> Result<Records<'_>, String> {
     check_version(piece)?;
     let (version, rest) = piece.split_first().unwrap_or((&VERSION, &[]));
     Ok(Records { rest, version: *version, space: SpaceId::DEFAULT })
 }
 
-/// Whether a piece is of a version that this build reads, or holds nothing.
+/// Checks that a chunk is empty or has a version that this build reads.
 pub(super) fn check_version(piece: &[u8]) -> Result<(), String> {
     match piece.first() {
         None | Some(VERSION..=AUDIT_VERSION) => Ok(()),
@@ -192,18 +188,18 @@ pub(super) fn check_version(piece: &[u8]) -> Result<(), String> {
     }
 }
 
-/// Whether this build can read a piece, to its end.
+/// Checks that this build can decode a whole chunk.
 ///
 /// # Errors
-/// Why it cannot.
+/// The decoding error.
 pub(crate) fn check(piece: &[u8]) -> Result<(), String> {
     records(piece)?.try_for_each(|record| record.map(drop))
 }
 
-/// The records of a piece, in order, each with the space of its key; ends after the first that is malformed.
+/// A chunk's records in order, each with its space; ends after the first malformed one.
 pub(super) struct Records<'a> {
     rest: &'a [u8],
-    /// The piece's version.
+    /// The chunk's format version.
     version: u8,
     /// The space of the keys that come next.
     space: SpaceId,

@@ -29,7 +29,7 @@ impl<'a> KeyRange<'a> {
         key
     }
 
-    /// What the guard expects of a shard in which a scan found `digest`.
+    /// The guard's condition for a scan that found `digest`.
     pub(crate) fn expect(digest: RangeDigest) -> Expect {
         Expect::Exactly { version: Version(digest.keys), revision: Revision(digest.sum) }
     }

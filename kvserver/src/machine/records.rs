@@ -1,8 +1,7 @@
-//! What a shard keeps for itself, in keys that no caller sees ([`SpaceId::SYSTEM`]): of transactions, leases and sequences, and
-//! of keys that go by themselves.
+//! A shard's system records ([`SpaceId::SYSTEM`]), hidden from clients: transactions, leases, sequences and key expiry.
 //!
-//! Owns the format of these records, which are copied and move with their shard like all its keys. What begins a record's key
-//! says of which kind it is.
+//! Owns their format. They are copied and moved with the shard like all its keys. The first byte of a record's key is its
+//! kind.
 
 use super::author::Author;
 use super::bounds::{KEY_BYTES_MAX, SESSION_IDLE_MIN_MS};
@@ -10,40 +9,40 @@ use bincode::{Decode, Encode};
 use proto::request::LastChange;
 use proto::{Effect, LeaseId, Part, ShardId, SpaceId, Step, Tally, TransactionId};
 
-/// Then the transaction. The record is when it was prepared, and the step that prepared it.
+/// Followed by the transaction id. The value is the prepare time and the prepare step.
 pub(super) const PREPARED: u8 = b'p';
-/// Then the transaction. The record is a [`Decision`].
+/// Followed by the transaction id. The value is a [`Decision`].
 pub(super) const DECIDED: u8 = b'd';
 /// How many leases were granted.
 pub(super) const COUNTER: u8 = b'n';
-/// Then the lease. The record is a [`Term`].
+/// Followed by the lease id. The value is a [`Term`].
 pub(super) const ALIVE: u8 = b'l';
-/// Then the lease. The record is when it ended.
+/// Followed by the lease id. The value is the time at which it ended.
 pub(super) const ENDED: u8 = b'e';
-/// Then the lease, then the shard.
+/// Followed by the lease id and a shard that has keys attached to it.
 pub(super) const HOME: u8 = b'h';
-/// Then the lease, then the place of the key.
+/// Followed by the lease id, then the attached key's space and bytes.
 pub(super) const ATTACHED: u8 = b'a';
-/// Then the place of the key. The record is a [`Bond`].
+/// Followed by a key's space and bytes. The value is a [`Bond`].
 pub(super) const BOND: u8 = b'k';
-/// Then the space and the prefix of the sequence. The record is the last number.
+/// Followed by the sequence's space and prefix. The value is the last number.
 pub(super) const SEQUENCE: u8 = b's';
-/// Then the place of the key. The record is a [`LastChange`].
+/// Followed by a key's space and bytes. The value is a [`LastChange`].
 pub(super) const LAST_CHANGE: u8 = b'w';
-/// Then a transaction that has prepared. The record is its [`Author`].
+/// Followed by a prepared transaction's id. The value is its [`Author`].
 pub(super) const AUTHOR: u8 = b'u';
 
-/// How long a coordinator is given to finish a transaction before the leaders of its shards do. No part of the format.
+/// How long a coordinator has to finish a transaction before its shards' leaders do. Not part of the format.
 const LEFT_ALONE_MS: u64 = 1_000;
 
-/// How much longer the coordinator of a bulk transaction has to prepare it: its parts go through the log one after the other.
+/// The extra time to prepare a bulk transaction, whose parts go through the log one by one.
 pub(crate) const BULK_PREPARE_MS: u64 = 5_000;
 
-/// The bits that are set in the id of such a transaction. No part of the format either: a leader that does not know them calls the
-/// transaction off sooner, and its coordinator retries.
+/// The bits that are set in a bulk transaction's id. Not part of the format: a leader that does not know them aborts the
+/// transaction sooner, and its coordinator retries.
 pub(crate) const BULK_ID_BITS: u128 = u128::MAX << 96;
 
-/// What the deciding shard remembers of a transaction.
+/// The deciding shard's record of a transaction.
 #[derive(Debug, Encode, Decode)]
 pub(super) struct Decision {
     pub(super) since_ms: u64,
@@ -52,43 +51,43 @@ pub(super) struct Decision {
     pub(super) others: Vec<ShardId>,
 }
 
-/// How long a lease lasts.
+/// A lease's TTL and expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Term {
     pub(super) ttl_ms: u64,
     pub(super) expires_ms: u64,
 }
 
-/// What makes a key go by itself.
+/// The lease or deadline with which a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) enum Bond {
     Lease(LeaseId),
     Until(u64),
 }
 
-/// What a shard does by itself when its time has come.
+/// An expiration that a shard applies on its own.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Due {
     /// A lease ends.
     Lease(LeaseId),
-    /// A key goes.
+    /// A key expires.
     Key(SpaceId, Box<[u8]>),
-    /// A transaction that was called off is forgotten: nothing of it can come any more.
+    /// An aborted transaction's record is deleted, because no step of it can still arrive.
     CalledOff(TransactionId),
 }
 
-/// What is left to the shard's leader, because other shards take part.
+/// Work that involves other shards and so falls to the shard's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Open {
     /// A transaction has prepared.
     Prepared(TransactionId),
-    /// A transaction was committed, and others are to hear.
+    /// A transaction has committed, and the other shards must be notified.
     Committed(TransactionId),
-    /// A lease has ended, and others have keys of it.
+    /// A lease has ended, and other shards have keys attached to it.
     Ended(LeaseId),
 }
 
-/// What becomes of a record with time.
+/// The action that a record schedules.
 #[derive(Debug)]
 pub(super) enum Timed {
     Due(Due),
@@ -110,12 +109,12 @@ pub(super) fn prepared_record(since_ms: u64, step: &[u8]) -> Vec<u8> {
     [&since_ms.to_be_bytes(), step].concat()
 }
 
-/// The step that a shard's own record holds, where it is that of a transaction which has prepared.
+/// Decodes the step of a prepared transaction's record; `None` for other records.
 pub(super) fn prepared<'a>(key: &[u8], record: &'a [u8]) -> Option<Step<'a>> {
     if key.first() == Some(&PREPARED) { proto::decode(record.get(8..)?).ok() } else { None }
 }
 
-/// The same, the part alone.
+/// Decodes only the part of that step.
 pub(super) fn prepared_part<'a>(key: &[u8], record: &'a [u8]) -> Option<Part<'a>> {
     match prepared(key, record)? {
         Step::Prepare { part, .. } | Step::Commit { part, .. } | Step::CommitTogether { part, .. } => {
@@ -132,7 +131,7 @@ pub(super) fn place_key((space, key): (SpaceId, &[u8])) -> Vec<u8> {
     [&space.0.to_be_bytes(), key].concat()
 }
 
-/// What the keys of records of one kind begin with that are about keys of a space.
+/// The key prefix of one kind of record for the keys of a space.
 pub(super) fn of_space(kind: u8, space: SpaceId) -> Vec<u8> {
     [vec![kind], place_key((space, b""))].concat()
 }
@@ -142,12 +141,12 @@ pub(crate) fn last_change_key(space: SpaceId, key: &[u8]) -> Vec<u8> {
     [&of_space(LAST_CHANGE, space), key].concat()
 }
 
-/// The key of the last number that was taken of a sequence.
+/// The key of a sequence's last number.
 pub(super) fn sequence_key(tally: &Tally<'_>) -> Vec<u8> {
     [vec![SEQUENCE], place_key((tally.space, tally.prefix))].concat()
 }
 
-/// The place by which transactions hold a lease that they rest on.
+/// The key that transactions lock to rely on a lease.
 pub(super) fn place_of(lease: LeaseId) -> (SpaceId, Vec<u8>) {
     (SpaceId::SYSTEM, lease_key(ALIVE, lease))
 }
@@ -161,7 +160,7 @@ pub(super) fn place_in(bytes: &[u8]) -> Option<(SpaceId, &[u8])> {
     Some((SpaceId(u32::from_be_bytes(*space)), key))
 }
 
-/// The space of the keys that a record is about by which a space is not forgotten before they are.
+/// The space that a record refers to, if the record must be freed together with that space.
 pub(super) fn space_in(key: &[u8]) -> Option<SpaceId> {
     match key.split_first()? {
         (&(BOND | SEQUENCE | LAST_CHANGE), place) => place_in(place).map(|(space, _)| space),
@@ -169,7 +168,7 @@ pub(super) fn space_in(key: &[u8]) -> Option<SpaceId> {
     }
 }
 
-/// What becomes of a record with time, and when.
+/// The action that a record schedules, and its time.
 pub(super) fn timed(key: &[u8], record: &[u8]) -> Option<(u64, Timed)> {
     let (kind, rest) = key.split_first()?;
     let lease = || number_in(rest).map(LeaseId);
@@ -201,8 +200,8 @@ pub(super) fn timed(key: &[u8], record: &[u8]) -> Option<(u64, Timed)> {
     })
 }
 
-/// A record that comes from a group where it is `there_ms`, as it is here: as long ago, and with as much time left. `None` for
-/// one that tells of no time.
+/// Converts a record's times from a group whose clock is at `there_ms` to this one, preserving age and remaining time.
+/// `None` if the record has no time.
 pub(super) fn rebased(key: &[u8], record: &[u8], there_ms: u64, here_ms: u64) -> Option<Vec<u8>> {
     let here = |at_ms: u64| match at_ms.checked_sub(there_ms) {
         Some(later) => here_ms.saturating_add(later),
@@ -226,7 +225,7 @@ pub(super) fn rebased(key: &[u8], record: &[u8], there_ms: u64, here_ms: u64) ->
     })
 }
 
-/// Refuses a shard's own record that no machine has written.
+/// Rejects a system record that no machine can have written.
 pub(super) fn check_record(key: &[u8], record: &[u8]) -> Result<(), String> {
     if is_record(key, record) { Ok(()) } else { Err("a record of the shard's own is none".into()) }
 }
@@ -256,7 +255,7 @@ fn can_be_made(effect: &Effect<'_>) -> bool {
     effect.space != SpaceId::SYSTEM && effect.key.len() <= KEY_BYTES_MAX
 }
 
-/// Whether it is where a caller's key can be.
+/// Whether the bytes encode a user key with its space.
 fn is_place(bytes: &[u8]) -> bool {
     place_in(bytes).is_some_and(|(space, _)| space != SpaceId::SYSTEM)
 }

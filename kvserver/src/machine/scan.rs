@@ -16,20 +16,20 @@ use std::ops::Bound;
 /// What a scan asks for; the fields of [`proto::Operation::Scan`].
 #[derive(Clone, Copy, Debug)]
 pub struct ScanRange<'a> {
-    /// Only keys that start so.
+    /// Only keys with this prefix.
     pub prefix: &'a [u8],
     /// Only keys strictly after this one.
     pub after: Option<&'a [u8]>,
     /// Only keys at or after this one.
     pub start: &'a [u8],
-    /// The most records, cut to [`SCAN_RECORDS_MAX`].
+    /// The most records, capped at [`SCAN_RECORDS_MAX`].
     pub limit: usize,
-    /// The most bytes of keys and values, cut to [`SCAN_BYTES_MAX`]; the first record always fits.
+    /// The most bytes of keys and values, capped at [`SCAN_BYTES_MAX`]; the first record always fits.
     pub bytes_max: usize,
 }
 
 impl<'a> ScanRange<'a> {
-    /// Where the range begins: keys that start with the prefix are not below it.
+    /// The range's lower bound, which is never below the prefix.
     fn lower(&self) -> Bound<&'a [u8]> {
         let from = self.prefix.max(self.start);
         match self.after {
@@ -63,7 +63,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// Cursors are ordered by their next key, the least being the greatest, as the heap wants it.
+/// Reverse key order, so that the max-heap yields the smallest key.
 impl Ord for Cursor<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
         other.key.cmp(self.key)
@@ -81,8 +81,7 @@ impl PartialEq for Cursor<'_> {
 }
 impl Eq for Cursor<'_> {}
 
-/// Of the keys of one shard that start with `prefix`, the last before `before`, the very last first, and whether there are more
-/// before those.
+/// Lists one shard's keys under `prefix` and before `before` in descending order; also returns whether more remain.
 pub(super) fn last<'a>(
     keys: &'a Keys,
     prefix: &[u8],
@@ -91,7 +90,7 @@ pub(super) fn last<'a>(
     bytes_max: usize,
 ) -> (Vec<Record<'a>>, bool) {
     let (records_max, bytes_max) = (limit.min(SCAN_RECORDS_MAX), bytes_max.min(SCAN_BYTES_MAX));
-    // The first key that no longer starts so; there is none where the prefix is all 0xff.
+    // The first key past the prefix; there is none if the prefix is all 0xff.
     let end = prefix.iter().rposition(|byte| *byte != u8::MAX).map(|at| {
         let mut end = prefix[..=at].to_vec();
         end[at] += 1;
@@ -119,7 +118,7 @@ pub(super) fn last<'a>(
     (records, found.peek().is_some())
 }
 
-/// Of the keys of one space in each shard, the records of one page of the range, and whether more follow; that is exact.
+/// Merges one page of the range from each shard's keys of one space; also returns exactly whether more follow.
 pub(super) fn page<'a>(
     shards: impl Iterator<Item = &'a Keys>,
     range: &ScanRange<'_>,

@@ -1,7 +1,7 @@
-//! One client's exactly-once record with one shard.
+//! One client's deduplication session in one shard.
 //!
-//! Owns which sequences were answered, and how. Relies on its callers to admit only sequences within
-//! [`WINDOW`] of the lowest open one. It must never forget an answer that its client may still ask for.
+//! Caches the outcome of each sequence number. Relies on callers to admit only numbers within [`WINDOW`] of the lowest open
+//! one. It must never drop a reply that its client may still ask for.
 
 use super::bounds::{SESSION_TTL_MS, WINDOW};
 use super::outcome::Outcome;
@@ -9,26 +9,26 @@ use bincode::config::{Configuration, standard};
 use proto::Sequence;
 use std::collections::VecDeque;
 
-/// How an answer's bytes are written inside a session's record; part of the format of copies.
+/// The encoding of cached replies in a session's record; part of the copy format.
 const CONFIG: Configuration = standard();
 
-/// The most bytes of one answer in a session's record: a distance within the window, a kind, three counters.
+/// The largest encoded reply: an offset within the window, a kind and three counters.
 const ANSWER_BYTES_MAX: u64 = 3 + 1 + 3 * 9;
 
-/// The answers from the lowest sequence up that the client still waits for.
+/// The cached replies from the lowest sequence number that the client still awaits.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Session {
     /// Never goes back; no sequence below it is admitted or kept.
     lowest: Sequence,
-    /// Replicated time of the last stamped write, in whole seconds, so that a busy session moves in the order
-    /// of idleness once a second and not at every write.
+    /// The replicated time of the last stamped write, in whole seconds, so that a busy session moves in the idle order only
+    /// once a second.
     active_s: u64,
     /// Ascending by sequence, none below `lowest`, at most `WINDOW + 1`.
     answers: VecDeque<(Sequence, Outcome)>,
 }
 
 impl Session {
-    /// A session that has answered nothing. Most sessions wait for one answer at a time: room for that.
+    /// An empty session with capacity for one reply, which is all that most sessions need.
     pub(super) fn new(active_s: u64, lowest: Sequence) -> Self {
         Self { lowest, active_s, answers: VecDeque::with_capacity(1) }
     }
@@ -50,8 +50,7 @@ impl Session {
         ANSWER_BYTES_MAX * self.answers()
     }
 
-    /// Notes that the client wrote at `active_s` and waits for nothing below `lowest_open`. Says whether this
-    /// changed anything.
+    /// Records that the client wrote at `active_s` and awaits nothing below `lowest_open`. Returns whether anything changed.
     pub(super) fn touch(&mut self, active_s: u64, lowest_open: Sequence) -> bool {
         let changed = active_s > self.active_s || lowest_open > self.lowest;
         self.active_s = self.active_s.max(active_s);
@@ -66,12 +65,12 @@ impl Session {
         changed
     }
 
-    /// How `sequence` was answered, if it was.
+    /// The cached outcome of `sequence`, if any.
     pub(super) fn answer(&self, sequence: Sequence) -> Option<Outcome> {
         Some(self.answers[self.place(sequence).ok()?].1)
     }
 
-    /// Keeps the answer to a sequence that has none.
+    /// Caches the outcome of a sequence number that has none.
     pub(super) fn settle(&mut self, sequence: Sequence, outcome: Outcome) {
         assert!(sequence >= self.lowest, "a sequence below the lowest open one was carried out: {sequence}");
         match self.place(sequence) {
@@ -80,7 +79,7 @@ impl Session {
         }
     }
 
-    /// Where the answer to `sequence` is, or else would be. Most come in order.
+    /// The index of `sequence`, or its insertion point. Most arrive in order.
     fn place(&self, sequence: Sequence) -> Result<usize, usize> {
         match self.answers.back() {
             Some((last, _)) if *last >= sequence => {
@@ -90,13 +89,12 @@ impl Session {
         }
     }
 
-    /// Whether all of its answers are such as every build knows.
+    /// Whether every build can decode all its cached replies.
     pub(super) fn is_of_writes(&self) -> bool {
         self.answers.iter().all(|(_, outcome)| outcome.is_of_writes())
     }
 
-    /// The answers as a session's record holds them: each its distance from the lowest open sequence, then
-    /// its outcome.
+    /// Encodes the cached replies, each as its offset from the lowest open sequence and its outcome.
     pub(super) fn encode_answers(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(16 * self.answers.len());
         for (sequence, outcome) in &self.answers {
@@ -128,8 +126,8 @@ impl Session {
     }
 }
 
-/// The first instant at which a session that was last active in second `active_s` has been idle for longer
-/// than `idle_ms` whenever in that second it was active.
+/// The first instant at which a session last active at any time in second `active_s` has been idle for longer than
+/// `idle_ms`.
 fn idle_since(active_s: u64, idle_ms: u64) -> u64 {
     active_s.saturating_add(1).saturating_mul(1000).saturating_add(idle_ms)
 }
@@ -144,9 +142,8 @@ pub(super) fn is_expired(active_s: u64, time_ms: u64) -> bool {
     is_idle(active_s, time_ms, SESSION_TTL_MS)
 }
 
-/// The second here in which a session was last active that was so in second `active_s` there, where it is
-/// `there_ms` there and `here_ms` here: it stays as idle as it was. In that second it is taken to have been
-/// active as late as can be, so that it is never forgotten too early.
+/// Converts a session's last-active second from a clock at `there_ms` to one at `here_ms`, preserving its idle time. Assumes
+/// activity at the end of that second, so that the session never expires early.
 pub(super) fn rebased_s(active_s: u64, there_ms: u64, here_ms: u64) -> u64 {
     let active_ms = active_s.saturating_mul(1000).saturating_add(999).min(there_ms);
     here_ms.saturating_sub(there_ms - active_ms) / 1000
@@ -156,7 +153,7 @@ pub(super) fn rebased_s(active_s: u64, there_ms: u64, here_ms: u64) -> u64 {
 mod tests {
     use super::*;
 
-    /// Wherever a session goes, it is as idle as it was, to the second, and never idler.
+    /// A moved session keeps its idle time to the second, and never gains any.
     #[test]
     fn idleness_travels() {
         assert_eq!(rebased_s(10, 10_500, 99_700), 99);

@@ -1,9 +1,7 @@
-//! A shard: the keys of all spaces that hash to it, its sessions, its last events, and where it stands in its
-//! life.
+//! A shard: the keys of all spaces that hash to it, its sessions, its latest events and its lifecycle state.
 //!
-//! Owns what a write does. It knows nothing of stamps, time or copies: the machine admits a write,
-//! hands it here, and tells the copies what changed. Every write that takes effect raises the revision by
-//! one, whatever its space.
+//! Owns the effect of a write. It knows nothing of stamps, time or copies: the machine admits a write, passes it here, and
+//! marks the change in the copies. Every write that takes effect raises the revision by one, in any space.
 
 use super::author::Author;
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -18,41 +16,40 @@ use proto::{ClientId, Expect, Operation, Record, Revision, ShardState, SpaceId};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// A shard that is known: all that moves when it moves, and its state, which does not. What is not here holds
-/// nothing.
+/// A shard known to this group: its contents, which move with it, and its state, which does not. A shard that is not here is
+/// empty.
 #[derive(Debug, Default)]
 pub(super) struct Shard {
     /// Never [`ShardState::Absent`] in a machine.
     pub(super) state: ShardState,
     /// The keys of `default`.
     pub(super) data: Keys,
-    /// The keys of the other spaces; none is kept without a key.
+    /// The keys of the other spaces; no entry is empty.
     pub(super) spaces: BTreeMap<SpaceId, Keys>,
     pub(super) sessions: BTreeMap<ClientId, Session>,
-    /// Just one element for each of `sessions`.
+    /// Exactly one element for each of `sessions`.
     pub(super) idle: IdleSessions,
     pub(super) events: Events,
-    /// Derived from its own records, which `spaces` has.
+    /// Indexes over the system records in `spaces`.
     pub(super) derived: Derived,
-    /// Counts `data`, `spaces`, `sessions` and the keys that are held.
+    /// Counts `data`, `spaces`, `sessions` and the locked keys.
     pub(super) usage: Usage,
-    /// The author of the write that is being applied; `None` between commands, so no part of the state.
+    /// The author of the write being applied; `None` between commands, so not part of the state.
     pub(super) author: Option<Box<Author>>,
 }
 
 impl Shard {
-    /// A shard that holds nothing.
+    /// An empty shard.
     pub(super) fn new(state: ShardState) -> Self {
         Self { state, ..Self::default() }
     }
 
-    /// Moves all that it holds aside, in no time however much it is; its state stays.
+    /// Moves the contents out in constant time; the state stays.
     pub(super) fn take(&mut self) -> Self {
         std::mem::replace(self, Self::new(self.state))
     }
 
-    /// When its idlest sessions were active last, of those that may be forgotten: nothing of a frozen shard
-    /// changes.
+    /// When its longest-idle evictable sessions were last active. A frozen shard has none, because it must not change.
     pub(super) fn idlest(&self) -> Idlest {
         match self.state {
             ShardState::Frozen { .. } => Idlest::default(),
@@ -60,7 +57,7 @@ impl Shard {
         }
     }
 
-    /// Puts `session` where the one of `client` was, if there was one; says whether there was.
+    /// Inserts or replaces the session of `client`; returns whether one existed.
     pub(super) fn put_session(&mut self, client: ClientId, session: Session) -> bool {
         let existed = self.remove_session(client);
         self.usage.sessions += 1;
@@ -71,7 +68,7 @@ impl Shard {
         existed
     }
 
-    /// Forgets the session of `client`; says whether there was one.
+    /// Removes the session of `client`; returns whether one existed.
     pub(super) fn remove_session(&mut self, client: ClientId) -> bool {
         let Some(session) = self.sessions.remove(&client) else { return false };
         self.usage.sessions -= 1;
@@ -81,12 +78,12 @@ impl Shard {
         true
     }
 
-    /// The keys of a space, where it has any.
+    /// The keys of a space, if it has any.
     pub(super) fn keys(&self, space: SpaceId) -> Option<&Keys> {
         if space == SpaceId::DEFAULT { Some(&self.data) } else { self.spaces.get(&space) }
     }
 
-    /// A key of a space as it is now.
+    /// A key's current record.
     pub(super) fn record<'a>(&'a self, space: SpaceId, key: &[u8]) -> Option<Record<'a>> {
         let (key, entry) = self.keys(space)?.entries().get_key_value(key)?;
         Some(entry.record(key))
@@ -98,7 +95,7 @@ impl Shard {
         default.into_iter().chain(self.spaces.range(first..).map(|(space, keys)| (*space, keys)))
     }
 
-    /// Lets `change` have the keys of a space, and counts what it did.
+    /// Runs `change` on the keys of a space and updates the usage.
     pub(super) fn change_keys<T>(&mut self, space: SpaceId, change: impl FnOnce(&mut Keys) -> T) -> T {
         let keys = match space {
             SpaceId::DEFAULT => &mut self.data,
@@ -114,12 +111,12 @@ impl Shard {
         changed
     }
 
-    /// What it keeps for itself under a key.
+    /// The value of a system record.
     pub(super) fn own(&self, key: &[u8]) -> Option<&[u8]> {
         self.keys(SpaceId::SYSTEM)?.get(key).map(|entry| &*entry.value)
     }
 
-    /// What it keeps for itself under keys that begin so.
+    /// The system records under `prefix`.
     pub(super) fn own_records_of<'a>(
         &'a self,
         prefix: &'a [u8],
@@ -132,7 +129,7 @@ impl Shard {
             .map(|(key, entry)| (&**key, &*entry.value))
     }
 
-    /// Lets `change` have the keys of a space to change one of them, and keeps up what is derived from it.
+    /// Runs `change`, which must change only `key`, on a space's keys and updates the indexes.
     pub(super) fn change_key<T>(
         &mut self,
         space: SpaceId,
@@ -145,7 +142,7 @@ impl Shard {
         }
     }
 
-    /// Lets `change` have its own keys to change one of them, and keeps up what is derived from it.
+    /// Runs `change`, which must change only `key`, on the system records and updates the indexes.
     pub(super) fn change_own<T>(&mut self, key: &[u8], change: impl FnOnce(&mut Keys) -> T) -> T {
         let mut derived = std::mem::take(&mut self.derived);
         if let Some(record) = self.own(key) {
@@ -160,7 +157,7 @@ impl Shard {
         changed
     }
 
-    /// Carries out one write in a space.
+    /// Executes one write in a space.
     pub(super) fn write(&mut self, space: SpaceId, operation: &Operation<'_>) -> Outcome {
         match *operation {
             Operation::Put { key, value, expect } => {
@@ -191,7 +188,7 @@ impl Shard {
         }
     }
 
-    /// Gives `key` the value that `change` makes of the one before, `length` bytes long.
+    /// Replaces the value of `key` with the result of `change`, which is `length` bytes long.
     fn store(
         &mut self,
         space: SpaceId,
@@ -216,7 +213,7 @@ impl Shard {
         }
     }
 
-    /// Frees one record of all that it holds; `false` where none is left.
+    /// Frees one record; `false` if none is left.
     pub(super) fn free_one(&mut self) -> bool {
         if self.data.pop_first().is_some() || self.sessions.pop_first().is_some() {
             return true;
@@ -229,7 +226,7 @@ impl Shard {
     }
 }
 
-/// `value`, where the one before it was if it is as long.
+/// Boxes `value`, reusing the old allocation if the lengths are equal.
 fn replaced(mut before: Box<[u8]>, value: &[u8]) -> Box<[u8]> {
     if before.len() != value.len() {
         return Box::from(value);

@@ -1,12 +1,10 @@
-//! Copies of one shard, handed out to the destination of its move.
+//! Copies of one shard, sent to the destination of its move.
 //!
-//! They are no part of the state that replicas agree on: each is kept by the machine in which it was begun,
-//! tracks what changes behind it there, and is gone with that machine or with the shard. Another replica goes
-//! on with it where the shard was exported ([`proto::MoveStep::Export`]) before the copy was begun, and the
-//! replica has been there since: the loader tells it what it holds, and it has noted what changed meanwhile.
-//! A replica that was loaded from a snapshot has not, and the loader begins another copy, from the start.
-//! Steps are made through a shared reference, so that readers are not in the way and nothing but the log's
-//! commands changes a machine. They hold up commands, though: one should take tens of microseconds.
+//! They are not replicated: each lives in the machine that began it, tracks changes there, and ends with that machine or the
+//! shard. Another replica can resume it if the shard was exported ([`proto::MoveStep::Export`]) before the copy began and
+//! the replica has tracked the changes since; the loader tells it its position. A replica restored from a snapshot cannot,
+//! and the loader starts a new copy. Steps use a shared reference, so they do not wait for readers and only the log's
+//! commands change a machine. They do delay commands, so each should take tens of microseconds.
 
 use super::KvMachine;
 use super::copy::{Copy, Now};
@@ -14,38 +12,36 @@ use super::held::Held;
 use proto::{CopyToken, Epoch, ShardId, ShardState, SpaceId};
 use raftstore::CopyStep;
 
-/// The most copies of single shards at a time: each tracks what its shard's writers change.
+/// The most concurrent single-shard copies; each tracks the writes to its shard.
 pub const SHARD_COPIES_MAX: usize = 32;
 
 /// One step of a copy of a shard.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ShardCopyStep {
-    /// The next piece; empty where there was nothing left.
+    /// The next chunk; empty if nothing was left.
     pub bytes: Vec<u8>,
-    /// About how many bytes are still to be handed out; 0 says that everything handed out so far, taken in in
-    /// order, is exactly the shard as it is now.
+    /// The approximate bytes left; 0 means that the chunks so far, loaded in order, equal the current shard.
     pub remaining: u64,
-    /// The move for which the shard is frozen. Once nothing remains of it, this piece is the last: nothing
-    /// follows unless the shard thaws.
+    /// The move for which the shard is frozen. If nothing remains, this chunk is the last unless the shard thaws.
     pub frozen: Option<Epoch>,
 }
 
-/// Why a copy of a shard is not begun.
+/// Why a shard copy was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ShardCopyRefused {
     /// There is nothing to copy.
     #[error("shard is not here: it is {state}")]
     NotHere {
-        /// Where the shard stands.
+        /// The shard's state.
         state: ShardState,
     },
-    /// The copy runs already.
+    /// The copy is already running.
     #[error("copy was begun before: {copy}")]
     Running {
         /// The copy.
         copy: CopyToken,
     },
-    /// The shard was not exported for this copy, or not all that changed since was noted: begin another.
+    /// The shard was not exported for this copy, or its changes were not all tracked; begin another copy.
     #[error("copy cannot be gone on with here: {copy}")]
     NotExported {
         /// The copy.
@@ -82,22 +78,21 @@ impl KvMachine {
         Ok(())
     }
 
-    /// The copies of shards that were exported and can be taken over, with their moves.
+    /// The exported shards whose copies can be taken over, with their move epochs.
     pub fn exports(&self) -> Vec<(ShardId, Epoch, CopyToken)> {
         self.copies.exports()
     }
 
-    /// Forgets what has changed in a shard since it was exported for a move up to `epoch`. Other replicas
-    /// keep theirs.
+    /// Drops the changes tracked for a shard's export by a move up to `epoch`. Other replicas keep theirs.
     pub fn export_end(&self, shard: ShardId, epoch: Epoch) {
         let ended = self.copies.export_end(shard, epoch);
         drop(ended);
     }
 
-    /// What has come in of a copy of `shard`.
+    /// How much of a copy of `shard` has been imported.
     pub fn held(&self, shard: ShardId) -> Held {
         let Some(shard) = self.shards.get(&shard) else { return Held::default() };
-        // Keys come in space by space, and none is kept without a key.
+        // Keys arrive space by space, and no space's map is empty.
         let in_space = shard.spaces.last_key_value().map(|(space, keys)| (*space, keys));
         let (space, keys) = in_space.unwrap_or((SpaceId::DEFAULT, &shard.data));
         Held {
@@ -109,8 +104,8 @@ impl KvMachine {
         }
     }
 
-    /// Goes on with a copy that another replica has begun. This one must have applied all that the other had
-    /// when it handed out what is `held`, and no piece of the other may be taken in any more.
+    /// Resumes a copy that another replica began. This replica must have applied everything that the other had when it
+    /// emitted what is `held`, and no further chunk from the other may be imported.
     ///
     /// # Errors
     /// [`ShardCopyRefused`]; nothing was begun.
@@ -131,10 +126,10 @@ impl KvMachine {
         Ok(())
     }
 
-    /// The next piece of a copy: about `bytes_max` bytes (more only for a single larger record).
+    /// Returns a copy's next chunk of about `bytes_max` bytes (more only for a single larger record).
     ///
     /// # Errors
-    /// [`ShardCopyEnded`] where the shard was dropped since, or another machine took this one's place.
+    /// [`ShardCopyEnded`] if the shard was dropped or another machine has replaced this one.
     pub fn shard_copy_next(
         &self,
         copy: CopyToken,
@@ -151,10 +146,10 @@ impl KvMachine {
         Ok(ShardCopyStep { bytes, remaining, frozen })
     }
 
-    /// Ends a copy, finished or not, and frees what was kept for it. One that does not run has ended.
+    /// Ends a copy, finished or not, and frees its state. Does nothing if it is not running.
     pub fn shard_copy_end(&self, copy: CopyToken) {
         let ended = self.copies.of_shards().remove(&copy);
-        // Not under the lock: others copy meanwhile.
+        // Freed outside the lock, which other copies need.
         drop(ended);
     }
 }

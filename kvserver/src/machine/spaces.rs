@@ -1,9 +1,9 @@
-//! The spaces that a machine was told of: it takes no write in any other, and frees the keys of those that were dropped.
+//! The spaces that a machine knows. It rejects writes to any other, and frees the keys of dropped spaces.
 //!
-//! Owns which spaces are known, by [`Command::Spaces`](proto::Command::Spaces): lists merge, so that one that comes late
-//! or twice changes nothing. Every such command frees [`FREED_PER_COMMAND_MAX`] keys at most: the leader tells the same
-//! list again until [none is left](KvMachine::holds_dropped). Only shards that are served are freed; a frozen one must
-//! arrive as it is, and one that comes in is freed once it is served.
+//! [`Command::Spaces`](proto::Command::Spaces) updates the known spaces. Lists are merged, so a late or repeated one changes
+//! nothing. Each such command frees at most [`FREED_PER_COMMAND_MAX`] keys, and the leader repeats it until [none is
+//! left](KvMachine::holds_dropped). Only served shards are freed: a frozen one must arrive unchanged, and an importing one
+//! is freed once it is served.
 
 use super::KvMachine;
 use super::bookkeeping::keep;
@@ -21,12 +21,12 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl KvMachine {
-    /// The spaces that it was told of.
+    /// The known spaces.
     pub fn spaces(&self) -> &KnownSpaces {
         &self.spaces
     }
 
-    /// How much the shards that are served here hold of each space, `default` included, without counting anew.
+    /// The usage of each space in the served shards, including `default`, from running counters.
     pub fn space_usage(&self) -> BTreeMap<SpaceId, SpaceUsage> {
         let mut all = BTreeMap::<SpaceId, SpaceUsage>::new();
         for (_, shard) in self.serving() {
@@ -37,7 +37,7 @@ impl KvMachine {
         all
     }
 
-    /// How much the shards that are served here hold of one space, without counting anew.
+    /// The usage of one space in the served shards, from running counters.
     pub(crate) fn usage_in(&self, space: SpaceId) -> SpaceUsage {
         let mut held = SpaceUsage::default();
         self.serving().filter_map(|(_, shard)| shard.keys(space)).for_each(|keys| held += keys.usage());
@@ -49,7 +49,7 @@ impl KvMachine {
         self.dropped().next().is_some()
     }
 
-    /// Refuses a write in a space that does not live, as far as is known here. That of the shards' own records never does.
+    /// Rejects a write to a space that is not known to be live, and always to the system space.
     pub(super) fn admit(&self, space: SpaceId) -> Result<(), Error> {
         match self.spaces.standing(space) {
             SpaceStanding::Live | SpaceStanding::Dropped if space != SpaceId::SYSTEM => self.show(space),
@@ -57,8 +57,7 @@ impl KvMachine {
         }
     }
 
-    /// Refuses a read in a space that was dropped. One that is not known here yet is read: what a shard brought along is
-    /// there, and nothing else was written.
+    /// Rejects a read in a dropped space. An unknown space is readable: it holds only what moved shards brought with them.
     pub(super) fn show(&self, space: SpaceId) -> Result<(), Error> {
         match self.spaces.standing(space) {
             SpaceStanding::Dropped => Err(Error::new(Code::UnknownSpace, format!("{space} was dropped"))),
@@ -66,7 +65,7 @@ impl KvMachine {
         }
     }
 
-    /// Takes in a list of spaces, and frees a bounded number of keys of those that were dropped.
+    /// Merges a list of spaces, and frees a bounded number of keys of dropped spaces.
     pub(super) fn learn_spaces(&mut self, known: &KnownSpaces) -> LifecycleAnswer {
         if known.live.len() > SPACES_MAX {
             return Err(LifecycleError::Spaces { count: known.live.len() as u64 });
@@ -74,7 +73,7 @@ impl KvMachine {
         self.spaces.merge(known);
         let mut left = FREED_PER_COMMAND_MAX;
         let dropped: Vec<(ShardId, SpaceId)> = self.dropped().take(left).collect();
-        // Values may be large, and freeing them takes its time: that is left for later.
+        // Values may be large and slow to free, so that is deferred.
         let mut freed = Vec::new();
         for (id, space) in dropped {
             self.change(id, |shard, copies| {
@@ -99,7 +98,7 @@ impl KvMachine {
         self.shards.iter().filter(serves).map(|(id, shard)| (*id, shard))
     }
 
-    /// The dropped spaces of which shards that are served here hold keys.
+    /// The dropped spaces that still have keys in served shards.
     fn dropped(&self) -> impl Iterator<Item = (ShardId, SpaceId)> {
         let is_dropped = |space: &SpaceId| {
             *space != SpaceId::SYSTEM && self.spaces.standing(*space) == SpaceStanding::Dropped
@@ -112,7 +111,7 @@ impl KvMachine {
     }
 }
 
-/// Frees what a shard keeps for itself about the keys of a space, `left` records at most.
+/// Frees at most `left` system records about the keys of a space.
 fn forget_records(id: ShardId, shard: &mut Shard, space: SpaceId, left: &mut usize, copies: &mut Copies) {
     for kind in [BOND, SEQUENCE, LAST_CHANGE] {
         let prefix = of_space(kind, space);

@@ -1,5 +1,5 @@
-//! The machine's rules, one by one. This file owns the rig that the tests share; properties over random
-//! histories are in the crate's `tests/` folder.
+//! Unit tests of the machine's rules. This file has the shared harness; property tests over random histories are in the
+//! crate's `tests/` folder.
 
 mod audit;
 mod copies;
@@ -63,7 +63,7 @@ impl Rig {
         self.apply_bytes(&proto::encode(&Command::WriteIn { space, write }))
     }
 
-    /// Tells the machine of spaces: the highest id that was ever given, and those that live.
+    /// Announces spaces: the highest id ever assigned, and the live ones.
     pub(super) fn tell(&mut self, last: u32, live: &[u32]) {
         let live = live.iter().copied().map(SpaceId).collect();
         let command = Command::Spaces(KnownSpaces { last: SpaceId(last), live });
@@ -92,7 +92,7 @@ pub(super) fn owning_all() -> KvMachine {
     owning(KvMachine::new(), 0..256)
 }
 
-/// A machine that now serves these shards, too.
+/// Makes `machine` serve these shards too.
 pub(super) fn owning(mut machine: KvMachine, shards: impl IntoIterator<Item = u32>) -> KvMachine {
     let shards = shards.into_iter().map(ShardId).collect();
     let command = proto::encode(&Command::Own { shards, epoch: Epoch(1) });
@@ -125,12 +125,12 @@ pub(super) fn written(answer: &[u8]) -> (u64, u64, u64) {
     }
 }
 
-/// The error of a write that was refused.
+/// The error of a rejected write.
 pub(super) fn refused(answer: &[u8]) -> Error {
     proto::decode::<Answer<'_>>(answer).unwrap().expect_err("the write was carried out")
 }
 
-/// All pieces of a whole copy, begun and ended here.
+/// All chunks of a whole-machine copy.
 pub(super) fn pieces(machine: &mut KvMachine, bytes_max: usize) -> Vec<Vec<u8>> {
     let copy = machine.copy_begin();
     let pieces = rest_of(machine, copy, bytes_max);
@@ -138,7 +138,7 @@ pub(super) fn pieces(machine: &mut KvMachine, bytes_max: usize) -> Vec<Vec<u8>> 
     pieces
 }
 
-/// The pieces of a copy that are left.
+/// The remaining chunks of a copy.
 pub(super) fn rest_of(machine: &mut KvMachine, copy: CopyId, bytes_max: usize) -> Vec<Vec<u8>> {
     let mut pieces = Vec::new();
     loop {
@@ -150,7 +150,7 @@ pub(super) fn rest_of(machine: &mut KvMachine, copy: CopyId, bytes_max: usize) -
     }
 }
 
-/// A machine made of pieces.
+/// A machine loaded from chunks.
 pub(super) fn loaded(pieces: &[Vec<u8>]) -> KvMachine {
     let mut machine = KvMachine::new();
     pieces.iter().for_each(|piece| machine.load(piece).unwrap());
@@ -158,7 +158,7 @@ pub(super) fn loaded(pieces: &[Vec<u8>]) -> KvMachine {
     machine
 }
 
-/// Everything derived agrees with what it is derived from.
+/// Checks all counters and indexes against the state.
 pub(super) fn check(machine: &KvMachine) {
     let mut total = Usage::default();
     let mut idleness = Idleness::default();
@@ -198,7 +198,7 @@ pub(super) fn check(machine: &KvMachine) {
         let holds_nothing = matches!(shard.state, ShardState::Dropped { .. } | ShardState::Aborted { .. });
         assert!(!holds_nothing || (usage == Usage::default() && shard.events.revision() == Revision(0)));
         assert_ne!(shard.state, ShardState::Absent);
-        // What changed last comes in first, its revision behind it.
+        // During an import, keys arrive before the shard's revision.
         let is_on_its_way = matches!(shard.state, ShardState::Importing { .. });
         let entries = shard.keys_from(SpaceId::DEFAULT).flat_map(|(_, keys)| keys.entries().values());
         assert!(entries.into_iter().all(|entry| entry.version > Version(0)

@@ -1,12 +1,10 @@
-//! What transactions do to a shard.
+//! A shard's side of transactions.
 //!
-//! Owns the records by which a shard remembers them, among its own keys ([`SpaceId::SYSTEM`]), so that they are copied and
-//! move with it like all others: the part of each transaction that has prepared, until it is finished, and in the shard that
-//! decides what became of one, until all others have heard.
+//! Owns the transaction records, which are system keys ([`SpaceId::SYSTEM`]) and so are copied and moved with the shard:
+//! each prepared part until it is finished and, in the deciding shard, the decision until all other shards have learned it.
 //!
-//! Relies on stamps for steps that arrive twice: a part must never be prepared again once its transaction has ended. Must
-//! never let a key change that a transaction which has prepared relies on, nor forget such a transaction before it hears
-//! what became of it.
+//! Relies on stamps to deduplicate steps: a part must never be prepared again after its transaction has ended. Must never
+//! let a key change that a prepared transaction relies on, nor drop such a transaction before it learns the decision.
 
 use super::audit::{store_author, take_author};
 use super::bookkeeping::keep;
@@ -28,7 +26,7 @@ use proto::{
 
 const READ: &str = "a machine stops at a command whose step it cannot read";
 
-/// The step of a transaction that an operation carries, where it carries one. It was found to be readable.
+/// Decodes an operation's transaction step, if any. The step has already been validated.
 pub(crate) fn step_in<'a>(operation: &Operation<'a>) -> Option<Step<'a>> {
     match operation {
         Operation::Transact { step, .. } => Some(proto::decode(step).expect(READ)),
@@ -36,34 +34,35 @@ pub(crate) fn step_in<'a>(operation: &Operation<'a>) -> Option<Step<'a>> {
     }
 }
 
-/// What is left to a shard's leader, because other shards take part.
+/// Work that involves other shards and so falls to a shard's leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Errand {
-    /// A transaction has prepared here: the shard that decides is to be asked what became of it.
+    /// A transaction is prepared here: ask the deciding shard for the decision.
     Ask {
-        /// Which.
+        /// The lease.
         transaction: TransactionId,
-        /// Who decides.
+        /// The deciding shard.
         decider: ShardId,
     },
-    /// A transaction was committed here: others are to hear.
+    /// A transaction committed here: notify the other shards.
     Tell {
-        /// Which.
+        /// The lease.
         transaction: TransactionId,
-        /// Who.
+        /// The other shards.
         others: Vec<ShardId>,
     },
-    /// A lease has ended: its keys are to be removed.
+    /// A lease has ended: remove its keys.
     Release {
-        /// Which.
+        /// The lease.
         lease: LeaseId,
-        /// Where they are.
+        /// The shards that have its keys.
         homes: Vec<ShardId>,
     },
 }
 
 impl KvMachine {
-    /// Refuses what transactions under way forbid. A write that was carried out before passes: it gets its answer.
+    /// Rejects a write that conflicts with a prepared transaction. A write that was already executed passes and gets its
+    /// cached reply.
     pub(crate) fn admit_beside_transactions(
         &self,
         space: SpaceId,
@@ -93,7 +92,7 @@ impl KvMachine {
         Ok(())
     }
 
-    /// The transactions under way that may change what a read asks for, in shards that are served here; `shards` as in
+    /// The prepared transactions in served shards that may change a read's result; `shards` as in
     /// [`query_in`](Self::query_in).
     pub fn holders(
         &self,
@@ -116,7 +115,7 @@ impl KvMachine {
             Operation::Scan { prefix, .. } | Operation::Last { prefix, .. } => other.starts_with(prefix),
             _ => false,
         };
-        // Their names are looked up only where one of them changes what is asked for.
+        // Transaction ids are looked up only if a requested key is write-locked.
         let is_held = |shard: &Shard| match *operation {
             Operation::Get { key } => shard.derived.locks.of(space, key).writers > 0,
             Operation::Scan { prefix, .. } | Operation::Last { prefix, .. } => {
@@ -137,7 +136,7 @@ impl KvMachine {
         holders.collect()
     }
 
-    /// Why the parts that other shards have in a write cannot be carried out here and now.
+    /// Why a write's parts in other shards cannot be applied in this group now.
     pub(super) fn refusal_elsewhere(&self, parts: &[(ShardId, Part<'_>)]) -> Option<Outcome> {
         let (standing, revision) = (Standing::CalledOff, Revision(0));
         let refusal = |(id, part): &(ShardId, Part<'_>)| match self.served(*id) {
@@ -147,7 +146,7 @@ impl KvMachine {
         parts.iter().find_map(refusal)
     }
 
-    /// Carries out the parts that other shards have in a write which has taken effect.
+    /// Applies a committed write's parts in other shards.
     pub(super) fn carry_out_elsewhere(&mut self, parts: &[(ShardId, Part<'_>)]) {
         let now_ms = self.time_ms;
         for (id, part) in parts {
@@ -160,14 +159,14 @@ impl KvMachine {
         self.served(shard).is_ok_and(|shard| shard.own(&record_key(PREPARED, transaction)).is_some())
     }
 
-    /// The shards that are served here in which something has become due at `now_ms`, for [`Operation::Expire`].
+    /// The served shards with expirations due at `now_ms`, for [`Operation::Expire`].
     pub fn due_shards(&self, now_ms: u64) -> Vec<ShardId> {
         let is_due = |shard: &Shard| shard.derived.due(now_ms).next().is_some();
         self.serving().filter(|(_, shard)| is_due(shard)).map(|(id, _)| id).collect()
     }
 
-    /// What is left to the leaders of shards that are served here at `now_ms`, for each `most` at most. Where there is more,
-    /// `draw`, from 0 to 1, says where to begin, so that each has its turn.
+    /// The leader's work due at `now_ms`, at most `most` items per served shard. `draw`, from 0 to 1, picks the starting
+    /// item, so that none starves.
     pub fn errands(&self, now_ms: u64, most: usize, draw: f64) -> Vec<(ShardId, Errand)> {
         let of_shard = |(id, shard): (ShardId, &Shard)| {
             let open = shard.derived.open(now_ms, draw).take(most);
@@ -192,7 +191,7 @@ fn errand(shard: &Shard, open: Open) -> Option<Errand> {
     })
 }
 
-/// Takes a step of a transaction in its shard.
+/// Applies a transaction step in its shard.
 pub(super) fn transact(
     id: ShardId,
     shard: &mut Shard,
@@ -236,7 +235,7 @@ pub(super) fn transact(
     Outcome::Transaction { standing, revision: shard.events.revision() }
 }
 
-/// Hears what became of a transaction, or says it.
+/// Reports, applies or deletes a transaction's decision.
 pub(super) fn conclude(
     id: ShardId,
     shard: &mut Shard,
@@ -272,15 +271,15 @@ pub(super) fn conclude(
     Outcome::Transaction { standing, revision: shard.events.revision() }
 }
 
-/// What the record says that the deciding shard has of a transaction.
+/// The decision that the deciding shard has recorded.
 fn decided(shard: &Shard, key: &[u8]) -> Option<Standing> {
     let decision: Decision = proto::decode(shard.own(key)?).ok()?;
     Some(if decision.committed { Standing::Committed } else { Standing::CalledOff })
 }
 
-/// Why a part cannot be carried out, or, where `record_bytes` are to be kept of it, be prepared.
+/// Why a part cannot be applied or, with a record of `record_bytes`, prepared.
 fn refusal(shard: &Shard, part: &Part<'_>, record_bytes: usize) -> Option<Outcome> {
-    // Sequences first: who is behind with a number is told how far it is, whatever else does not hold.
+    // Sequences first: a writer with a stale number learns the current one, whatever else fails.
     for tally in &part.tallies {
         let last = shard.own(&sequence_key(tally)).and_then(number_in).unwrap_or(0);
         if last != tally.last || (tally.next <= last && tally.next != 0) {
@@ -317,7 +316,7 @@ fn refusal(shard: &Shard, part: &Part<'_>, record_bytes: usize) -> Option<Outcom
     None
 }
 
-/// Makes a part's changes, in their order.
+/// Applies a part's changes in order.
 fn apply(id: ShardId, shard: &mut Shard, part: &Part<'_>, (now_ms, copies): (u64, &mut Copies)) {
     for effect in &part.effects {
         change(id, shard, effect, (now_ms, copies));
@@ -329,7 +328,7 @@ fn apply(id: ShardId, shard: &mut Shard, part: &Part<'_>, (now_ms, copies): (u64
     }
 }
 
-/// Gives a key its value, or removes it, and says until when it stays.
+/// Writes or deletes a key, and sets its expiry.
 fn change(id: ShardId, shard: &mut Shard, effect: &Effect<'_>, (now_ms, copies): (u64, &mut Copies)) {
     let (key, expect, place) = (effect.key, Expect::Any, (effect.space, effect.key));
     let bond = match effect.stay {

@@ -1,11 +1,11 @@
-//! How much a shard or a machine holds, counted as it changes.
+//! Running size counters of a shard or a machine.
 //!
 //! Owns the counters only. They are derived from the state: two machines of equal state count alike.
 
 use bincode::{Decode, Encode};
 use std::ops::AddAssign;
 
-/// What is held of one space.
+/// The size of one space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct SpaceUsage {
     /// Keys present.
@@ -21,7 +21,7 @@ impl AddAssign for SpaceUsage {
     }
 }
 
-/// What is held. For a machine, the sum over its shards.
+/// The size of a shard or, summed over its shards, of a machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// Keys present.
@@ -30,16 +30,16 @@ pub struct Usage {
     pub bytes: u64,
     /// Client sessions, counted once for each shard that the client writes to.
     pub sessions: u64,
-    /// Those of them that are of named requests.
+    /// The sessions of named requests among them.
     pub named_sessions: u64,
-    /// Answers kept by these sessions.
+    /// Replies cached by these sessions.
     pub answers: u64,
-    /// Keys that transactions under way hold.
+    /// Keys locked by prepared transactions.
     pub held: u64,
 }
 
 impl Usage {
-    /// Takes a part that was counted as `before` and now counts `after` into this sum.
+    /// Updates this sum for a part that changed from `before` to `after`.
     pub(super) fn exchange(&mut self, before: Usage, after: Usage) {
         self.keys = self.keys - before.keys + after.keys;
         self.bytes = self.bytes - before.bytes + after.bytes;
@@ -49,7 +49,7 @@ impl Usage {
         self.held = self.held - before.held + after.held;
     }
 
-    /// Takes the keys of a space that were counted as `before` and now count `after` into this sum.
+    /// Updates this sum for a space that changed from `before` to `after`.
     pub(super) fn exchange_keys(&mut self, before: SpaceUsage, after: SpaceUsage) {
         self.keys = self.keys - before.keys + after.keys;
         self.bytes = self.bytes - before.bytes + after.bytes;

@@ -1,10 +1,9 @@
-//! A copy of a shard on its way in: begun or gone on with, taken in piece by piece while the source serves,
-//! closed while neither side does.
+//! The import of a shard copy: begun or resumed, imported chunk by chunk while the source serves, and completed while
+//! neither side does.
 //!
-//! Decides when the source freezes the shard. While much is left, the destination fetches pieces ahead; once
-//! little is, one follows the other, each as small as what was written since the one before, so that the
-//! freeze comes when next to nothing is on its way. The shard is then out of service for the commit of the
-//! freeze at the source and that of the last piece here.
+//! Decides when the source freezes the shard. While much is left, the destination prefetches chunks. Once little is left, it
+//! fetches one at a time, each holding only the writes since the previous one, so that almost nothing is in flight at the
+//! freeze. The shard is then unavailable for the commit of the freeze at the source and of the last chunk here.
 
 use super::destination::{Drive, End, PACE, Try, judge};
 use super::failpoint::Failpoint;
@@ -17,55 +16,53 @@ use proto::{CopyToken, LifecycleError, MoveStep, MoveView, PieceEnd, ShardState}
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The destination fetches pieces ahead as long as more than this is left, in bytes; and more than this is
-/// never left to copy while the shard is out of service, unless writers outrun the copy.
+/// The destination prefetches chunks while more than this many bytes are left. No more than this is left while the shard is
+/// unavailable, unless writers outrun the copy.
 const CLOSE_BYTES: u64 = 256 << 10;
 
 /// The source freezes the shard once no more than this is left, in bytes: a fraction of a millisecond's work.
 const FREEZE_BYTES_MAX: u64 = 32 << 10;
 
-/// With up to [`CLOSE_BYTES`] left, it does so all the same after so many pieces that followed each other:
-/// its writers write as much as a piece while the destination takes one in.
+/// With up to [`CLOSE_BYTES`] left, the source freezes anyway after this many sequential chunks: writers refill a chunk
+/// while the destination imports one.
 const CLOSING_PIECES_MAX: u32 = 8;
 
-/// A copy that has handed out this many times what it began with is outrun by its writers: the source is
-/// asked to freeze with more left.
+/// Writers have outrun a copy that has sent this multiple of its initial size; the source is then asked to freeze with more
+/// left.
 const COPY_ROUNDS_MAX: u64 = 3;
 
-/// A shard that is frozen while no copy of it has come in yet is brought in all the same up to this many
-/// bytes; where it is larger the move is given up, so that it can be served again meanwhile.
+/// A shard that is frozen before any of its copy has arrived is still imported up to this many bytes. A larger one aborts
+/// the move, so that it can be served again.
 const FROZEN_COPY_BYTES_MAX: u64 = 16 << 20;
 
-/// The most copies that a move begins before it is given up.
+/// The most copies that a move begins before it aborts.
 const COPIES_MAX: u32 = 5;
 
-/// The pause before the destination asks a node that hands out a copy again whether it has applied the
-/// freeze.
+/// The delay before the destination checks again whether the copy's node has applied the freeze.
 const LAG_PACE: Duration = Duration::from_millis(5);
 
-/// The longest that the throttle has a piece wait: where it allows less than a piece by then, smaller ones are asked for. The source
-/// ends a copy of which none is.
+/// The longest that the throttle delays a chunk; at lower rates smaller chunks are requested. The source ends an idle copy.
 const PIECE_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// What is known of the copy that is taken in.
+/// The progress of the copy being imported.
 struct Copying {
     copy: CopyToken,
-    /// The piece that comes next.
+    /// The number of the next chunk.
     number: u64,
     /// Whether the shard is frozen for this move, as far as is known.
     frozen: bool,
-    /// When the shard was known to be frozen here for the first time.
+    /// When this driver first learned that the shard is frozen.
     frozen_at: Option<Instant>,
-    /// About how large the copy was when this driver began with it, in bytes; `None` before its first piece.
+    /// The copy's approximate size in bytes when this driver began with it; `None` before its first chunk.
     began_with: Option<u64>,
-    /// What this driver was handed, in bytes.
+    /// The bytes that this driver has received.
     handed: u64,
-    /// About what was left after the last piece that was handed out, in bytes, and whether the node that
-    /// handed it out knew the shard to be frozen for this move; `None` before its first piece.
+    /// The approximate bytes left after the last received chunk, and whether its sender knew that the shard is frozen for
+    /// this move; `None` before the first chunk.
     last: Option<(u64, bool)>,
-    /// How many pieces were asked for with no more than [`CLOSE_BYTES`] left, while the source served.
+    /// How many chunks were requested with at most [`CLOSE_BYTES`] left, while the source served.
     closing: u32,
-    /// When the throttle lets the next piece be asked for.
+    /// When the throttle allows the next request.
     due: Instant,
 }
 
@@ -76,42 +73,41 @@ impl Copying {
         Self { copy, number, frozen, frozen_at, began_with, handed: 0, last: None, closing: 0, due: now }
     }
 
-    /// About what is left to be asked for, where that is known.
+    /// The approximate bytes left to fetch, if known.
     fn remaining(&self) -> Option<u64> {
         self.last.map(|(remaining, _)| remaining).or(self.began_with)
     }
 
-    /// Whether writers write as fast as is copied.
+    /// Whether writes keep pace with the copy.
     fn is_outrun(&self) -> bool {
         let began_with = self.began_with.unwrap_or_default().max(CLOSE_BYTES);
         self.handed > began_with.saturating_mul(COPY_ROUNDS_MAX)
     }
 
-    /// Whether one piece follows the other from now on, up to the freeze.
+    /// Whether chunks are fetched one at a time until the freeze.
     fn closes(&self) -> bool {
         let little = self.last.is_some_and(|(remaining, _)| remaining <= CLOSE_BYTES);
         !self.frozen && self.last.is_some() && (little || self.is_outrun())
     }
 
-    /// Whether the source should freeze the shard once nothing is on its way.
+    /// Whether the source should freeze the shard once nothing is in flight.
     fn should_freeze(&self) -> bool {
         let enough = |(remaining, _)| remaining <= FREEZE_BYTES_MAX || self.closing >= CLOSING_PIECES_MAX;
         self.closes() && (self.last.is_some_and(enough) || self.is_outrun())
     }
 
-    /// Whether the node that hands the copy out has not applied yet that the shard is frozen.
+    /// Whether the node that serves the copy has not yet applied the freeze.
     fn holder_lags(&self) -> bool {
         self.frozen && self.last == Some((0, false))
     }
 }
 
 impl Drive {
-    /// Takes a copy in, to the shard's arrival: the one that the machine knows, or another where the source
-    /// has lost it.
+    /// Imports a copy until the shard is active: the copy that the machine knows, or a new one if the source has lost it.
     pub(super) async fn copy(&mut self) -> Result<(), Try> {
         let MoveView { shard, id, .. } = self.moving;
-        // A leader that is new may not have applied what its predecessor took in: pieces that it asked for
-        // then would be gone at the source.
+        // A new leader may not have applied its predecessor's chunks yet, and would request chunks that the source has
+        // dropped.
         let state = self.replica.group.read(|machine| machine.lifecycle(shard)).await;
         let state = state.map_err(|error| Try::Again(error.to_string()))?;
         let mut copying = match state {
@@ -142,14 +138,14 @@ impl Drive {
     async fn begin(&mut self) -> Result<Copying, Try> {
         let MoveView { shard, from, id, .. } = self.moving;
         if self.copies >= COPIES_MAX {
-            return Err(Try::GiveUp("every copy was cut short".to_owned()));
+            return Err(Try::GiveUp("every copy was interrupted".to_owned()));
         }
         self.holder = None;
         let question = Question::Begin { group: from, shard, epoch: id };
         let (began_with, frozen, copy) = match self.link.ask_leader(&question).await.map_err(Try::Again)?.1 {
             Word::Begun { bytes, frozen, copy } => (bytes, frozen == Some(id), copy),
             Word::Taken(Err(LifecycleError::Stale { .. })) => {
-                return Err(Try::GiveUp("the source is past it".to_owned()));
+                return Err(Try::GiveUp("the source has seen a later move".to_owned()));
             }
             other => return Err(Try::Again(other.to_string())),
         };
@@ -170,11 +166,11 @@ impl Drive {
         Ok(Copying::new(copy, 0, frozen, Some(began_with)))
     }
 
-    /// Goes on with a copy whose node is gone; `None` where no replica of the source can.
+    /// Resumes a copy whose node is gone; `None` if no source replica can.
     ///
-    /// Pieces that were proposed may still be on their way, and the node may come back, at most a window
-    /// beyond what is taken, to hand out those of a window more. So pieces that hold nothing take all numbers
-    /// that either could still use. What is held is read behind them.
+    /// Proposed chunks may still be in flight, and the node may return, at most one window beyond the imported chunks, and
+    /// serve one window more. Empty chunks therefore consume every number that either could still use. The resume point is
+    /// read after them.
     async fn resume(&mut self, copy: CopyToken, next: u64) -> Result<Option<Copying>, Try> {
         let MoveView { shard, from, id, .. } = self.moving;
         let end = PieceEnd::More;
@@ -184,7 +180,7 @@ impl Drive {
             end,
             bytes: &[],
         });
-        // All of them or none: a successor that finds some would take the node that has lost nothing for one that goes on behind them.
+        // All or none: a successor that found only some would mistake the original node for one that resumes after them.
         self.steps(void).await?;
         let held = self.replica.group.read(|machine| (machine.lifecycle(shard), machine.held(shard))).await;
         let (state, held) = held.map_err(|error| Try::Again(error.to_string()))?;
@@ -200,24 +196,24 @@ impl Drive {
         let question = Question::Resume { group: from, shard, copy, number, held };
         let (node, word) = self.link.ask_leader(&question).await.map_err(Try::Again)?;
         let Word::Begun { frozen, .. } = word else {
-            tracing::info!(%shard, %id, %copy, why = %word, "copy of a shard cannot be gone on with");
+            tracing::info!(%shard, %id, %copy, why = %word, "cannot resume the shard copy");
             return Ok(None);
         };
         tracing::info!(
             step = "taken_over", %shard, %id, %copy, number, %node,
-            "copy of a shard goes on elsewhere"
+            "shard copy resumed on another node"
         );
         (self.holder, self.lost) = (Some(node), None);
         Ok(Some(Copying::new(copy, number, frozen == Some(id), None)))
     }
 
-    /// Takes in what is left of a copy, to the shard's arrival.
+    /// Imports the rest of a copy until the shard is active.
     async fn take_in(&mut self, copying: &mut Copying) -> Result<(), Try> {
         let MoveView { shard, id, .. } = self.moving;
         let mut pipeline = Pipeline::new(self.replica.clone(), (shard, id), copying.copy, copying.number);
         let mut whole = false;
         loop {
-            // A frozen shard as well: to abort takes no longer than to arrive, and spares the way back.
+            // Even for a frozen shard: aborting is no slower than activating, and avoids a move back.
             if self.is_cancelled() {
                 return Err(Try::GiveUp("it was cancelled".to_owned()));
             }
@@ -235,7 +231,7 @@ impl Drive {
                     self.ask(copying, &mut pipeline);
                 }
             }
-            // Nothing is on its way where moves have just been told to rest.
+            // Nothing is in flight if moves have just been paused.
             let looks_again = !has_turn || pipeline.is_empty();
             let turn = copying.due.min(Instant::now() + PACE);
             tokio::select! {
@@ -252,7 +248,7 @@ impl Drive {
         }
     }
 
-    /// Settles what is due while nothing is on its way, before the next piece is fetched.
+    /// Handles pauses and the freeze while nothing is in flight, before the next fetch.
     async fn settle(&mut self, copying: &mut Copying) -> Result<(), Try> {
         if self.may_rest(copying) && self.rest().await? {
             copying.frozen = true;
@@ -266,7 +262,7 @@ impl Drive {
         Ok(())
     }
 
-    /// Whether the next piece may be asked for, but for the throttle.
+    /// Whether the next chunk may be requested, ignoring the throttle.
     fn may_ask(&self, copying: &Copying, pipeline: &Pipeline) -> bool {
         let alone = pipeline.is_empty();
         let rests = self.may_rest(copying) && self.is_paused();
@@ -282,16 +278,16 @@ impl Drive {
         if self.may_rest(copying)
             && let Some(time) = self.time_of(u64::from(bytes_max))
         {
-            // What was late is not made up for.
+            // Lost time is not made up.
             copying.due = copying.due.max(Instant::now()) + time;
         }
-        // While no group serves the shard, another copy is better than a holder that may come back.
+        // While no group serves the shard, a new copy is better than waiting for the node to return.
         let patience = if copying.frozen { Duration::ZERO } else { ASK_TIME };
         let (link, holder, copy) = (self.link.clone(), self.holder, copying.copy);
         pipeline.ask(|number| link.piece(holder, (copy, number, bytes_max), patience).boxed());
     }
 
-    /// Proposes a piece that the source has handed out; whether it is the last.
+    /// Proposes a chunk received from the source; returns whether it is the last.
     async fn hand_over(
         &mut self,
         copying: &mut Copying,
@@ -320,7 +316,7 @@ impl Drive {
         let end = if last { PieceEnd::Activate } else { PieceEnd::More };
         if last {
             pipeline.end_asking();
-            tracing::info!(step = "activate", %shard, %id, %copy, pieces = number + 1, "copy is whole");
+            tracing::info!(step = "activate", %shard, %id, %copy, pieces = number + 1, "shard copy is complete");
             self.tracked.enter(MovePhase::Activating);
             self.reach(Failpoint::BeforeActivate).await;
         }
@@ -328,7 +324,7 @@ impl Drive {
         Ok(last)
     }
 
-    /// A piece is in the log, or was refused; whether the shard has arrived with it.
+    /// Handles a chunk's commit or rejection; returns whether it activated the shard.
     async fn taken(&mut self, copying: &Copying, taken: Taken) -> Result<bool, Try> {
         judge(taken.answer)?;
         self.failures = 0;
@@ -372,26 +368,24 @@ impl Drive {
                 Ok(())
             }
             Word::Taken(Err(LifecycleError::Stale { .. })) => {
-                Err(Try::GiveUp("the source is past it".to_owned()))
+                Err(Try::GiveUp("the source has seen a later move".to_owned()))
             }
             other => Err(Try::Again(other.to_string())),
         }
     }
 
-    /// The shard is frozen where the source is led, and the node that hands out its copy has not applied that
-    /// yet.
+    /// Waits while the source's leader has frozen the shard but the copy's node has not applied that.
     async fn await_frozen(&mut self, copying: &Copying) -> Result<(), Try> {
         if copying.frozen_at.is_some_and(|at| at.elapsed() >= ASK_TIME) {
             self.lost = Some(copying.copy);
-            return Err(Try::Again("the copy is handed out by a node that lags".to_owned()));
+            return Err(Try::Again("the node that serves the copy lags".to_owned()));
         }
         sleep(LAG_PACE).await;
         Ok(())
     }
 
-    /// Whether an operator may have this copy wait, by a pause or the throttle. A copy that may be frozen
-    /// does not rest, for no group serves the shard then; and a resumed copy may be frozen until its first
-    /// piece says otherwise.
+    /// Whether a pause or the throttle may delay this copy. A copy that may be frozen never waits, because no group serves
+    /// the shard then; a resumed copy may be frozen until its first chunk says otherwise.
     fn may_rest(&self, copying: &Copying) -> bool {
         copying.began_with.is_some() && !copying.frozen && self.freezing_since.is_none()
     }
@@ -400,7 +394,7 @@ impl Drive {
         self.link.map().is_some_and(|map| map.settings.moves_paused)
     }
 
-    /// Waits as long as moves rest; whether the shard has turned out to be frozen, which ends it.
+    /// Waits while moves are paused; returns true at once if the shard turns out to be frozen.
     async fn rest(&self) -> Result<bool, Try> {
         while self.is_paused() && !self.is_cancelled() {
             self.tracked.enter(MovePhase::Paused);
@@ -408,7 +402,7 @@ impl Drive {
             if !self.leads() {
                 return Err(Try::End(End::Left));
             }
-            // A predecessor may have asked for it, and its word have come late.
+            // A predecessor's freeze request may have arrived late.
             let MoveView { shard, from, id, .. } = self.moving;
             let state = self.link.ask_leader(&Question::State { group: from, shard }).await;
             if matches!(state, Ok((_, Word::State { frozen: Some(frozen) })) if frozen == id) {
@@ -421,8 +415,7 @@ impl Drive {
         }
     }
 
-    /// How long so many bytes take by the throttle, where there is one: this move's share of what all copies
-    /// together may take.
+    /// How long `bytes` take at this move's share of the throttle, if there is one.
     fn time_of(&self, bytes: u64) -> Option<Duration> {
         let map = self.link.map()?;
         let all = map.settings.copy_bytes_per_second?;
@@ -430,15 +423,15 @@ impl Drive {
         Some(Duration::from_secs_f64(bytes as f64 / pace as f64))
     }
 
-    /// How large a piece may be, for the throttle to let it come in time.
+    /// The largest chunk that the throttle lets through in time.
     fn piece_bytes(&self) -> u32 {
         let slowness =
             self.time_of(u64::from(PIECE_BYTES)).unwrap_or_default().div_duration_f64(PIECE_TIME_MAX);
         ((f64::from(PIECE_BYTES) / slowness.max(1.0)) as u32).max(1)
     }
 
-    /// The throttle is charged for a piece of the usual size when the piece is fetched; here the piece's own
-    /// size is known. An operator may have raised the throttle since.
+    /// Corrects the throttle, which was charged for the requested size, by the chunk's actual size. An operator may also
+    /// have raised the rate since.
     fn correct_due(&self, copying: &mut Copying, bytes: u64) {
         let (asked_for, now) = (u64::from(self.piece_bytes()), Instant::now());
         if let Some(time) = self.time_of(bytes.abs_diff(asked_for)) {
@@ -461,8 +454,7 @@ mod tests {
         copying
     }
 
-    /// While much is left, pieces are fetched ahead; little follows piece by piece, and freezes the shard
-    /// once it is next to nothing.
+    /// Chunks are prefetched while much is left, then fetched singly; the freeze comes when almost nothing is left.
     #[tokio::test]
     async fn the_freeze_waits_until_next_to_nothing_is_left() {
         let begun = Copying::new(CopyToken(1), 0, false, Some(0));
@@ -474,8 +466,7 @@ mod tests {
         assert_eq!(decided(Copying { frozen: true, ..after(0, true) }), (false, false));
     }
 
-    /// Writers who write as fast as is copied do not keep a shard from moving: neither those who keep a piece
-    /// left, nor those who keep much.
+    /// Writers that keep pace with the copy do not block a move, whether they keep one chunk or much more outstanding.
     #[tokio::test]
     async fn busy_writers_do_not_put_the_freeze_off() {
         let closing = Copying { closing: CLOSING_PIECES_MAX, ..after(CLOSE_BYTES, false) };
@@ -485,7 +476,7 @@ mod tests {
         assert!(outrun.closes() && outrun.should_freeze());
     }
 
-    /// A node that has handed out everything, and does not know of the freeze, lags.
+    /// A node that has sent everything and does not know of the freeze is lagging.
     #[tokio::test]
     async fn a_holder_may_lag() {
         let frozen = |remaining, knows| Copying { frozen: true, ..after(remaining, knows) }.holder_lags();

@@ -1,9 +1,7 @@
-//! The destination's side: the leader of the group to which a shard moves brings it in, from whatever state
-//! it finds.
+//! The destination's side of a move: the group's leader imports the shard, from whatever state it finds.
 //!
-//! Owns nothing that outlives it: a leader that is lost half-way is followed by another, which reads in the
-//! machine how far the move has come. Must never say that a move is done before the shard is served, nor that
-//! it was given up before that stands in the log.
+//! Keeps no durable state: a new leader reads the move's progress from the machine. Must never report a move as done before
+//! the shard is served, nor as aborted before the abort is committed.
 
 use super::failpoint::{Failpoint, follow_controller, reach};
 use super::progress::{Freeze, MovePhase, Progress, Tracked};
@@ -23,14 +21,14 @@ use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 
-/// How often the map is looked at without being told that it has changed.
+/// How often the map is polled without a change notification.
 pub(super) const PACE: Duration = Duration::from_millis(500);
 
-/// The pause after something that did not succeed.
+/// The delay after a failure.
 const SETBACK_PACE: Duration = Duration::from_millis(100);
 
-/// The pause before a shard that had setbacks is brought in: twice as long for each, up to this. What stands in
-/// the way may stay for hours, a source of another build for one, and each try is two versions of the map.
+/// The limit of the backoff, which doubles with each failed move of a shard. The cause may last for hours, such as a source
+/// of another build, and each attempt costs two map versions.
 const SETBACK_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 fn setback_pause(setbacks: u32) -> Duration {
@@ -40,29 +38,27 @@ fn setback_pause(setbacks: u32) -> Duration {
     }
 }
 
-/// How many records of a shard that has left are freed at once, and the pause before the next: a tenth of a
-/// millisecond's work, and ten seconds or so for a gigabyte of small records.
+/// How many records of a dropped shard are freed at once, and the delay between batches: about 0.1 ms of work, and ten
+/// seconds for a gigabyte of small records.
 const FREED_RECORDS: usize = 1_024;
 const FREE_PACE: Duration = Duration::from_millis(1);
 
-/// How often in a row a copy may be cut short without a piece of it having come in, before the move is given
-/// up.
+/// The most consecutive failed attempts without an imported chunk before the move aborts.
 const FAILURES_MAX: u32 = 15;
 
-/// The task that brings in the shards that move to the groups that this node leads, and ends the moves away
-/// from them.
+/// The task that imports shards into the groups this node leads, and finishes moves out of them.
 pub(crate) struct Moves {
     pub(crate) host: Arc<Host>,
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
     /// For shards that come from a group that this node leads as well.
     pub(crate) source: Arc<Source>,
-    /// What is shown of the moves that are driven here.
+    /// The status of the moves that this node drives.
     pub(crate) progress: Arc<Progress>,
 }
 
 impl Moves {
-    /// Runs until it is dropped, and every move that it drives with it.
+    /// Runs until it is dropped, which also stops its moves.
     pub(crate) async fn run(self) {
         follow_controller();
         let mut map = self.controller.map();
@@ -116,7 +112,7 @@ impl Moves {
         }
     }
 
-    /// Frees dropped data bit by bit: no request waits for it, nor should any wait because of it.
+    /// Frees dropped data gradually, so that no request is delayed.
     fn free_garbage(&self, tasks: &mut JoinSet<()>) {
         for replica in self.replicas.all() {
             let mut garbage = replica.group.read_stale(crate::machine::KvMachine::take_garbage);
@@ -137,41 +133,41 @@ impl Moves {
 pub(super) enum End {
     /// The shard is served here.
     Active,
-    /// It was given up, and that stands in the log.
+    /// The abort is committed.
     Aborted(String),
-    /// Another leads, or the move is past: nothing to tell.
+    /// Another node leads, or the move is obsolete: nothing to report.
     Left,
 }
 
-/// What a try at a copy came to.
+/// Why a copy attempt ended.
 pub(super) enum Try {
     End(End),
-    /// It did not succeed; another may.
+    /// It failed and may be retried.
     Again(String),
-    /// The driver should give the move up.
+    /// The driver should abort the move.
     GiveUp(String),
 }
 
-/// One move.
+/// Drives one move at its destination.
 pub(super) struct Drive {
     pub(super) link: SourceLink,
     pub(super) replica: Arc<Replica>,
     pub(super) moving: MoveView,
     setbacks: u32,
     pub(super) tracked: Tracked,
-    /// The copy that is taken in.
+    /// The copy being imported.
     pub(super) token: Option<CopyToken>,
-    /// The node that hands it out.
+    /// The node that serves the copy.
     pub(super) holder: Option<NodeId>,
-    /// A copy of which no node of the source knows anything any more.
+    /// A copy that no source node knows any more.
     pub(super) lost: Option<CopyToken>,
-    /// Since when the source is being asked to freeze.
+    /// When the source was first asked to freeze.
     pub(super) freezing_since: Option<Instant>,
-    /// When the shard was out of service.
+    /// When the shard was unavailable.
     pub(super) freeze: Option<Freeze>,
     /// How many copies were begun.
     pub(super) copies: u32,
-    /// How many tries have failed since the last piece came in.
+    /// The failed attempts since the last imported chunk.
     pub(super) failures: u32,
 }
 
@@ -192,7 +188,7 @@ impl Drive {
                 (ControllerChange::MoveDone { shard, from, to, id }, None, Failpoint::DoneTold)
             }
             End::Aborted(why) => {
-                tracing::info!(step = "aborted", %shard, %from, %to, %id, why, "move is given up");
+                tracing::info!(step = "aborted", %shard, %from, %to, %id, why, "move aborted");
                 self.reach(Failpoint::Aborted).await;
                 let change = ControllerChange::MoveAborted { shard, id, why: why.clone() };
                 (change, Some(why), Failpoint::AbortTold)
@@ -203,7 +199,7 @@ impl Drive {
             self.link.end_copy(holder, copy).await;
         }
         self.tracked.enter(MovePhase::Reporting);
-        // Until the map says so; the next leader will report it as well.
+        // Retry until the map shows it; the next leader will also report it.
         while self.is_listed() && self.leads() {
             match self.link.controller.execute(None, change.clone(), ASK_TIME).await {
                 Ok(_) | Err(ExecuteError::Refused(_)) => {
@@ -213,19 +209,19 @@ impl Drive {
                     );
                     break;
                 }
-                Err(error) => tracing::debug!(%shard, %id, %error, "the end of a move was not told yet"),
+                Err(error) => tracing::debug!(%shard, %id, %error, "cannot report the end of a move yet"),
             }
             sleep(SETBACK_PACE).await;
         }
         self.tracked.end(aborted, self.freeze);
         self.reach(told).await;
-        // This node's map lags behind the controller: a driver that left earlier would be followed by another.
+        // This node's map lags behind the controller: if the driver exited earlier, another would start.
         while self.is_listed() && self.leads() {
             sleep(SETBACK_PACE).await;
         }
     }
 
-    /// Waits as long as the shard's setbacks ask for, unless the move is called off or another leads meanwhile.
+    /// Waits out the shard's backoff, unless the move is cancelled or leadership changes.
     async fn wait_out_setbacks(&self) {
         let until = Instant::now() + setback_pause(self.setbacks);
         while Instant::now() < until && self.is_listed() && self.leads() && !self.is_cancelled() {
@@ -260,7 +256,7 @@ impl Drive {
         self.replica.group.read_stale(|machine| machine.lifecycle(self.moving.shard))
     }
 
-    /// Why the driver should give the move up before it tries anything else.
+    /// Why the driver should abort the move at once, if it should.
     fn hopeless(&self) -> Option<String> {
         if self.is_cancelled() {
             return Some("it was cancelled".to_owned());
@@ -270,7 +266,7 @@ impl Drive {
         }
         let unreadable = self.link.unreadable.get();
         let unreadable = unreadable.map(|why| format!("the source runs another build: {why}"));
-        unreadable.or_else(|| (self.failures >= FAILURES_MAX).then(|| "no piece came in any more".to_owned()))
+        unreadable.or_else(|| (self.failures >= FAILURES_MAX).then(|| "no more chunks arrived".to_owned()))
     }
 
     async fn bring_in(&mut self) -> End {
@@ -283,7 +279,7 @@ impl Drive {
                 return End::Active;
             }
             if state == (ShardState::Aborted { epoch: self.moving.id }) {
-                return End::Aborted("a leader before had given it up".to_owned());
+                return End::Aborted("a previous leader aborted it".to_owned());
             }
             let tried = match self.hopeless() {
                 Some(why) => Try::GiveUp(why),
@@ -306,7 +302,7 @@ impl Drive {
                     let MoveView { shard, id, .. } = self.moving;
                     tracing::info!(
                         %shard, %id, failures = self.failures, %why,
-                        "a copy of a shard was cut short"
+                        "shard copy was interrupted"
                     );
                 }
             }
@@ -319,7 +315,7 @@ impl Drive {
         judge(take(&self.replica, command).await)
     }
 
-    /// Takes several steps in one entry of the log.
+    /// Proposes several steps in one log entry.
     pub(super) async fn steps(&self, steps: impl Iterator<Item = MoveStep<'_>>) -> Result<(), Try> {
         let (shard, epoch) = (self.moving.shard, self.moving.id);
         take_all(&self.replica, steps.map(|step| MoveCommand { shard, epoch, step }))
@@ -328,7 +324,7 @@ impl Drive {
             .try_for_each(judge)
     }
 
-    /// Gives the move up; `None` where that did not succeed yet.
+    /// Aborts the move; `None` if that has not succeeded yet.
     async fn give_up(&self, why: String) -> Option<End> {
         match self.step(MoveStep::Abort).await {
             Ok(()) => Some(End::Aborted(why)),
@@ -338,7 +334,7 @@ impl Drive {
     }
 }
 
-/// What the answer to a step says of the try that it was a part of.
+/// Converts a step's reply to the result of the attempt.
 pub(super) fn judge(answer: Result<LifecycleAnswer, ProposeError>) -> Result<(), Try> {
     match answer {
         Ok(Ok(())) => Ok(()),
@@ -353,7 +349,7 @@ pub(super) fn judge(answer: Result<LifecycleAnswer, ProposeError>) -> Result<(),
 mod tests {
     use super::*;
 
-    /// A shard that cannot be brought in is tried at once, soon again, and in the end twice a minute.
+    /// A failing move is retried at once, then with backoff up to twice a minute.
     #[test]
     fn setbacks_make_moves_wait() {
         assert_eq!([0, 1, 3].map(setback_pause).map(|pause| pause.as_millis()), [0, 200, 800]);

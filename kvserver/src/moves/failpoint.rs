@@ -1,33 +1,30 @@
-//! The places at which tests hold a move or a transaction, or end its node: just before and just after each step that
-//! stands in a log.
+//! Failpoints at which tests pause a move or a transaction, or kill its node: just before and after each logged step.
 //!
-//! Nothing without the feature `failpoints`. With it, a test installs a hook, which may wait for as long as
-//! it likes: the task that has reached the point waits with it, and no thread does, so that the node goes on
-//! with all else and can be stopped meanwhile. That is why this is not one of the crates for fail points:
-//! theirs hold the thread.
+//! Without the `failpoints` feature they do nothing. With it, a test installs a hook that may wait indefinitely. Only the
+//! task waits, not its thread, so the node keeps working and can be stopped. Existing failpoint crates block the thread.
 //!
-//! A test whose nodes are processes of their own has no hook in them, but a directory of `gates`, which it
-//! names in the environment. Nothing else below `main` reads that; no binary that people run has this.
+//! A test with separate node processes uses a directory of `gates` instead, named in the environment. Nothing else below
+//! `main` reads the environment, and release binaries do not have this.
 
 #[cfg(feature = "failpoints")]
 pub mod gates;
 
 use proto::{NodeId, ShardId};
 
-/// A point in the course of a move or a transaction, by who passes it.
+/// A point in a move or a transaction, grouped by the party that passes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Failpoint {
     /// Destination: the map says that the move has started.
     Started,
     /// Destination: `ImportBegin` is committed.
     ImportBegun,
-    /// Destination: a piece that is not the last is committed.
+    /// Destination: a chunk other than the last is committed.
     PieceTaken,
     /// Destination: little is left, and the source is not asked to freeze yet.
     Copied,
     /// Destination: the source has said that it is frozen.
     FreezeAnswered,
-    /// Destination: the last piece is here, and not proposed yet.
+    /// Destination: the last chunk has arrived and is not yet proposed.
     BeforeActivate,
     /// Destination: the shard is served here, and the controller does not know it.
     Activated,
@@ -35,7 +32,7 @@ pub enum Failpoint {
     DoneTold,
     /// Destination: `Abort` is committed, and the controller does not know it.
     Aborted,
-    /// Destination: the controller knows that the move was given up.
+    /// Destination: the controller knows that the move was aborted.
     AbortTold,
     /// Source: it was asked to freeze, and has not proposed it.
     BeforeFreeze,
@@ -45,7 +42,7 @@ pub enum Failpoint {
     BeforeDrop,
     /// Source: `Drop` is committed.
     Dropped,
-    /// Source: the map says that the move was given up.
+    /// Source: the map says that the move was aborted.
     BeforeThaw,
     /// Source: `Thaw` is committed.
     Thawed,
@@ -57,38 +54,38 @@ pub enum Failpoint {
     BeforeDone,
     /// Controller: the arrival is committed, and the destination does not know it.
     DoneCommitted,
-    /// Controller: it was told that the move was given up, and has not proposed it.
+    /// Controller: it has received the move's abort, and has not proposed it.
     BeforeAborted,
-    /// Controller: the end of the move that was given up is committed, and the destination does not know it.
+    /// Controller: the abort is committed, and the destination does not know it.
     AbortedCommitted,
-    /// Transaction, by the shard that decides: all others have prepared, and it was not asked yet.
+    /// Transaction, by deciding shard: all others have prepared, and the commit is not yet sent.
     TransactionPrepared,
-    /// Transaction: it was committed, and nobody else knows it.
+    /// Transaction: it has committed, and no other shard knows it.
     TransactionCommitted,
-    /// Transaction: the others have heard, and the shard that decides still remembers it.
+    /// Transaction: the others know the decision, and the deciding shard still stores it.
     TransactionTold,
 }
 
 #[cfg(feature = "failpoints")]
 pub use enabled::*;
 
-/// Tells the test that `node` has come to a point with a shard.
+/// Notifies the test that `node` has reached a failpoint for a shard.
 #[cfg(feature = "failpoints")]
 pub(crate) async fn reach(node: NodeId, shard: ShardId, point: Failpoint) {
     enabled::hold(node, shard, point).await;
 }
 
-/// Nothing: there is no test.
+/// Does nothing without the feature.
 #[cfg(not(feature = "failpoints"))]
 pub(crate) async fn reach(_: NodeId, _: ShardId, _: Failpoint) {}
 
-/// Has the controller's leader tell of its points as well.
+/// Forwards the controller's failpoints to the same hook.
 #[cfg(feature = "failpoints")]
 pub(super) fn follow_controller() {
     enabled::follow_controller();
 }
 
-/// Nothing: there is no test.
+/// Does nothing without the feature.
 #[cfg(not(feature = "failpoints"))]
 pub(super) fn follow_controller() {}
 
@@ -101,7 +98,7 @@ mod enabled {
     use std::sync::{Arc, PoisonError, RwLock};
 
     impl Failpoint {
-        /// The point that a change to the controller's map has come to, and with which shard.
+        /// Maps a controller failpoint to its shard and move failpoint.
         fn of(change: &ControllerChange, point: controller::Failpoint) -> Option<(ShardId, Self)> {
             let asked = point == controller::Failpoint::Asked;
             let either = |before, after| if asked { before } else { after };
@@ -126,7 +123,7 @@ mod enabled {
     /// One for the whole process: tests that run at once tell their nodes apart by number.
     static HOOK: RwLock<Option<FailpointHook>> = RwLock::new(None);
 
-    /// Has all nodes of this process call `hook` at every point, or none.
+    /// Sets or clears the hook that all nodes of this process call at every failpoint.
     pub fn set_hook(hook: Option<FailpointHook>) {
         *HOOK.write().unwrap_or_else(PoisonError::into_inner) = hook;
     }

@@ -1,4 +1,4 @@
-//! What a shard's destination asks of its source, on the request lane.
+//! The messages between a move's destination and its source, on the request lane.
 
 use crate::machine::Held;
 use bincode::{Decode, Encode};
@@ -8,15 +8,14 @@ use std::fmt;
 /// The number of this service on the request lane.
 pub(crate) const MOVE_SERVICE: u8 = 18;
 
-/// The most pieces on their way: while some are committed, the next are fetched. Where processors are short,
-/// more of them only delay all other work.
+/// The most chunks in flight: while some are committed, the next are fetched. With few CPUs, a larger window only delays
+/// other work.
 pub(super) const WINDOW_PIECES: u64 = 4;
 
-/// About how many bytes are asked for at once: each node's machine is held for less than a millisecond to
-/// hand them out or to take them in.
+/// The approximate chunk size, which locks each node's machine for less than a millisecond.
 pub(super) const PIECE_BYTES: u32 = 128 << 10;
 
-/// Questions to the leader of the source.
+/// A request to the source's leader.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) enum Question {
     /// Export a shard, and begin a copy of it.
@@ -28,11 +27,11 @@ pub(super) enum Question {
         /// The move.
         epoch: Epoch,
     },
-    /// Hand out a piece.
+    /// Send a chunk.
     Next {
         /// The copy.
         copy: CopyToken,
-        /// Which piece: one of a window's length from the first that is not known to be taken in.
+        /// The chunk's number: within one window of the first that is not known to be imported.
         number: u64,
         /// About how large, in bytes.
         bytes_max: u32,
@@ -53,7 +52,7 @@ pub(super) enum Question {
         /// The copy.
         copy: CopyToken,
     },
-    /// Go on with a copy that another node has begun and lost.
+    /// Resume a copy that another node began and lost.
     Resume {
         /// The source.
         group: GroupId,
@@ -61,12 +60,12 @@ pub(super) enum Question {
         shard: ShardId,
         /// The copy.
         copy: CopyToken,
-        /// The piece that comes next: no other node can hand out one of this number or above.
+        /// The next chunk's number; no other node can send this or a higher one.
         number: u64,
-        /// What has come in of it.
+        /// How much of the copy has been imported.
         held: Held,
     },
-    /// Say whether the shard is frozen.
+    /// Report whether the shard is frozen.
     State {
         /// The source.
         group: GroupId,
@@ -75,7 +74,7 @@ pub(super) enum Question {
     },
 }
 
-/// What is answered.
+/// The source's reply.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) enum Word {
     /// The copy was begun.
@@ -87,24 +86,24 @@ pub(super) enum Word {
         /// The copy.
         copy: CopyToken,
     },
-    /// A piece.
+    /// A chunk.
     Piece {
-        /// The bytes, as the machine handed them out.
+        /// The bytes, as the machine emitted them.
         bytes: Vec<u8>,
         /// About how many are left.
         remaining: u64,
         /// The move for which the shard is frozen.
         frozen: Option<Epoch>,
     },
-    /// The copy is not here, or not at that piece: begin another.
+    /// The copy is not here, or not at that chunk: begin another.
     Ended,
-    /// The step was taken, or refused.
+    /// The step was applied or rejected.
     Taken(LifecycleAnswer),
     /// The copy has ended.
     Done,
     /// Ask the leader of the source.
     NotLeader(Option<NodeId>),
-    /// Not now: ask again later; the step may have been taken.
+    /// Retry later; the step may have been applied.
     Busy(String),
     /// Whether the shard is frozen.
     State {
@@ -113,14 +112,14 @@ pub(super) enum Word {
     },
 }
 
-/// For the log, which must not hold a piece's keys and values.
+/// For the log, which must not contain a chunk's keys and values.
 impl fmt::Display for Word {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Begun { .. } => f.write_str("the source has begun a copy"),
-            Self::Piece { bytes, .. } => write!(f, "the source sent a piece of {} bytes", bytes.len()),
+            Self::Piece { bytes, .. } => write!(f, "the source sent a chunk of {} bytes", bytes.len()),
             Self::Ended => f.write_str("the source no longer has the copy"),
-            Self::Taken(Ok(())) => f.write_str("the source took the step"),
+            Self::Taken(Ok(())) => f.write_str("the source applied the step"),
             Self::Taken(Err(error)) => write!(f, "the source refused the step: {error}"),
             Self::Done => f.write_str("the source has ended the copy"),
             Self::NotLeader(_) => f.write_str("the node does not lead the source"),

@@ -1,15 +1,13 @@
-//! The pieces of a copy on their way from its source into the destination's log.
+//! The chunks of a copy in flight from the source to the destination's log.
 //!
 //! ```text
-//!   ask ▶▶▶ (source hands out, in order) ▶▶▶ propose ▶▶▶ (destination commits, in order) ▶ taken
+//!   fetch ▶▶▶ (source emits, in order) ▶▶▶ propose ▶▶▶ (destination commits, in order) ▶ applied
 //!   └──────────────────── at most WINDOW_PIECES and WINDOW_BYTES ────────────────────────┘
 //! ```
 //!
-//! Owns the pieces that are fetched and proposed, and keeps both in order. Relies on the destination's
-//! machine, which takes in no piece before the one ahead of it: one that is refused, or voided by a change of
-//! leaders, has all behind it refused, and the window ends there. Must never ask for a piece that lies
-//! [`WINDOW_PIECES`] or more beyond the last that is known to be taken: the source keeps no more of them to
-//! repeat.
+//! Keeps fetched and proposed chunks in order. Relies on the destination's machine to import chunks only consecutively:
+//! after one that is rejected or lost in a leader change, all later ones are rejected and the window ends. Must never
+//! request a chunk [`WINDOW_PIECES`] or more beyond the last known imported one: the source caches no more for retries.
 
 use super::message::{PIECE_BYTES, WINDOW_PIECES};
 use super::source_link::Piece;
@@ -22,19 +20,18 @@ use proto::{CopyToken, Epoch, LifecycleAnswer, MoveCommand, MoveStep, PieceEnd, 
 use raftstore::ProposeError;
 use std::sync::Arc;
 
-/// The most bytes of pieces on their way: what a move keeps in memory at its destination's leader, and as
-/// much again at the node that hands the copy out, which must be able to repeat it. A record larger than a
-/// piece travels alone; pieces that were fetched before its size was known come on top.
+/// The most bytes of chunks in flight. A move holds this much in memory at the destination's leader, and as much at the
+/// source for retries. A record larger than a chunk travels alone, in addition to chunks fetched before its size was known.
 const WINDOW_BYTES: u64 = WINDOW_PIECES * PIECE_BYTES as u64;
 
-/// The most bytes of pieces that are proposed and not taken in yet. What waits at the same time may be
-/// gathered into one entry of the log, and a machine is held for a whole entry.
+/// The most bytes of chunks that are proposed and not yet applied. Concurrent proposals may be batched into one log entry,
+/// which locks the machine until all are applied.
 const PROPOSED_BYTES_MAX: u64 = 256 << 10;
 
 type Asking = BoxFuture<'static, Option<Piece>>;
 type Taking = BoxFuture<'static, Taken>;
 
-/// What became of a piece that was proposed.
+/// The result of proposing a chunk.
 pub(super) struct Taken {
     pub(super) number: u64,
     pub(super) end: PieceEnd,
@@ -44,11 +41,11 @@ pub(super) struct Taken {
     bytes: u64,
 }
 
-/// What comes next.
+/// The next event of the pipeline.
 pub(super) enum Arrival {
-    /// The source's answer to the first question without one; `None` where it has lost the copy.
+    /// The source's reply to the oldest pending fetch; `None` if it has lost the copy.
     Handed(Option<Piece>),
-    /// The first proposal without an answer has one.
+    /// The oldest pending proposal has completed.
     Taken(Taken),
 }
 
@@ -58,7 +55,7 @@ pub(super) struct Pipeline {
     shard: ShardId,
     epoch: Epoch,
     copy: CopyToken,
-    /// The piece to fetch next.
+    /// The next chunk to fetch.
     next: u64,
     asked: FuturesOrdered<Asking>,
     proposed: FuturesOrdered<Taking>,
@@ -66,7 +63,7 @@ pub(super) struct Pipeline {
 }
 
 impl Pipeline {
-    /// For the pieces of a copy from `next` on.
+    /// Creates a pipeline that starts at chunk `next`.
     pub(super) fn new(
         replica: Arc<Replica>,
         (shard, epoch): (ShardId, Epoch),
@@ -77,13 +74,13 @@ impl Pipeline {
         Self { replica, shard, epoch, copy, next, asked, proposed, proposed_bytes: 0 }
     }
 
-    /// Whether nothing is on its way.
+    /// Whether nothing is in flight.
     pub(super) fn is_empty(&self) -> bool {
         self.asked.is_empty() && self.proposed.is_empty()
     }
 
-    /// Whether there is room to fetch another piece, and some of the `remaining` bytes are not fetched yet.
-    /// Where it is unknown what remains, one piece at a time.
+    /// Whether the window allows another fetch and some of the `remaining` bytes are not yet requested. If the remainder is
+    /// unknown, one fetch at a time.
     pub(super) fn has_room(&self, remaining: Option<u64>) -> bool {
         let (asked, proposed) = (self.asked.len() as u64, self.proposed.len() as u64);
         let asked_bytes = asked * u64::from(PIECE_BYTES);
@@ -91,18 +88,18 @@ impl Pipeline {
         (asked == 0 || remaining.is_some_and(|remaining| asked_bytes < remaining)) && fits
     }
 
-    /// Asks for the next piece.
+    /// Requests the next chunk.
     pub(super) fn ask(&mut self, asking: impl FnOnce(u64) -> Asking) {
         self.asked.push_back(asking(self.next));
         self.next += 1;
     }
 
-    /// Whether another piece may be proposed.
+    /// Whether another chunk may be proposed.
     fn may_propose(&self) -> bool {
         self.proposed_bytes < PROPOSED_BYTES_MAX
     }
 
-    /// Proposes the piece that was handed out last, `number`, which is taken in after all before it.
+    /// Proposes the latest received chunk, `number`, after all earlier ones.
     pub(super) fn propose(&mut self, number: u64, piece: Piece, end: PieceEnd) {
         let (replica, shard, epoch, copy) = (self.replica.clone(), self.shard, self.epoch, self.copy);
         let Piece { bytes, remaining, .. } = piece;
@@ -114,19 +111,19 @@ impl Pipeline {
         }
         .boxed();
         self.proposed_bytes += length;
-        // A command queues up when it is first polled: at once, so that it stands behind the piece before it.
+        // A command is queued when first polled; polling now keeps the chunks in order.
         match (&mut taking).now_or_never() {
             Some(taken) => self.proposed.push_back(async move { taken }.boxed()),
             None => self.proposed.push_back(taking),
         }
     }
 
-    /// Fetches no more, and does not wait for what was fetched beyond the last piece.
+    /// Cancels the fetches beyond the last chunk.
     pub(super) fn end_asking(&mut self) {
         self.asked = FuturesOrdered::new();
     }
 
-    /// What comes next; waits for ever where nothing is on its way.
+    /// Returns the next event; never resolves if nothing is in flight.
     pub(super) async fn next(&mut self) -> Arrival {
         let may_propose = self.may_propose();
         tokio::select! {

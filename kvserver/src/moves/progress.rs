@@ -1,8 +1,7 @@
-//! How far the moves have come that this node drives, and how the last ones ended.
+//! The progress of the moves that this node drives, and the results of the latest ones.
 //!
-//! Owns what is shown of moves and nothing by which they go on: a driver writes here and never reads. A move
-//! is listed from the moment its driver starts until it stops, whatever the reason; the controller bounds how
-//! many run at once.
+//! For display only: drivers write here and never read. A move is listed for as long as its driver runs; the controller
+//! bounds their number.
 
 use proto::{Epoch, GroupId, MoveView, ShardId};
 use std::collections::{BTreeMap, VecDeque};
@@ -10,31 +9,30 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How many of the moves that have ended are remembered.
+/// How many finished moves are kept.
 pub const ENDED_MOVES_MAX: usize = 64;
 
-/// What the driver of a move is about.
+/// The phase of a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MovePhase {
-    /// It waits before it tries: after setbacks, or for a source that does not answer.
+    /// The driver is backing off after failures, or waiting for an unresponsive source.
     Waiting,
     /// The shard is copied while its source serves it.
     Copying,
-    /// Moves rest by an operator's word; the source serves the shard.
+    /// An operator has paused moves; the source serves the shard.
     Paused,
-    /// The source is to freeze the shard.
+    /// The source has been asked to freeze the shard.
     Freezing,
-    /// The shard is frozen: what was left of the copy comes in, and the shard is served here with its last
-    /// piece.
+    /// The shard is frozen; the rest of the copy is imported, and the last chunk activates the shard here.
     Activating,
-    /// The move is called off.
+    /// The move is being aborted.
     GivingUp,
-    /// The move has ended here and the controller is told.
+    /// The move has ended here and is being reported to the controller.
     Reporting,
 }
 
 impl MovePhase {
-    /// Its name, as it is shown.
+    /// Its display name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Waiting => "waiting",
@@ -53,51 +51,50 @@ impl MovePhase {
 pub struct MoveProgress {
     /// The shard.
     pub shard: ShardId,
-    /// Where it is.
+    /// The source.
     pub from: GroupId,
-    /// Where it goes.
+    /// The destination.
     pub to: GroupId,
     /// The move.
     pub id: Epoch,
-    /// What is under way.
+    /// The current phase.
     pub phase: MovePhase,
-    /// The bytes of the present copy that this driver took in.
+    /// The bytes of the current copy that this driver has imported.
     pub copied_bytes: u64,
     /// About how many bytes of it are left; 0 before it is known.
     pub remaining_bytes: u64,
-    /// How many copies this driver has begun. One that its predecessor left is gone on with and not counted.
+    /// How many copies this driver has begun, not counting one resumed from its predecessor.
     pub copies: u32,
-    /// How many pieces of the present copy the destination holds.
+    /// How many chunks of the current copy the destination has.
     pub pieces: u64,
-    /// Since when this driver drives it.
+    /// When this driver started.
     pub since: Instant,
 }
 
-/// A move that was driven here to its end.
+/// A move that this node drove to its end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EndedMove {
     /// The shard.
     pub shard: ShardId,
-    /// Where it was.
+    /// Its source.
     pub from: GroupId,
     /// Its destination.
     pub to: GroupId,
     /// The move.
     pub id: Epoch,
-    /// Why it was given up; `None` where the shard arrived.
+    /// Why it was aborted; `None` if the shard arrived.
     pub aborted: Option<String>,
-    /// The bytes that this driver took in with the last copy.
+    /// The bytes of the last copy that this driver imported.
     pub copied_bytes: u64,
     /// How many copies this driver has begun.
     pub copies: u32,
     /// How long this driver drove it.
     pub took: Duration,
-    /// When the shard was out of service; `None` where this driver did not see that from its beginning to its
-    /// end.
+    /// When the shard was unavailable; `None` if this driver did not see the whole interval.
     pub freeze: Option<Freeze>,
 }
 
-/// The time in which a shard was out of service: it lies within these two.
+/// An interval that contains the time in which a shard was unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Freeze {
     /// The source was asked to freeze the shard.
@@ -116,7 +113,7 @@ impl Freeze {
 #[derive(Debug, Default)]
 struct Listed {
     under_way: BTreeMap<(ShardId, Epoch), MoveProgress>,
-    /// The latest last.
+    /// Oldest first.
     ended: VecDeque<EndedMove>,
 }
 
@@ -130,12 +127,12 @@ impl Progress {
         self.lock().under_way.values().cloned().collect()
     }
 
-    /// The last moves that ended here, the latest last.
+    /// The latest moves that ended here, oldest first.
     pub fn ended(&self) -> Vec<EndedMove> {
         self.lock().ended.iter().cloned().collect()
     }
 
-    /// Lists a move for as long as what is given back lives.
+    /// Lists a move until the returned guard is dropped.
     pub(super) fn begin(self: &Arc<Self>, moving: &MoveView) -> Tracked {
         let MoveView { shard, from, to, id, .. } = *moving;
         let progress = MoveProgress {
@@ -159,7 +156,7 @@ impl Progress {
     }
 }
 
-/// The entry of one move, gone with its driver.
+/// Keeps a move listed until it is dropped with its driver.
 #[derive(Debug)]
 pub(super) struct Tracked {
     progress: Arc<Progress>,
@@ -167,7 +164,7 @@ pub(super) struct Tracked {
 }
 
 impl Tracked {
-    /// Changes what is shown.
+    /// Updates the move's progress.
     pub(super) fn update(&self, change: impl FnOnce(&mut MoveProgress)) {
         if let Some(moving) = self.progress.lock().under_way.get_mut(&self.key) {
             change(moving);
@@ -178,7 +175,7 @@ impl Tracked {
         self.update(|moving| moving.phase = phase);
     }
 
-    /// Remembers how the move ended, and forgets the oldest that did where there are too many.
+    /// Records the move's result, and evicts the oldest if there are too many.
     pub(super) fn end(&self, aborted: Option<String>, freeze: Option<Freeze>) {
         let mut listed = self.progress.lock();
         let Some(moving) = listed.under_way.get(&self.key) else { return };
@@ -208,7 +205,7 @@ mod tests {
         MoveView { shard: ShardId(shard), from, to, id, state: MoveState::Running }
     }
 
-    /// A move is listed while its driver lives, and what is remembered of those that ended is bounded.
+    /// A move is listed while its driver lives, and the history of finished moves is bounded.
     #[test]
     fn moves_are_listed_while_they_are_driven() {
         let progress = Arc::new(Progress::default());

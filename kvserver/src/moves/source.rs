@@ -1,9 +1,8 @@
-//! The source's side: it hands out copies, freezes a shard when the destination asks, and drops or thaws it
-//! once the map says how the move has ended.
+//! The source's side of a move: it serves copies, freezes a shard on the destination's request, and drops or thaws it once
+//! the map shows how the move ended.
 //!
-//! Owns the copies that this node serves, with the last pieces of each, so that it can repeat them: for a
-//! destination that has not heard the answer, and for the successor of a leader that has not got it into its
-//! log. Must never drop or thaw by a map that is older than the move.
+//! Owns the copies that this node serves and caches the latest chunks of each, for a destination that lost a reply and for
+//! the successor of a leader that did not log one. Must never drop or thaw based on a map that is older than the move.
 
 use super::failpoint::{Failpoint, reach};
 use super::message::{PIECE_BYTES, Question, WINDOW_PIECES, Word};
@@ -20,28 +19,28 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// The largest piece that is handed out, in bytes, unless a single record is larger.
+/// The largest chunk in bytes, unless a single record is larger.
 const PIECE_BYTES_MAX: usize = PIECE_BYTES as usize;
 
-/// How long the end of a move at its source is waited for before it is looked at again.
+/// The timeout for a move's final step at its source, after which it is retried.
 const STEP_TIME: Duration = Duration::from_secs(2);
 
-/// The source ends a copy when the destination has asked for no piece for so long.
+/// The source ends a copy after this long without a request.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// A copy that this node serves.
 struct Copy {
     group: GroupId,
-    /// The number of the piece that comes next.
+    /// The number of the next chunk.
     next: u64,
-    /// The last pieces before it, as they were answered: at most [`WINDOW_PIECES`], for the destination never
-    /// asks again for a piece that lies further back.
+    /// The encoded replies with the latest chunks: at most [`WINDOW_PIECES`], because the destination never requests an
+    /// older one again.
     handed: VecDeque<Bytes>,
     asked: Instant,
 }
 
 impl Copy {
-    /// The answer that holds piece `number`, where it was handed out and is kept.
+    /// The cached reply with chunk `number`, if any.
     fn handed(&self, number: u64) -> Option<Bytes> {
         let back = usize::try_from(self.next.checked_sub(number)?).ok()?;
         self.handed.get(self.handed.len().checked_sub(back)?).cloned()
@@ -74,7 +73,7 @@ impl Source {
     /// Answers a destination.
     ///
     /// # Errors
-    /// [`Refusal::Unsupported`] where the question is not understood.
+    /// [`Refusal::Unsupported`] if the request cannot be decoded.
     pub(crate) async fn serve(&self, body: &[u8]) -> Result<Bytes, Refusal> {
         let question = proto::decode(body).map_err(|error| Refusal::Unsupported(error.to_string()))?;
         let word = match question {
@@ -99,7 +98,7 @@ impl Source {
         Ok(Bytes::from(proto::encode(&word)))
     }
 
-    /// The replica, where it leads.
+    /// The replica, if it is the leader.
     fn leading(&self, group: GroupId) -> Result<Arc<Replica>, Word> {
         let replica = self.replicas.get(group).ok_or(Word::NotLeader(None))?;
         match replica.group.status() {
@@ -113,7 +112,7 @@ impl Source {
         Ok(Word::State { frozen })
     }
 
-    /// Exports the shard, so that every replica can go on with the copy, and begins it.
+    /// Exports the shard, so that any replica can resume the copy, and begins the copy.
     async fn begin(&self, group: GroupId, shard: ShardId, epoch: Epoch) -> Result<Word, Word> {
         let replica = self.leading(group)?;
         let answer = take(&replica, MoveCommand { shard, epoch, step: MoveStep::Export }).await?;
@@ -136,7 +135,7 @@ impl Source {
         })
     }
 
-    /// Goes on with a copy that another node has begun.
+    /// Resumes a copy that another node began.
     async fn resume(
         &self,
         group: GroupId,
@@ -146,8 +145,8 @@ impl Source {
         held: &Held,
     ) -> Result<Word, Word> {
         let replica = self.leading(group)?;
-        // What the other had applied when it handed out what is held is committed: this one must have applied
-        // it too.
+        // Everything that the other node had applied when it sent its chunks is committed; this replica must have applied it
+        // too.
         let resumed = replica.group.read(|machine| {
             machine.shard_copy_resume(shard, copy, held).map(|()| begun(machine, shard, copy))
         });
@@ -167,10 +166,10 @@ impl Source {
         self.lock().insert(copy, begun);
     }
 
-    /// The answer that holds piece `number`; `None` where the copy is not here, or not at that piece.
+    /// The reply with chunk `number`; `None` if the copy is not here, or not at that chunk.
     ///
-    /// Questions overtake each other on their way: those up to `number` are handed out with it, each under a
-    /// hold of the machine of its own, and wait to be asked for.
+    /// Requests may be reordered, so all chunks up to `number` are produced and cached, each under its own lock of the
+    /// machine.
     fn next(&self, token: CopyToken, number: u64, bytes_max: usize) -> Option<Bytes> {
         let mut copies = self.lock();
         let copy = copies.get_mut(&token)?;
@@ -206,8 +205,7 @@ impl Source {
         }
     }
 
-    /// Ends the copies that no destination fetches any more: its group has lost its leader, or gone on
-    /// elsewhere.
+    /// Ends the copies that no destination fetches any more, because it lost its leader or resumed elsewhere.
     pub(crate) fn end_idle(&self) {
         let idle: Vec<CopyToken> = {
             let copies = self.lock();
@@ -218,7 +216,7 @@ impl Source {
     }
 }
 
-/// The answer to a destination that will follow a copy from here.
+/// The reply to a request that began or resumed a copy.
 fn begun(machine: &KvMachine, shard: ShardId, copy: CopyToken) -> Word {
     let view = machine.shards().find(|view| view.shard == shard);
     Word::Begun { bytes: view.map_or(0, |view| view.usage.bytes), frozen: frozen_epoch(machine, shard), copy }
@@ -240,7 +238,7 @@ impl From<ProposeError> for Word {
     }
 }
 
-/// Forgets what changed in shards since they were exported for moves that are past.
+/// Drops the tracked changes of exports whose moves have ended.
 pub(crate) fn settle_exports(replicas: &LocalReplicas, map: &ClusterMap) {
     for replica in replicas.all() {
         replica.group.read_stale(|machine| {
@@ -254,7 +252,7 @@ pub(crate) fn settle_exports(replicas: &LocalReplicas, map: &ClusterMap) {
     }
 }
 
-/// What is to become of a shard that `group` froze, as a map says that is no older than the move.
+/// The step that drops or thaws a shard that `group` froze, if a map no older than the move shows its end.
 fn ending(
     map: &ClusterMap,
     group: GroupId,
@@ -273,10 +271,9 @@ fn ending(
     Some(MoveCommand { shard, epoch, step })
 }
 
-/// Drops or thaws what the groups that this node leads have frozen, where the map says how the moves have
-/// ended.
+/// Drops or thaws the frozen shards of the groups that this node leads, if the map shows how their moves ended.
 pub(crate) async fn settle_frozen(replicas: &LocalReplicas, map: &ClusterMap) {
-    // A leader without a quorum keeps its role, and can settle nothing.
+    // A leader without a quorum keeps its role, and can commit nothing.
     let has_quorum = |replica: &Arc<Replica>| replica.group.lag().is_some_and(|lag| lag < STEP_TIME);
     join_all(replicas.led().filter(has_quorum).map(|replica| settle_group(replica, map))).await;
 }
@@ -294,7 +291,7 @@ async fn settle_group(replica: Arc<Replica>, map: &ClusterMap) {
             _ => ("dropped", Failpoint::BeforeDrop, Failpoint::Dropped),
         };
         reach(node, shard, before).await;
-        // The group may have lost its quorum since: everything else waits for this, and the step is taken again.
+        // The group may have lost its quorum since. Everything else waits for this, so it times out and is retried.
         let Ok(taken) = timeout(STEP_TIME, take(&replica, command)).await else { return };
         match taken {
             Ok(Ok(())) => {
@@ -302,7 +299,9 @@ async fn settle_group(replica: Arc<Replica>, map: &ClusterMap) {
                 reach(node, shard, after).await;
             }
             Ok(Err(refused)) => tracing::debug!(%group, %shard, %epoch, %refused, "a move does not end"),
-            Err(error) => tracing::debug!(%group, %shard, %epoch, %error, "a move does not end yet"),
+            Err(error) => {
+                tracing::debug!(%group, %shard, %epoch, %error, "cannot finish the move at its source yet")
+            }
         }
     }
 }
@@ -339,8 +338,8 @@ mod tests {
         }
     }
 
-    /// What was frozen is dropped once the shard is elsewhere, thaws once the move was given up, and stays
-    /// while the move goes on or the map is older than it.
+    /// A frozen shard is dropped once it is elsewhere, thaws once the move is aborted, and stays while the move runs or the
+    /// map is older than it.
     #[test]
     fn maps_say_how_moves_end() {
         let state = ShardState::Frozen { to: GroupId(2), epoch: Epoch(7), since: Epoch(1) };

@@ -1,8 +1,6 @@
-//! The way from a move's destination to its source: to the source's leader, and to the node that hands out a
-//! copy of its shard.
+//! The destination's client for a move's source: its leader, and the node that serves the copy.
 //!
-//! Owns which node to ask, for how long, and which next. Must never take a node's silence for its word that
-//! it knows nothing of a copy.
+//! Chooses which node to ask, for how long, and which next. Must never treat a timeout as a reply that the copy is unknown.
 
 use super::message::{MOVE_SERVICE, Question, Word};
 use super::source::Source;
@@ -21,36 +19,36 @@ use tokio::time::{Instant, sleep};
 /// How long a source or the controller may take to answer.
 pub(super) const ASK_TIME: Duration = Duration::from_secs(2);
 
-/// The pause before the destination asks again where it got no answer.
+/// The delay before retrying an unanswered request.
 const PACE: Duration = Duration::from_millis(100);
 
-/// How long a node of the source may take to hand out a piece before the destination asks another.
+/// How long a source node may take to send a chunk before the destination asks another.
 const PIECE_TIME: Duration = Duration::from_millis(700);
 
-/// A piece as the source answered it.
+/// A chunk received from the source.
 #[derive(Debug)]
 pub(super) struct Piece {
-    /// The node that hands the copy out.
+    /// The node that serves the copy.
     pub(super) holder: NodeId,
     pub(super) bytes: Vec<u8>,
     pub(super) remaining: u64,
     pub(super) frozen: Option<Epoch>,
 }
 
-/// What a node of the source answers when the destination fetches a piece.
+/// The result of fetching a chunk from one source node.
 #[derive(Debug)]
 enum Said {
     Piece(Piece),
-    /// It knows nothing of the copy.
+    /// The node does not know the copy.
     Ended,
-    /// A piece that this build cannot read, and why.
+    /// A chunk that this build cannot decode, and why.
     Unreadable(String),
-    /// Nothing from which it could be told whether it knows the copy.
+    /// No reply that shows whether the node knows the copy.
     Unheard(String),
 }
 
-/// What `holder` has answered. A piece that cannot be read here ends here: what is proposed stands in a log,
-/// where every replica of this build would stop at it.
+/// Classifies the reply of `holder`. An undecodable chunk must not be proposed: in the log it would stop every replica of
+/// this build.
 fn said(holder: NodeId, answer: Result<Bytes, CallError>) -> Said {
     let word = match answer {
         Ok(answer) => proto::decode::<Word>(&answer).map_err(|error| error.to_string()),
@@ -67,7 +65,7 @@ fn said(holder: NodeId, answer: Result<Bytes, CallError>) -> Said {
     }
 }
 
-/// See the [module](self). Cheap to clone: each question on its way has its own.
+/// See the [module](self). Cheap to clone: each request in flight has its own.
 #[derive(Clone)]
 pub(super) struct SourceLink {
     pub(super) host: Arc<Host>,
@@ -77,7 +75,7 @@ pub(super) struct SourceLink {
     pub(super) source: Arc<Source>,
     /// The source.
     pub(super) from: GroupId,
-    /// Why a piece that the source has handed out cannot be read by this build, once there was one.
+    /// Why this build could not decode a chunk from the source, once that has happened.
     pub(super) unreadable: Arc<OnceLock<String>>,
 }
 
@@ -87,7 +85,7 @@ impl SourceLink {
         self.controller.map().borrow().clone()
     }
 
-    /// Asks the leader of the source; also says which node that is.
+    /// Sends a request to the source's leader; returns that node and its reply.
     ///
     /// # Errors
     /// Why no answer came within [`ASK_TIME`].
@@ -118,8 +116,8 @@ impl SourceLink {
         Err(why)
     }
 
-    /// A piece of a copy, from whichever node of the source knows it, `holder` before all; `None` where none
-    /// does, and for as long as `patience` none that was silent has come back, or where it cannot be read.
+    /// Fetches a chunk from any source node that knows the copy, `holder` first. `None` if the chunk is undecodable, or if
+    /// no node knows the copy and no silent one returns within `patience`.
     pub(super) async fn piece(
         self,
         holder: Option<NodeId>,
@@ -141,7 +139,7 @@ impl SourceLink {
                         return None;
                     }
                     Said::Unheard(why) => {
-                        tracing::debug!(%copy, number, %node, %why, "a node of the source gives no piece");
+                        tracing::debug!(%copy, number, %node, %why, "a source node sent no chunk");
                         unheard = true;
                     }
                 }
@@ -153,12 +151,11 @@ impl SourceLink {
         }
     }
 
-    /// Tells the node that hands a copy out that the copy may end. The source ends it by itself where this
-    /// does not arrive.
+    /// Tells the node that serves a copy to end it. If this is lost, the copy times out.
     pub(super) async fn end_copy(&self, holder: NodeId, copy: CopyToken) {
         let Some(address) = self.address_of(holder) else { return };
         if let Err(error) = self.ask(holder, &address, &Question::End { copy }, ASK_TIME).await {
-            tracing::debug!(%copy, %error, "the source was not told that a copy has ended");
+            tracing::debug!(%copy, %error, "cannot notify the source that a copy has ended");
         }
     }
 
@@ -176,7 +173,7 @@ impl SourceLink {
         self.host.call(node, address, MOVE_SERVICE, body, deadline).await
     }
 
-    /// The nodes of the source, by how probable it is that they know a copy that `holder` handed out.
+    /// The source's nodes, those most likely to know a copy served by `holder` first.
     fn nodes(&self, holder: Option<NodeId>) -> Vec<(NodeId, String)> {
         let leader = self.leader().map(|(node, _)| node);
         let mut nodes: Vec<NodeId> = holder.into_iter().chain(leader).collect();
@@ -209,8 +206,7 @@ impl SourceLink {
 mod tests {
     use super::*;
 
-    /// A piece is handed on where this build can read it to its end; one of a later build, or a damaged one,
-    /// never is, so that it is never proposed.
+    /// Only a chunk that this build can decode completely is passed on; a newer or corrupt one is never proposed.
     #[test]
     fn only_pieces_that_can_be_read_are_handed_on() {
         let answered = |bytes: &[u8]| {

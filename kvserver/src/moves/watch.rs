@@ -1,4 +1,4 @@
-//! A node's replicas as a test looks at them, whether they serve or not.
+//! Lets tests inspect a node's replicas, whether they serve or not.
 
 use crate::machine::{KvMachine, ShardView, Usage};
 use crate::replica::LocalReplicas;
@@ -8,23 +8,23 @@ use shardctrler::ControllerHandle;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A handle that outlives its node, as far as a test needs it.
+/// A test's handle to a node's replicas, which may outlive the node.
 #[derive(Clone)]
 pub struct Watch {
     replicas: Arc<LocalReplicas>,
     controller: Arc<ControllerHandle>,
 }
 
-/// One replica, as it is in memory.
+/// The in-memory state of one replica.
 #[derive(Clone, Debug)]
 pub struct Seen {
     /// Its group.
     pub group: GroupId,
     /// Whether it leads, as far as it knows.
     pub leads: bool,
-    /// What it holds of each shard.
+    /// A summary of each shard.
     pub shards: Vec<ShardView>,
-    /// What it holds of all.
+    /// The total size.
     pub usage: Usage,
     /// Whether nothing that was dropped waits to be freed.
     pub is_swept: bool,
@@ -57,14 +57,13 @@ impl Watch {
             .collect()
     }
 
-    /// What `group` holds, where this node leads it and a quorum has just confirmed that.
+    /// The shards of `group`, if this node leads it and a quorum has just confirmed that.
     pub async fn confirmed(&self, group: GroupId) -> Option<Vec<ShardView>> {
         let replica = self.replicas.get(group).filter(|replica| replica.group.leads())?;
         replica.group.read(|machine: &KvMachine| machine.shards().collect()).await.ok()
     }
 
-    /// Has a replica forget what changed in its shards since they were exported, as if it had been loaded
-    /// since.
+    /// Drops a replica's tracked export changes, as if it had been restored from a snapshot.
     pub fn forget_exports(&self, group: GroupId) {
         let Some(replica) = self.replicas.get(group) else { return };
         replica.group.read_stale(|machine| {
@@ -72,7 +71,7 @@ impl Watch {
         });
     }
 
-    /// The shards of which this node notes what changes, by group.
+    /// The shards whose changes this node tracks, by group.
     pub fn exports(&self) -> Vec<(GroupId, ShardId)> {
         let replicas = self.replicas.all().into_iter();
         let of = replicas.map(|replica| (replica.group.id(), replica.group.read_stale(KvMachine::exports)));
@@ -92,7 +91,7 @@ impl Watch {
         Some((applied, replica.group.read_stale(KvMachine::digest)))
     }
 
-    /// What transactions and leases have left undone in a shard that this node leads.
+    /// Describes unfinished transaction or lease work in a shard that this node leads.
     pub fn left_behind(&self) -> Option<String> {
         let left = |machine: &KvMachine| {
             let errand = machine.errands(u64::MAX, 1, 0.0).pop();
@@ -116,10 +115,10 @@ impl Watch {
         self.controller.map().borrow().clone()
     }
 
-    /// Hands the lead of a group over that this node leads.
+    /// Transfers the leadership of a group that this node leads.
     ///
     /// # Errors
-    /// As the group says; where it is not here, nothing is done.
+    /// The group's error. Does nothing if the group has no replica here.
     pub async fn hand_over(&self, group: GroupId, to: NodeId, time: Duration) -> Result<(), MemberError> {
         match self.replicas.get(group) {
             Some(replica) => replica.group.hand_over(Some(to), time).await,

@@ -65,8 +65,7 @@ impl Frontend {
         }
     }
 
-    /// Refuses what nodes of an earlier build cannot take part in, as long as there may be some. A node that knows no map
-    /// yet waits for it.
+    /// Rejects a feature that the cluster's level does not support yet. A node without a map lets the request wait for one.
     fn all_read(&self, needed: Level) -> Result<(), Error> {
         if self.router.routes.map().is_ok() { self.router.all_read(needed) } else { Ok(()) }
     }

@@ -33,17 +33,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How much before the HTTP server gives a batch up it is answered, so that the answer tells one by one what
-/// happened.
+/// How long before the HTTP timeout a batch is answered, so that the reply has each operation's result.
 const BATCH_GRACE: Duration = Duration::from_millis(500);
 
-/// For how long a change waits for this node to hear of an epoch, before it goes on all the same.
+/// How long a change waits for this node to learn its epoch before continuing anyway.
 pub(super) const LEARN_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// How old a measurement of the disk may be: measuring walks through all its files.
 const DISK_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// The disk's size as it was measured last. May block: who comes while it is measured waits for the result.
+/// The cached disk usage. May block: concurrent callers wait for a running measurement.
 #[derive(Default)]
 pub(super) struct DiskUsage(Mutex<Option<(Instant, u64)>>);
 
@@ -62,8 +61,8 @@ impl DiskUsage {
     }
 }
 
-/// Has the last word on `/readyz`. It gets the readiness of the node's replicas, and may add conditions or explain what is missing.
-/// It must not block.
+/// Decides the result of `/readyz`. It gets the readiness of the node's replicas, and may add conditions or explain what is
+/// missing. It must not block.
 pub type ReadinessHook = Arc<dyn Fn(Result<(), String>) -> Result<(), String> + Send + Sync>;
 
 /// The parts of a node that requests reach.
@@ -82,7 +81,7 @@ pub(crate) struct Frontend {
     pub(super) batch_time_max: Duration,
     pub(super) disk: DiskUsage,
     pub(super) started: Instant,
-    /// Whether the node's disk was emptied when it started, for it was put back from an older copy.
+    /// Whether the disk was emptied at startup because it was restored from an older copy.
     pub(super) is_renewed: bool,
     pub(super) more_metrics: Option<MoreMetrics>,
     pub(super) readiness_hook: ReadinessHook,
@@ -166,7 +165,7 @@ impl Service for Frontend {
                 _ => None,
             };
             let reply = self.controller.execute(expect, change, left(deadline)).await?;
-            // It holds whether or not this node hears of it in time.
+            // The change holds whether or not this node learns of it in time.
             if !self.controller.learns_of(reply.epoch(), left(deadline).min(LEARN_TIME_MAX)).await {
                 let (node, epoch) = (self.router.host.node(), reply.epoch());
                 tracing::warn!(%node, %epoch, "a change was made that this node has not heard of yet");
@@ -328,7 +327,7 @@ impl Service for Frontend {
     }
 }
 
-/// More than these are not told of one by one.
+/// The most leases or watches listed.
 const LISTED_MAX: usize = 100;
 
 fn leases_of(replica: &Replica) -> Vec<LeaseStatus> {
@@ -340,7 +339,7 @@ fn leases_of(replica: &Replica) -> Vec<LeaseStatus> {
 }
 
 impl Frontend {
-    /// What is watched here.
+    /// The watches on this node.
     fn watches(&self) -> Vec<WatchStatus> {
         let spaces = self.controller.spaces();
         let status = |(space, watched, watchers): (SpaceId, Watched, usize)| {
@@ -509,7 +508,7 @@ mod tests {
     use shardctrler::Settings;
     use tokio::task::JoinSet;
 
-    /// The front end of a node that the map has as its second, and that is in service.
+    /// The front end of the map's second node, which is in service.
     fn frontend(router: &Arc<Router>) -> (Frontend, JoinSet<()>) {
         let map = ClusterMap::clone(&router.routes.map().unwrap());
         let spec = map.nodes[1].spec.clone();
@@ -531,7 +530,7 @@ mod tests {
         VoterReadiness::new(router.host.node(), router.host.incarnation(), true)
     }
 
-    /// A node that starts is not ready as long as a group lacks the vote that it is to have here.
+    /// A starting node is not ready while a group lacks its vote.
     #[tokio::test]
     async fn a_vote_that_a_group_lacks_is_waited_for() {
         let bench = Bench::start().await;
@@ -541,7 +540,7 @@ mod tests {
         assert_eq!(starts.readiness(), Err("g1 has 1 of 2 voters".to_owned()));
     }
 
-    /// A replica that waits to be added is said to wait, takes its node out of no service, and hides nobody's leader.
+    /// A replica that waits to be added is reported as waiting, leaves its node ready, and hides no group's leader.
     #[tokio::test]
     async fn a_replica_that_waits_is_no_replica_yet() {
         let bench = Bench::start().await;
@@ -558,7 +557,7 @@ mod tests {
         assert_eq!((view.groups[0].leader, view.groups[0].serving), (Some(1), true));
     }
 
-    /// The id of a batch stands in the traces of the node that was asked.
+    /// A batch's id appears in the receiving node's traces.
     #[tokio::test]
     async fn batches_are_traced_by_their_id() {
         let bench = Bench::start().await;

@@ -1,4 +1,4 @@
-//! Which keys are attached to a lease: shards note it among what they keep for themselves, and all of them are asked.
+//! Lists the keys attached to a lease, by scanning every shard's system keys.
 
 use super::frontend::Frontend;
 use crate::machine::{attached_in, attached_to};
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 const BYTES_MAX: u32 = 1 << 20;
 
 impl Frontend {
-    /// Asks once: a caller who gets `unavailable` may ask another node.
+    /// Does not retry: a caller that gets `unavailable` may try another node.
     pub(super) async fn attached_keys(
         &self,
         lease: LeaseId,
@@ -21,8 +21,8 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<request::Reply, Error> {
         let start = attached_to(lease);
-        // The number of a lease may look like a name in braces, by which one shard would be taken for all: it is no part of the
-        // prefix.
+        // The lease id is left out of the prefix: its bytes may look like a hash tag in braces, which would limit the scan
+        // to one shard.
         let scan = Operation::Scan {
             prefix: &start[..1],
             after: None,
@@ -38,7 +38,7 @@ impl Frontend {
         };
         let spaces = self.router.spaces.list();
         let place = |(space, key): (SpaceId, &[u8])| {
-            // A space that was dropped takes its keys along.
+            // The keys of a dropped space are gone.
             Some(KeyPlace { space: space_name(&spaces, space)?.to_owned(), key: Bytes::copy_from_slice(key) })
         };
         let attached = records.iter().map_while(|record| attached_in(record.key, lease));

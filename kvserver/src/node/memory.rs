@@ -1,8 +1,8 @@
-//! How much memory this node may take: what its container has, or else the machine, or what the operator said. Near that
-//! bound the system kills a process without a word; before it comes to that, the node takes no new data.
+//! The node's memory limit: the container's, the machine's or the configured one. Near that limit the kernel kills a process
+//! without warning, so the node stops accepting new data first.
 //!
-//! Owns the bound, what is taken of it, and what room is kept. Where the node refuses, and that deletes and reads go on,
-//! is not decided here.
+//! This module tracks the limit, the usage and the reserve. It does not decide where writes are rejected, or that deletes
+//! and reads continue.
 
 mod cgroup;
 mod room;
@@ -17,31 +17,30 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, mem};
 
-/// Each queue and cache may take one part in so many of the memory.
+/// Each queue and cache may use the memory limit divided by this.
 const SHARES: u64 = 32;
 
 /// Smaller parts of a snapshot save no memory worth a file of their own.
 const SNAPSHOT_PART_BYTES_MIN: usize = 4 << 20;
 
-/// Smaller segments of the log would begin all the time.
+/// Smaller log segments would roll over too often.
 const SEGMENT_BYTES_MIN: u64 = 4 << 20;
 
-/// Faster than this, in bytes a second, no node takes data in: so soon it looks again.
+/// An upper bound on the ingest rate, in bytes per second; it sets the poll interval.
 const GROWTH_BYTES_PER_SECOND: u64 = 512 << 20;
 
-/// How often memory is looked at, at the most and at the least.
+/// The shortest and longest poll interval.
 const PACE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// How much memory a node may take in all that starts as this process did, in bytes, and whose bound that is: `container`,
-/// `machine`, or `memory_bytes_max` where so much was `told` there, which is 0 for nothing. None on a system that tells of
-/// none.
+/// The memory limit in bytes of a node started like this process, and its source: `container`, `machine` or
+/// `memory_bytes_max`. `told` is the configured limit, 0 for none. `None` if the system reports no limit.
 pub fn memory_bound(told: u64) -> Option<(u64, &'static str)> {
     Memory::of_process(told).smallest()
 }
 
-/// Where a process's bounds are read.
+/// Reads a process's memory limits and usage.
 pub(crate) struct Memory {
-    /// What the operator said, in bytes; 0 where nothing was.
+    /// The configured limit in bytes; 0 for none.
     told: u64,
     groups: Vec<Cgroup>,
     root: PathBuf,
@@ -57,7 +56,7 @@ impl Memory {
         Self { told, groups: Cgroup::find(root), root: root.to_owned() }
     }
 
-    /// The bound that leaves the least room; none on a system that tells of none.
+    /// The limit with the least headroom; `None` if the system reports no limit.
     fn look(&self) -> Option<Bound> {
         self.bounds().min_by_key(|bound| i128::from(bound.left()) - i128::from(bound.reserve()))
     }
@@ -70,8 +69,8 @@ impl Memory {
         self.bounds().map(|bound| (bound.limit, bound.what)).min()
     }
 
-    /// `config` with what waits in memory, or is kept there only to be quick, held to a share of the bound each: the rest
-    /// is for the data. Never less than the largest single thing that has to fit.
+    /// Caps each queue and cache in `config` at a share of the limit, leaving the rest for data, but never below the largest
+    /// item that must fit.
     pub(crate) fn fit(&self, mut config: NodeConfig) -> NodeConfig {
         let Some((limit, _)) = self.smallest() else { return config };
         let share = usize::try_from(limit / SHARES).unwrap_or(usize::MAX);
@@ -92,7 +91,8 @@ impl Memory {
         config
     }
 
-    /// Looks now and then, and has new data refused and taken. `data_bytes` is what data takes of the memory; it may block.
+    /// Polls memory, and pauses or resumes the intake of new data. `data_bytes` returns the memory used by data; it may
+    /// block.
     pub(crate) async fn watch(
         self,
         intake: Arc<Intake>,
@@ -102,7 +102,7 @@ impl Memory {
         let (mut stand, mut room) = (Stand::default(), Room::default());
         loop {
             let look = looking.clone();
-            // The system may take its time to add up a group's pages. An error means that the node ends.
+            // Summing a cgroup's pages can be slow. An error means that the node is stopping.
             let Ok((bound, data)) = tokio::task::spawn_blocking(move || look()).await else { return };
             let Some(bound) = bound else {
                 tokio::time::sleep(PACE.1).await;
@@ -125,7 +125,7 @@ impl Memory {
         Some(Bound { what: "memory_bytes_max", limit: self.told, taken })
     }
 
-    /// With what can be swapped out.
+    /// The machine's memory, including swap.
     fn machine(&self) -> Option<Bound> {
         let bytes = |name| self.bytes("proc/meminfo", name);
         let limit = bytes("MemTotal")? + bytes("SwapTotal")?;
@@ -133,7 +133,7 @@ impl Memory {
         Some(Bound { what: "machine", limit, taken: limit.saturating_sub(left) })
     }
 
-    /// What a page of the system's says of `name`: `MemTotal:  8192 kB`.
+    /// Reads the field `name` of a proc file, such as `MemTotal:  8192 kB`.
     fn bytes(&self, page: &str, name: &str) -> Option<u64> {
         let page = fs::read_to_string(self.root.join(page)).ok()?;
         let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
@@ -141,7 +141,7 @@ impl Memory {
     }
 }
 
-/// When to look again: before new data can have filled what is left for them.
+/// The time until the next poll: less than new data needs to fill the headroom.
 fn pace(bound: &Bound) -> Duration {
     let free = bound.left().saturating_sub(bound.reserve());
     Duration::from_millis(free.saturating_mul(1_000) / GROWTH_BYTES_PER_SECOND).clamp(PACE.0, PACE.1)
@@ -156,7 +156,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// A node looks the more often the less is left for new data.
+    /// The less headroom is left, the more often a node polls.
     #[test]
     fn memory_is_looked_at_in_time() {
         let at =
@@ -164,7 +164,7 @@ mod tests {
         assert_eq!([at(64 << 10, 0), at(256, 0), at(256, 250)], [PACE.1, Duration::from_millis(375), PACE.0]);
     }
 
-    /// The machine's memory counts with what it can swap, and a smaller bound counts before it.
+    /// The machine's memory includes swap, and a smaller limit takes precedence.
     #[test]
     fn the_nearest_bound_counts() {
         let root = tempfile::tempdir().unwrap();
@@ -183,7 +183,7 @@ mod tests {
         );
     }
 
-    /// However little memory there is, what a node is left with holds together; where there is much, nothing changes.
+    /// The fitted configuration is valid however little memory there is, and unchanged if there is plenty.
     #[test]
     fn every_bound_makes_a_configuration() {
         let address = Address { peer: "a:1".into(), http: "a:2".into() };

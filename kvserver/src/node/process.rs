@@ -1,5 +1,5 @@
-//! The process as the operating system sees it, by the names that Prometheus's own libraries give its figures. What the
-//! system does not tell is left out.
+//! Process metrics, under the names that Prometheus client libraries use. Figures that the system does not report are
+//! omitted.
 
 use crate::service::{MetricKind, MetricsText};
 use std::io;
@@ -7,7 +7,7 @@ use std::io;
 /// How many ticks a second the times in `/proc/self/stat` have: Linux shows programs this many, whatever it counts in.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Places in `/proc/self/stat`, counted from what stands behind the program's name.
+/// Field positions in `/proc/self/stat`, counted after the program's name.
 const USER_TICKS: usize = 11;
 const SYSTEM_TICKS: usize = 12;
 const STARTED_TICKS: usize = 19;
@@ -26,14 +26,14 @@ pub(super) fn metrics(into: &mut MetricsText) {
         into.single("process_start_time_seconds", MetricKind::Gauge, help, seconds);
     }
     if let Some(bytes) = stat(&times, VIRTUAL_BYTES) {
-        let help = "Addresses that the process has taken, whether there is memory behind them or not.";
+        let help = "Virtual memory size in bytes.";
         into.single("process_virtual_memory_bytes", MetricKind::Gauge, help, bytes);
     }
     if let Ok(bytes) = resident_bytes() {
         let help = "Memory that the process takes.";
         into.single("process_resident_memory_bytes", MetricKind::Gauge, help, bytes);
     }
-    // Looking takes one itself.
+    // Listing the directory uses a descriptor itself.
     let open = std::fs::read_dir("/proc/self/fd").map(|entries| entries.count().saturating_sub(1));
     if let Ok(open) = open {
         into.single("process_open_fds", MetricKind::Gauge, "Files and sockets that are open.", open);
@@ -61,7 +61,7 @@ fn cpu_seconds_in(times: &str) -> Option<f64> {
     Some((stat(times, USER_TICKS)? + stat(times, SYSTEM_TICKS)?) as f64 / TICKS_PER_SECOND)
 }
 
-/// The process's own line tells how long after the system it started, `system` when that was.
+/// The start time: the process's ticks since boot, plus the boot time in `system`.
 fn started_in(times: &str, system: &str) -> Option<f64> {
     let booted = system.lines().find_map(|line| line.strip_prefix("btime "))?;
     let booted: u64 = booted.trim().parse().ok()?;

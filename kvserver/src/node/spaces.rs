@@ -1,7 +1,8 @@
-//! Spaces as the front end serves them: by their names.
+//! Resolves space names for requests.
 //!
-//! Names are the controller's: where this node knows none, it asks for the latest list before it says that there is no such
-//! space. A name that was dropped and created again is another space, and whatever was on its way to the former is refused.
+//! The controller owns the names: if this node does not know one, it fetches the latest list before reporting an unknown
+//! space. A name that was dropped and created again is a different space, and in-flight requests to the old one are
+//! rejected.
 
 use super::frontend::Frontend;
 use crate::encoded::Encoded;
@@ -12,7 +13,7 @@ use proto::{
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The pause before the groups are asked again whether they have heard of a space.
+/// The interval between checks whether all groups know of a space change.
 const HEAR_PACE: Duration = Duration::from_millis(10);
 
 impl Frontend {
@@ -23,7 +24,7 @@ impl Frontend {
     pub(super) async fn space_named(&self, name: &str, deadline: Instant) -> Result<SpaceId, Error> {
         match self.known_space(name) {
             Some(space) => Ok(space),
-            // Rare, and so no part of every request's future.
+            // Rare: boxing keeps it out of every request's future.
             None => Box::pin(self.look_up_space(name, deadline)).await,
         }
     }
@@ -39,7 +40,7 @@ impl Frontend {
             return Err(unavailable("this node has not heard of the latest map yet".into()));
         }
         let space = self.known_space(name);
-        // Without any, there may be nodes that would stop at the first one.
+        // Below this level, the cluster may have nodes that do not support spaces.
         if space.is_none() {
             self.router.all_read(Level::SPACES)?;
         }
@@ -54,7 +55,7 @@ impl Frontend {
         }
     }
 
-    /// Has refusals say what they mean for a caller who named the space.
+    /// Applies `of_name` to each error among the replies.
     pub(super) async fn rename(&self, space: (SpaceId, &str), answers: &mut [Encoded], deadline: Instant) {
         for answer in answers {
             if let Some(error) = answer.refusal() {
@@ -63,8 +64,7 @@ impl Frontend {
         }
     }
 
-    /// What an error of a space means for a caller who named it: where another space has the name by now, the same request
-    /// may succeed.
+    /// Makes an unknown-space error retryable if a new space has taken the name.
     pub(super) async fn of_name(&self, name: &str, space: SpaceId, error: Error, deadline: Instant) -> Error {
         let is_gone = error.code == Code::UnknownSpace && error.outcome == Outcome::None;
         match is_gone && self.renamed(name, space, deadline).await {
@@ -73,7 +73,7 @@ impl Frontend {
         }
     }
 
-    /// Whether the name is by now that of another space than it was.
+    /// Whether the name now belongs to a different space.
     async fn renamed(&self, name: &str, space: SpaceId, deadline: Instant) -> bool {
         // This node's list may be the one that is old.
         if self.known_space(name) == Some(space) {
@@ -85,8 +85,8 @@ impl Frontend {
         self.known_space(name).is_some_and(|known| known != space)
     }
 
-    /// Waits until all groups were told that a space was created or dropped, for so long at most. From then on none of them
-    /// takes a write to a space that is gone, whichever node is asked.
+    /// Waits, at most until the deadline, for all groups to learn that a space was created or dropped. After that no group
+    /// accepts a write to a dropped space, through any node.
     pub(super) async fn groups_hear_of(&self, space: SpaceId, standing: SpaceStanding, deadline: Instant) {
         while let Ok(map) = self.router.routes.map() {
             self.router.refresh_spaces(&map).await;
@@ -103,7 +103,7 @@ impl Frontend {
         }
     }
 
-    /// All spaces, with what they hold by the word of all groups' leaders.
+    /// All spaces, with the usage that the groups' leaders report.
     pub(super) async fn all_spaces(&self) -> Result<SpacesJson, Error> {
         let map = self.router.routes.map()?;
         self.router.refresh_spaces(&map).await;

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use traces::Counts;
 
-/// How many shards have series of their own: a page is read every few seconds, and kept for weeks.
+/// The most shards with their own series, because metrics are scraped every few seconds and kept for weeks.
 const SHARDS_SHOWN_MAX: usize = 1_024;
 
 /// One number of a replica, by name.
@@ -88,7 +88,7 @@ const LANE: &[LaneSample] = &[
         "Connections lost after they were made.",
         |lane| lane.connections_lost,
     ),
-    ("flotilla_lane_in_flight", MetricKind::Gauge, "Calls and streams under way.", |lane| lane.in_flight),
+    ("flotilla_lane_in_flight", MetricKind::Gauge, "Calls and streams in flight.", |lane| lane.in_flight),
     ("flotilla_lane_timeouts_total", MetricKind::Counter, "Calls and streams that timed out.", |lane| {
         lane.timeouts
     }),
@@ -129,7 +129,7 @@ pub(crate) fn node(router: &Router, own: Option<Group<ControllerMachine>>, into:
     traces(router.tracer.counts(), into);
 }
 
-/// What became of the spans that were traced here.
+/// Counts of this node's spans, by export outcome.
 fn traces(counts: Counts, into: &mut MetricsText) {
     let name = "flotilla_trace_spans_total";
     let help =
@@ -140,10 +140,10 @@ fn traces(counts: Counts, into: &mut MetricsText) {
     }
 }
 
-/// What this node asked others to do for Raft's sake.
+/// Counts of Raft RPCs sent.
 fn calls(sent: &RaftCalls, into: &mut MetricsText) {
     let name = "flotilla_raft_calls_total";
-    into.family(name, MetricKind::Counter, "Raft's remote calls sent, by what they ask.");
+    into.family(name, MetricKind::Counter, "Raft's remote calls sent, by type.");
     for (call, count) in [
         ("append", sent.appends),
         ("heartbeat", sent.heartbeats),
@@ -166,7 +166,7 @@ fn samples<T>(samples: &[Sample<T>], groups: &[(String, T)], into: &mut MetricsT
     }
 }
 
-/// What each replica holds of each space; of one that was dropped, and is being freed, no name is left to show it under.
+/// Each replica's usage per space. Dropped spaces are omitted, because they have no name.
 fn spaces(router: &Router, replicas: &[Arc<Replica>], into: &mut MetricsText) {
     let list = router.spaces.list();
     let name = |space| space_name(&list, space);
@@ -184,7 +184,7 @@ fn spaces(router: &Router, replicas: &[Arc<Replica>], into: &mut MetricsText) {
     }
 }
 
-/// A replica that has not heard of a leader yet was never fresh: the time since then has no end.
+/// A replica that has not heard from a leader yet has infinite lag.
 fn lags(groups: &[(String, GroupStatus)], into: &mut MetricsText) {
     let name = "flotilla_group_lag_seconds";
     let help = "How long ago the replica was known to be as fresh as a leader that a quorum confirmed.";
@@ -195,7 +195,7 @@ fn lags(groups: &[(String, GroupStatus)], into: &mut MetricsText) {
     }
 }
 
-/// What this node carried out on each shard. Of a cluster with very many, only the busiest are told apart.
+/// Operations executed per shard; with very many shards, only the busiest.
 fn shards(traffic: &ShardTraffic, into: &mut MetricsText) {
     let mut shards: Vec<(ShardId, u64, u64)> = traffic.each().collect();
     if shards.len() > SHARDS_SHOWN_MAX {
@@ -254,26 +254,26 @@ fn storage(stats: &StorageStats, into: &mut MetricsText) {
     into.sample("flotilla_log_sync_seconds_count", &[], all);
 }
 
-/// The room on the disk, where it is watched, and whether the node takes new data.
+/// Disk space, if monitored, and whether the node accepts new data.
 fn room(host: &Host, into: &mut MetricsText) {
     if let Some(DiskRoom { space, needed, is_low }) = host.disk_room() {
         let gauges = [
-            ("flotilla_disk_total_bytes", "What the disk of the data directory holds in all.", space.total),
+            ("flotilla_disk_total_bytes", "Capacity of the data directory's disk.", space.total),
             (
                 "flotilla_disk_room_bytes",
                 "What is free on it, and what the node has set aside.",
                 space.room(),
             ),
-            ("flotilla_disk_needed_bytes", "What of the room is not given to new data.", needed),
-            ("flotilla_disk_ballast_bytes", "What the node has set aside in its ballast.", space.ballast),
-            ("flotilla_disk_low", "1 while it is time to make room on the disk.", u64::from(is_low)),
+            ("flotilla_disk_needed_bytes", "Free space withheld from new data.", needed),
+            ("flotilla_disk_ballast_bytes", "Disk space reserved in the ballast.", space.ballast),
+            ("flotilla_disk_low", "1 while disk space is low.", u64::from(is_low)),
         ];
         for (name, help, value) in gauges {
             into.single(name, MetricKind::Gauge, help, value);
         }
     }
     let (name, reasons) = ("flotilla_refuses_data", host.intake().reasons());
-    into.family(name, MetricKind::Gauge, "1 while the node takes no new data for want of this.");
+    into.family(name, MetricKind::Gauge, "1 while the node takes no new data because of this shortage.");
     for shortage in Shortage::ALL {
         let refuses = u64::from(reasons.contains_key(&shortage));
         into.sample(name, &[("shortage", shortage.name())], refuses);

@@ -1,4 +1,4 @@
-//! What the front end says and allows while nodes of an earlier build may be in the cluster.
+//! Reports builds and restricts map changes while the cluster may have nodes of an earlier build.
 
 use super::frontend::{Frontend, LEARN_TIME_MAX};
 use proto::{ClusterMap, ControllerChange, ControllerError, Epoch, Error};
@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a node may take to say which build it runs.
+/// The timeout for a node to report its build.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
 impl Frontend {
-    /// The nodes of the map, and what they say of their builds.
+    /// The map, and the builds that its nodes report.
     pub(super) async fn builds(&self, deadline: Instant) -> Result<(Arc<ClusterMap>, Builds), Error> {
         let map = self.router.routes.map()?;
         let time = deadline.saturating_duration_since(Instant::now()).min(ANSWER_TIME_MAX);
@@ -19,8 +19,8 @@ impl Frontend {
         Ok((map, builds))
     }
 
-    /// Refuses a change at which a node of the cluster would stop; the epoch at which it may be carried out, where it may be
-    /// that one alone. The caller may `expect` one.
+    /// Rejects a change that some node of the cluster could not apply. Returns the epoch that the change must be conditional
+    /// on, if any. The caller may `expect` one.
     pub(super) async fn admit(
         &self,
         expect: Option<Epoch>,
@@ -39,7 +39,7 @@ impl Frontend {
             all_read(&builds, *level)?;
             return Ok(Some(asked));
         }
-        // Before the level, which is known no later: where there is no map yet, the same may be carried out soon.
+        // Read the map before the level, which is known no later: without a map, a retry may soon succeed.
         let map = self.router.routes.map();
         let (level, needed) = (self.router.level(), change.level());
         match map {
@@ -50,7 +50,8 @@ impl Frontend {
     }
 }
 
-/// The epoch of the map whose nodes were asked: the level is raised at no other, for who joined since was not asked.
+/// The epoch of the map whose nodes were queried. The level is raised only at that epoch, because later joiners were not
+/// queried.
 fn asked_at(asked: Epoch, expect: Option<Epoch>) -> Result<Epoch, ControllerError> {
     match expect {
         Some(expect) if expect != asked => Err(ControllerError::EpochMismatch { current: asked }),

@@ -62,7 +62,7 @@ impl IdleNode {
                         }
                     }
                 }
-                // What the controller objected to holds until it is asked again.
+                // The controller's objection holds until the next request.
                 None if logged.is_some_and(|(at, _)| at == epoch) => continue,
                 obstacle => obstacle,
             };

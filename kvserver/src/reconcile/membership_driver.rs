@@ -1,10 +1,9 @@
-//! What a group's leader does for the controller: it changes the group's members, one step at a time, reports
-//! them, and hands leadership to the node that the map prefers, unless that is slow or an operator chose this one.
+//! A group leader's work for the controller: it changes the members one step at a time, reports them, and transfers
+//! leadership to the map's preferred node, unless that is slow or an operator chose this one.
 //!
-//! The leader of the controller's own group looks after it in the same way. Relies on
-//! [`shardctrler::next_step`] for what to do and on raftstore for doing it safely: a successor may say every
-//! step again, and a step that was decided by an old map is refused or does no harm. Must never take two
-//! steps at once in one group.
+//! The controller group's leader does the same for that group. Relies on [`shardctrler::next_step`] to choose steps and on
+//! raftstore to make them safe: a successor may repeat any step, and a step based on a stale map is rejected or harmless.
+//! Must never run two steps at once in one group.
 
 use crate::leadership::transfer::Leadership;
 use crate::replica::{LocalReplicas, Replica};
@@ -21,16 +20,16 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-/// How often groups are looked at.
+/// How often the groups are checked.
 const PACE: Duration = Duration::from_millis(500);
 
-/// How long one step may take before it is looked at again.
+/// The timeout of one step.
 const STEP_TIME: Duration = Duration::from_secs(10);
 
-/// How long the controller may take to hear a report.
+/// The timeout of a report to the controller.
 const REPORT_TIME: Duration = Duration::from_secs(2);
 
-/// How long a leader must have led to ask after members that are silent, how often it does, and how long it waits for their nodes.
+/// How long a leader must have led before it probes silent members, how often it probes, and the probe's timeout.
 const SILENCE: Duration = Duration::from_secs(2);
 const SEARCH_PACE: Duration = Duration::from_secs(5);
 const SEARCH_TIME: Duration = Duration::from_millis(500);
@@ -38,10 +37,10 @@ const SEARCH_TIME: Duration = Duration::from_millis(500);
 /// How long a leader keeps its group before it hands leadership to the preferred node.
 const REST: Duration = Duration::from_secs(5);
 
-/// How many entries a voter may lack and still be given the lead.
+/// How many entries a voter may lag and still receive leadership.
 const LAG_ENTRIES_MAX: u64 = 1_000;
 
-/// The task that looks after the groups that this node leads.
+/// The task that manages the membership of the groups that this node leads.
 pub(crate) struct MembershipDriver {
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
@@ -54,22 +53,22 @@ impl MembershipDriver {
         data.chain(self.controller.group().map(Held::Own)).collect()
     }
 
-    /// Whether a duty may be carried out now: leadership does not go to a slow node, nor against an operator's choice.
+    /// Whether an action may run now: leadership does not go to a slow node, nor against an operator's choice.
     fn allows(&self, duty: &Duty, status: &GroupStatus) -> bool {
         let Duty::HandOver(to) = duty else { return true };
         self.leadership.allows_rebalance(status.group, status.term, *to)
     }
 
-    /// Runs until it is dropped, and what it has begun with it.
+    /// Runs until it is dropped, which also cancels its steps.
     pub(crate) async fn run(self) {
         let map = self.controller.map();
         let mut under_way = UnderWay::default();
         let mut led_since: BTreeMap<GroupId, (u64, Instant)> = BTreeMap::new();
-        // The map's leaders are hints that do not raise its epoch: a driver that waits for them to come back
-        // would report for ever.
+        // The map's leaders are hints that do not raise its epoch: a driver that waited to see them there would report
+        // forever.
         let mut heard: BTreeMap<GroupId, MembersReport> = BTreeMap::new();
         let mut lost: BTreeMap<GroupId, LostMembers> = BTreeMap::new();
-        // Why a group's last step was not taken: the same reason is said once.
+        // Why each group's last step failed, so that the same reason is logged once.
         let mut told: BTreeMap<GroupId, String> = BTreeMap::new();
         loop {
             for (group, outcome) in under_way.ended() {
@@ -107,7 +106,7 @@ impl MembershipDriver {
                     if under_way.contains(group) || !status.settled || status.joint {
                         continue;
                     }
-                    // What was found out of members that have changed since says nothing of these.
+                    // A probe's result is void once the membership has changed.
                     let found = lost.get(&group).filter(|found| found.members_at == status.membership_index);
                     let silent = silent_members(&map, &status);
                     if !silent.is_empty()
@@ -131,16 +130,16 @@ impl MembershipDriver {
     }
 }
 
-/// The members of a group whose nodes have other replicas by now.
+/// The members whose nodes no longer have the replica that the group knows.
 #[derive(Debug, PartialEq, Eq)]
 struct LostMembers {
     nodes: BTreeSet<NodeId>,
-    /// The entry that made the members what they were.
+    /// The log index of the probed membership.
     members_at: Option<u64>,
     searched: Instant,
 }
 
-/// The members that do not answer their leader, though their nodes are there.
+/// The members that do not answer their leader although their nodes are alive.
 fn silent_members(map: &ClusterMap, status: &GroupStatus) -> BTreeSet<NodeId> {
     let is_up =
         |node: &NodeId| map.nodes.iter().any(|view| view.node == *node && view.state != NodeState::Dead);
@@ -148,20 +147,20 @@ fn silent_members(map: &ClusterMap, status: &GroupStatus) -> BTreeSet<NodeId> {
     others.filter(|node| !status.heard.contains(node) && is_up(node)).copied().collect()
 }
 
-/// What became of a duty.
+/// The result of a membership action.
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
     Searched(LostMembers),
-    /// The controller has heard who the members are.
+    /// The controller has accepted the report.
     Reported(MembersReport),
     Taken,
-    /// It could not be taken, for people.
+    /// The step failed, with a message for the log.
     Refused(String),
-    /// The next look decides anew, as is common.
+    /// A routine delay; the next check decides again.
     Postponed,
 }
 
-/// The steps that are being taken, one for a group at most.
+/// The steps in flight, at most one per group.
 #[derive(Default)]
 struct UnderWay {
     groups: BTreeMap<GroupId, tokio::task::Id>,
@@ -178,7 +177,7 @@ impl UnderWay {
         self.groups.insert(group, task);
     }
 
-    /// What has ended since the last look.
+    /// Collects the steps that have finished since the last call.
     fn ended(&mut self) -> Vec<(GroupId, Outcome)> {
         let mut outcomes = Vec::new();
         while let Some(ended) = self.tasks.try_join_next_with_id() {
@@ -224,7 +223,7 @@ impl Held {
         }
     }
 
-    /// Finds out which of these members are lost.
+    /// Probes which of these members have lost their replicas.
     async fn search(&self, silent: BTreeSet<NodeId>, members_at: Option<u64>) -> Outcome {
         let nodes = match self {
             Self::Data(replica) => replica.group.lost_members(&silent, SEARCH_TIME).await,
@@ -236,11 +235,11 @@ impl Held {
         Outcome::Searched(LostMembers { nodes, members_at, searched: Instant::now() })
     }
 
-    /// Does it.
+    /// Executes an action on this group.
     async fn carry_out(&self, controller: &ControllerHandle, duty: Duty) -> Outcome {
         match self {
             Self::Data(replica) => {
-                // Only those who were there at the birth know which shards the group is born with.
+                // Only the initial members know the group's initial shards.
                 if let (Duty::Step(_), Err(missing)) = (&duty, replica.ready(Duration::ZERO).await) {
                     tracing::debug!(group = %self.id(), missing, "members do not change yet");
                     return Outcome::Postponed;
@@ -257,7 +256,7 @@ impl Held {
 enum Duty {
     Report(MembersReport),
     Step(Step),
-    /// Leadership belongs to another.
+    /// Transfer leadership to this node.
     HandOver(NodeId),
 }
 
@@ -288,8 +287,8 @@ fn list(nodes: &BTreeSet<NodeId>) -> String {
     nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// The next step for a group that this node leads, if any; `heard` is what the controller last heard of it
-/// from here, `lost` the members that are known to have lost their replicas.
+/// The next action for a group that this node leads, if any. `heard` is the last report that the controller accepted from
+/// here, `lost` the members known to have lost their replicas.
 fn duty(
     map: &ClusterMap,
     status: &GroupStatus,
@@ -328,7 +327,7 @@ fn duty(
         let live = node.state != NodeState::Dead;
         (node.node, Disk { incarnation: node.spec.incarnation, live })
     });
-    // A replica that its node has dropped is as lost as one whose disk is: no disk that the map knows has it.
+    // A dropped replica is as lost as one on a lost disk: no disk on the map has it.
     let present = |members: BTreeMap<NodeId, Incarnation>| -> BTreeMap<NodeId, Incarnation> {
         let is_lost = |node: &NodeId| lost.is_some_and(|lost| lost.contains(node));
         let disk = |(node, disk)| (node, if is_lost(&node) { Incarnation::default() } else { disk });
@@ -367,8 +366,8 @@ fn duty(
     ready.then_some(Duty::HandOver(preferred))
 }
 
-/// The address of a member that the group knows at another one. It does not matter that another disk may be
-/// there: the group still addresses the replica that it was.
+/// A member's new address, if the group knows another. It does not matter that a different disk may be there: the group
+/// still addresses the original replica.
 fn moved(spec: &NodeSpec, known: &Address, node: NodeId) -> Option<(NodeId, Address)> {
     let address = Address { peer: spec.peer.clone(), http: spec.http.clone() };
     (!address.peer.is_empty() && address != *known).then_some((node, address))
@@ -401,7 +400,7 @@ async fn carry_out<M: Machine>(controller: &ControllerHandle, group: &Group<M>, 
             tracing::info!(group = %group.id(), "members changed: {duty}");
             Outcome::Taken
         }
-        // They are as expected as they are common.
+        // These errors are routine.
         (
             Err(
                 error @ (MemberError::NotReady { .. }
@@ -434,7 +433,7 @@ mod tests {
         NodeSpec { peer, http, zone: String::new(), weight: 1, incarnation: Incarnation(node.into()) }
     }
 
-    /// What n1 has to do next for g1, which it leads, whose members are those of the birth, and which has reported them.
+    /// The next action of n1 for g1, which it leads and whose initial members it has reported.
     fn due(controller: &Controller) -> Option<Duty> {
         let members = NODES.map(|node| {
             let NodeSpec { peer, http, .. } = spec(node);
@@ -471,8 +470,8 @@ mod tests {
         duty(&controller.cluster_map().unwrap(), &status, Some(&heard), None, false)
     }
 
-    /// Where the map says that a member has come back elsewhere, its group's leader has the group know, once; a node
-    /// that has no address for a while stays where it was.
+    /// If the map shows a member at a new address, its leader updates the group once; a node without an address keeps its
+    /// old one.
     #[test]
     fn members_are_where_the_map_says() {
         let mut controller = Controller::new();
@@ -493,7 +492,7 @@ mod tests {
         assert_eq!(join(spec(3)), None);
     }
 
-    /// A group whose step was lost to a panic is looked at again, also while steps of other groups go on.
+    /// A group whose step panicked is checked again, even while other groups' steps run.
     #[tokio::test]
     async fn a_lost_step_holds_no_group_up() {
         let (lost, slow, quick) = (GroupId(1), GroupId(2), GroupId(3));

@@ -1,11 +1,9 @@
-//! Which replicas live on this node: opened and dropped as the controller's map says.
+//! Opens and drops this node's replicas according to the controller's map.
 //!
-//! Owns the replicas, and what the disk remembers of the other nodes. A replica is opened where the map wants
-//! or knows it on this node's present disk. It is dropped only where that costs the group nothing: where its
-//! leader, just confirmed by a quorum, says that this node is not a member, or where the whole group has
-//! ended. A map may be old, after a start above all, and a report may be behind: neither alone is ever a
-//! reason to drop. The controller's own replica, which tells the map where there is one, is kept by the same
-//! rules.
+//! Owns the replicas and the stored list of peers. A replica is opened if the map wants or knows it on this node's current
+//! disk. It is dropped only if the group loses nothing: its leader, just confirmed by a quorum, says that this node is not a
+//! member, or the whole group has ended. A map may be stale, especially after a start, and so may a report: neither alone
+//! ever justifies a drop. The controller's own replica, which supplies the map where it exists, follows the same rules.
 
 use crate::machine::KvMachine;
 use crate::replica::{Bounds, LocalReplicas, Replica};
@@ -21,35 +19,34 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// The pause before what could not be done is tried again.
+/// The delay before unfinished work is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// How long a leader may take to say who its members are.
+/// The timeout for asking a leader about its members.
 const ASK_TIME: Duration = Duration::from_secs(2);
 
-/// The task that keeps the replicas what the map says.
+/// The task that reconciles the local replicas with the map.
 pub(crate) struct ReplicaReconciler {
     pub(crate) host: Arc<Host>,
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) voter_readiness: Arc<VoterReadiness>,
     pub(crate) bounds: Bounds,
-    /// With what the cluster was born, as this node was told or its disk remembers.
+    /// The cluster's initial shape, from this node's settings or its disk.
     pub(crate) born: ClusterShape,
-    /// What the disk remembers of the cluster.
+    /// The peers stored on disk.
     pub(crate) known: Option<KnownPeers>,
     pub(crate) disk: Arc<dyn Disk>,
 }
 
-/// The groups of data of which this node should have a replica, as the map wants or knows them on its present
-/// disk.
+/// The data groups that the map wants or knows on this node's current disk.
 pub(crate) fn expected<'a>(map: &'a ClusterMap, host: &'a Host) -> impl Iterator<Item = GroupId> + 'a {
     let spent: Vec<GroupId> = shardctrler::spent(map).collect();
     let here = map.groups.iter().filter(|view| is_here(view, host));
     here.map(|view| view.group).filter(move |group| *group != GroupId::CONTROLLER && !spent.contains(group))
 }
 
-/// Whether the map wants or knows a replica on this node's present disk.
+/// Whether the map wants or knows a replica on this node's current disk.
 fn is_here(view: &GroupView, host: &Host) -> bool {
     let (node, incarnation) = (host.node(), host.incarnation());
     let here = |members: &BTreeMap<NodeId, Incarnation>| members.get(&node) == Some(&incarnation);
@@ -87,7 +84,7 @@ impl ReplicaReconciler {
         }
     }
 
-    /// Has the disk remember the nodes that the map names, before anything follows from it.
+    /// Persists the map's nodes before anything acts on the map.
     async fn note(&mut self, map: &ClusterMap) -> Result<(), Fatal> {
         let node = self.host.node();
         if self.controller.was_removed() {
@@ -97,7 +94,7 @@ impl ReplicaReconciler {
             return Err(Fatal::Config(why));
         }
         check_birth(self.born, map)?;
-        // By what follows the disk is new no more: that it waits all the same must be on it before.
+        // The next write makes the disk no longer new, so its waiting state must be stored first.
         self.voter_readiness.save(&self.disk).await?;
         let before = self.known.as_ref();
         let after = before.cloned().unwrap_or_default().after(map, node, self.controller.named());
@@ -111,7 +108,7 @@ impl ReplicaReconciler {
         Ok(())
     }
 
-    /// Opens and drops; whether nothing is left to do.
+    /// Opens and drops replicas; returns whether nothing is left to do.
     async fn settle(&self, map: &ClusterMap, births: &mut JoinSet<()>) -> bool {
         let wanted: BTreeSet<GroupId> = expected(map, &self.host).collect();
         let (is_vouched, stored) = (self.host.is_vouched(), self.host.stored_groups());
@@ -121,7 +118,7 @@ impl ReplicaReconciler {
                 if replica.group.status().role != Role::Stopped {
                     continue;
                 }
-                // It was to be dropped, which failed half-way, and is wanted again.
+                // Its drop failed halfway, and it is wanted again.
                 if let Err(fatal) = self.host.drop_group(view.group).await {
                     tracing::warn!(group = %view.group, %fatal, "replica could not be dropped");
                     done = false;
@@ -129,7 +126,7 @@ impl ReplicaReconciler {
                 }
                 self.replicas.remove(view.group);
             }
-            // The disk may be an older copy, and have had a replica since.
+            // The disk may be an older copy of one that has had a replica since.
             if !is_vouched && !stored.contains(&view.group) {
                 done = false;
                 continue;
@@ -142,7 +139,7 @@ impl ReplicaReconciler {
                 }
             }
         }
-        // Of a replica that was never added to its group the disk holds nothing.
+        // A replica that was never added to its group has nothing on disk.
         let open = self.replicas.all().into_iter().map(|replica| replica.group.id());
         let stored = self.host.stored_groups().into_iter().filter(|group| *group != GroupId::CONTROLLER);
         let held: BTreeSet<GroupId> = stored.chain(open).collect();
@@ -152,9 +149,8 @@ impl ReplicaReconciler {
         done
     }
 
-    /// Opens the controller's replica as a learner, or drops it; whether nothing is left to do. Its first
-    /// members open theirs when they start, and as long as the map does not know the group, no other node
-    /// opens one.
+    /// Opens the controller's replica as a learner, or drops it; returns whether nothing is left to do. Its initial members
+    /// open theirs at startup, and no other node opens one until the map knows the group.
     async fn settle_controller(&self, map: &ClusterMap) -> bool {
         let Some(view) = map.groups.iter().find(|view| view.group == GroupId::CONTROLLER) else {
             return true;
@@ -182,8 +178,7 @@ impl ReplicaReconciler {
         }
     }
 
-    /// Opens a replica: as one of the group's first members where it is one and was not replaced since, as a
-    /// learner otherwise.
+    /// Opens a replica as an initial member, if it is one and has not been replaced, or else as a learner.
     async fn open(&self, map: &ClusterMap, view: &GroupView) -> Result<Arc<Replica>, Fatal> {
         let (node, incarnation) = (self.host.node(), self.host.incarnation());
         let mut is_first =
@@ -198,8 +193,8 @@ impl ReplicaReconciler {
             if group.is_initialized().await? {
                 return Err(refused);
             }
-            // It has given no vote and holds nothing: the group counts on a replica that this disk had
-            // before, and adds this one in its place.
+            // It has not voted and holds nothing: the group counts on an earlier replica of this disk, and will add this one
+            // in its place.
             tracing::info!(%node, group = %view.group, %refused, "replica waits to be added");
             self.host.drop_group(view.group).await?;
             group = self.host.open_learner(view.group, machine).await?;
@@ -214,14 +209,14 @@ impl ReplicaReconciler {
         Ok(replica)
     }
 
-    /// Drops a replica where that is safe; whether it was.
+    /// Drops a replica if that is safe; returns whether it did.
     async fn drop_unneeded(&self, map: &ClusterMap, group: GroupId) -> bool {
         let node = self.host.node();
-        // From here on no leader makes the replica a member: one that asks which it is gets no answer.
+        // From here on no leader can add the replica: a request for its identity gets no answer.
         let Ok(claim) = self.host.begin_drop(group) else { return false };
         let view = map.groups.iter().find(|view| view.group == group);
         let ended = match view {
-            // Nothing of it is served any more, and it is not asked for again.
+            // The group serves nothing and will not be wanted again.
             Some(_) if shardctrler::spent(map).any(|spent| spent == group) => true,
             Some(view) => {
                 let members = view.voters.keys().filter(|member| **member != node);
@@ -234,7 +229,7 @@ impl ReplicaReconciler {
             None if group == GroupId::CONTROLLER => return true,
             None => true,
         };
-        // Whatever the map says must be what the controller says now.
+        // The map must still be the controller's current one.
         if !(ended && self.controller.is_current(map.shard_map.epoch, ASK_TIME).await) {
             return false;
         }
@@ -249,7 +244,7 @@ impl ReplicaReconciler {
             }
             Err(fatal) => {
                 tracing::warn!(%node, %group, %fatal, "replica could not be dropped");
-                // What is left of it is found, and dropped, the next time.
+                // The next round finds and drops the remains.
                 removed.into_iter().for_each(|replica| self.replicas.insert(replica));
                 false
             }
@@ -257,7 +252,7 @@ impl ReplicaReconciler {
     }
 }
 
-/// Whether a node was told the same of its cluster's birth as the others.
+/// Checks that this node's bootstrap settings match the cluster's.
 ///
 /// # Errors
 /// [`Fatal::Config`] that names what differs.
@@ -272,15 +267,15 @@ fn check_birth(born: ClusterShape, map: &ClusterMap) -> Result<(), Fatal> {
     Ok(())
 }
 
-/// The shards that a group was born with, by the one map that all nodes share: those that the map says are its own. One
-/// that came to it since is in its log, and is not born again.
+/// A group's initial shards: those that the shared map assigns to it. A shard that moved to it later is already in its log
+/// and is not bootstrapped again.
 fn born_with(map: &ClusterMap, group: GroupId) -> ShardSet {
     let is_born = group.0 <= u64::from(map.groups_at_birth);
     let own = map.shard_map.runs.iter().filter(|run| is_born && run.owner == group);
     own.flat_map(|run| (run.first.0..run.first.0 + run.count).map(ShardId)).collect()
 }
 
-/// The first members of a group, where they are reached now.
+/// A group's initial members with their current addresses.
 fn first_members(map: &ClusterMap, view: &GroupView) -> BTreeMap<NodeId, Member> {
     let address = |node: &NodeId| {
         let view = map.nodes.iter().find(|view| view.node == *node);

@@ -1,7 +1,7 @@
-//! Tells the groups that this node leads of the cluster's spaces, as the controller lists them, and has their machines free
-//! what was dropped, step by step.
+//! Proposes the controller's list of spaces in the groups that this node leads, and repeats it until their machines have
+//! freed the dropped spaces.
 //!
-//! Relies on machines to merge lists: one that another leader told before changes nothing.
+//! Relies on machines to merge lists, so repeating another leader's list changes nothing.
 
 use crate::machine::KvMachine;
 use crate::replica::{LocalReplicas, Replica};
@@ -13,13 +13,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// How often the groups are looked at without being told that the list has changed: this node may lead another by then.
+/// How often the groups are checked without a change of the list: this node may have become a leader.
 const PACE: Duration = Duration::from_millis(500);
 
-/// The pause between two steps that free what was dropped: each takes a fraction of a millisecond of every replica.
+/// The delay between two steps that free dropped keys; each takes every replica a fraction of a millisecond.
 const STEP_PACE: Duration = Duration::from_millis(5);
 
-/// How long a group may take for a step before the next turn; one without a quorum holds up no other for longer.
+/// The timeout of one step, which limits how long a group without a quorum delays the others.
 const STEP_TIME: Duration = Duration::from_secs(2);
 
 /// See the [module](self).
@@ -36,7 +36,7 @@ impl SpaceDriver {
             let waiting: Vec<Arc<Replica>> =
                 self.replicas.led().filter(|replica| is_to_hear(replica, &known)).collect();
             if waiting.is_empty() {
-                // An error says that the controller's handle is gone, and this task goes with it.
+                // An error means that the controller's handle is gone, which ends this task.
                 if timeout(PACE, self.spaces.changed()).await.is_ok_and(|changed| changed.is_err()) {
                     return;
                 }
@@ -48,7 +48,7 @@ impl SpaceDriver {
     }
 }
 
-/// Whether a machine lacks something of the list, or holds keys of dropped spaces.
+/// Whether a machine lacks part of the list, or holds keys of dropped spaces.
 fn is_to_hear(replica: &Replica, known: &KnownSpaces) -> bool {
     replica.group.read_stale(|machine: &KvMachine| {
         let mut merged = machine.spaces().clone();
@@ -57,15 +57,15 @@ fn is_to_hear(replica: &Replica, known: &KnownSpaces) -> bool {
     })
 }
 
-/// Whether the group has heard.
+/// Proposes the list; returns whether it was applied.
 async fn tell(replica: &Replica, known: &KnownSpaces) -> bool {
     let command = Bytes::from(proto::encode(&Command::Spaces(known.clone())));
     let group = replica.group.id();
     let told = timeout(STEP_TIME, replica.group.propose(command)).await;
     match &told {
-        Ok(Ok(_)) => tracing::debug!(%group, "group was told of the spaces"),
-        Ok(Err(error)) => tracing::debug!(%group, %error, "group was not told of the spaces yet"),
-        Err(_) => tracing::debug!(%group, "group has not answered yet that it was told of the spaces"),
+        Ok(Ok(_)) => tracing::debug!(%group, "group applied the list of spaces"),
+        Ok(Err(error)) => tracing::debug!(%group, %error, "cannot propose the list of spaces yet"),
+        Err(_) => tracing::debug!(%group, "proposed the list of spaces, but the group has not answered yet"),
     }
     matches!(told, Ok(Ok(_)))
 }

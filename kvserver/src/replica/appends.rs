@@ -1,11 +1,9 @@
-//! What writes under way may make of a value, so that many at once do not outgrow together what each alone would be
-//! allowed.
+//! Tracks in-flight writes, so that concurrent ones cannot together grow a value beyond the limit.
 //!
-//! A machine knows no configured limit, see [`machine`](crate::machine): the leader enforces it when it
-//! proposes. The order in which writes on their way take effect is unknown, hence the rule: the longest value
-//! that a key has or is about to get by a put, and all appends on their way, together keep to the limit. A
-//! write whose outcome became unknown is no longer counted, so a change of leaders or a deadline may let a
-//! value end up above the limit by what is in a log by then; never above what the machine's format allows.
+//! The [`machine`](crate::machine) knows no configured limit; the leader enforces it when it proposes. In-flight writes may
+//! apply in any order, so the longest current or in-flight put value plus all in-flight appends must fit. A write with an
+//! unknown outcome is no longer counted, so after a leader change or a deadline a value may exceed the limit by what is
+//! already in a log, but never the format's limit.
 
 use crate::machine::KvMachine;
 use proto::{Code, Error, Item, Operation, ShardId, SpaceId};
@@ -13,10 +11,10 @@ use raftstore::Group;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The keys of one space that puts and appends are on their way to; none with nothing on its way.
+/// The keys of one space with puts or appends in flight.
 type OfSpace = BTreeMap<Arc<[u8]>, Writes>;
 
-/// The same of all spaces.
+/// The in-flight writes of all spaces.
 #[derive(Debug, Default)]
 struct UnderWay {
     default: OfSpace,
@@ -24,7 +22,7 @@ struct UnderWay {
 }
 
 impl UnderWay {
-    /// What is on its way to a key.
+    /// The in-flight writes to a key.
     fn to(&self, space: SpaceId, key: &[u8]) -> Option<&Writes> {
         match space {
             SpaceId::DEFAULT => self.default.get(key),
@@ -32,7 +30,7 @@ impl UnderWay {
         }
     }
 
-    /// Where a space's keys are, which is made where there is none: no space is kept without a key.
+    /// A space's map, created if necessary; empty maps are not kept.
     fn of(&mut self, space: SpaceId) -> &mut OfSpace {
         match space {
             SpaceId::DEFAULT => &mut self.default,
@@ -41,7 +39,7 @@ impl UnderWay {
     }
 }
 
-/// What is on its way to one key.
+/// The in-flight writes to one key.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Writes {
     /// The bytes of all appends.
@@ -53,9 +51,9 @@ struct Writes {
 /// What one write does to a value's length.
 #[derive(Clone, Copy, Debug)]
 enum Change {
-    /// A put of so many bytes.
+    /// A put of this length.
     To(usize),
-    /// An append of so many.
+    /// An append of this length.
     By(usize),
 }
 
@@ -65,7 +63,7 @@ pub(crate) struct Appends {
     under_way: Arc<Mutex<UnderWay>>,
 }
 
-/// A write under way; dropped once it is answered.
+/// Counts a write as in flight until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Hold {
     under_way: Arc<Mutex<UnderWay>>,
@@ -75,7 +73,7 @@ pub(crate) struct Hold {
 }
 
 impl Writes {
-    /// Whether `change` may join them where the value has `present` bytes by now.
+    /// Checks that `change` fits beside these writes, for a value of `present` bytes.
     fn fits(&self, present: usize, change: Change, bytes_max: usize) -> Result<(), Error> {
         let (floor, more) = match change {
             Change::To(length) => (length, 0),
@@ -90,13 +88,13 @@ impl Writes {
         // Without appends, each put keeps to the limit alone.
         if appended > 0 && longest + appended > bytes_max {
             let why =
-                format!("writes under way would make the value longer than its limit of {bytes_max} bytes");
+                format!("writes in flight would make the value longer than its limit of {bytes_max} bytes");
             return Err(Error::new(Code::Overloaded, why));
         }
         Ok(())
     }
 
-    /// Where puts of this length are counted, or else would be.
+    /// The index of puts of this length, or its insertion point.
     fn place(&self, length: usize) -> Result<usize, usize> {
         self.puts.binary_search_by_key(&length, |(length, _)| *length)
     }
@@ -115,7 +113,7 @@ impl Writes {
         match change {
             Change::By(more) => self.append_bytes -= more,
             Change::To(length) => {
-                let at = self.place(length).expect("a put under way is counted");
+                let at = self.place(length).expect("an in-flight put is counted");
                 self.puts[at].1 -= 1;
                 if self.puts[at].1 == 0 {
                     self.puts.remove(at);
@@ -126,14 +124,13 @@ impl Writes {
 }
 
 impl Appends {
-    /// Lets `item` pass: a delete always, a put or an append where it fits `bytes_max`.
+    /// Admits `item`: a delete always, a put or an append if it fits `bytes_max`.
     ///
-    /// One that is sent again may have been the one that filled the value, so it goes to the machine, which
-    /// remembers.
+    /// A retry may be the write that filled the value, so it goes to the machine for its cached reply.
     ///
     /// # Errors
-    /// `value_too_large` where the value is too long already; `overloaded` where it would become so through
-    /// others under way, which may yet fail.
+    /// `value_too_large` if this write alone exceeds the limit; `overloaded` if it does so only with in-flight writes, which
+    /// may still fail.
     pub(crate) fn admit(
         &self,
         group: &Group<KvMachine>,
@@ -150,7 +147,7 @@ impl Appends {
         let mut under_way = lock(&self.under_way);
         let nothing = Writes::default();
         let writes = under_way.to(space, key).unwrap_or(&nothing);
-        // A put with no append beside it needs no look at the machine.
+        // A put without concurrent appends need not read the machine.
         if matches!(change, Change::By(_)) || writes.append_bytes > 0 {
             let (present, answered) = group.read_stale(|machine| {
                 let present = machine.get_in(shard, space, key).map_or(0, |record| record.value.len());
@@ -171,7 +168,7 @@ impl Drop for Hold {
     fn drop(&mut self) {
         let mut under_way = lock(&self.under_way);
         let of_space = under_way.of(self.space);
-        let writes = of_space.get_mut(&self.key).expect("a key with a write under way is counted");
+        let writes = of_space.get_mut(&self.key).expect("a key with an in-flight write is counted");
         writes.remove(self.change);
         if writes.append_bytes == 0 && writes.puts.is_empty() {
             of_space.remove(&self.key);
@@ -191,7 +188,7 @@ mod tests {
     use super::Change::{By, To};
     use super::*;
 
-    /// What of `changes` is let in after the ones before, where the limit is 10 bytes.
+    /// Which of `changes` are admitted in turn, with a limit of 10 bytes.
     fn told(present: usize, changes: &[Change]) -> Vec<Result<(), Code>> {
         let mut writes = Writes::default();
         let mut admit = |change: &Change| {
@@ -202,7 +199,7 @@ mod tests {
         changes.iter().map(&mut admit).collect()
     }
 
-    /// What is there decides for good, what is under way only for now.
+    /// The stored length rejects permanently, in-flight writes only temporarily.
     #[test]
     fn bytes_under_way_count() {
         let full = Err(Code::Overloaded);
@@ -211,7 +208,7 @@ mod tests {
         assert_eq!(told(4, &[By(6), By(0)]), [Ok(()), Ok(())]);
     }
 
-    /// A put and appends on their way fit in whatever order they take effect; puts replace each other.
+    /// In-flight puts and appends fit in any order; puts replace each other.
     #[test]
     fn puts_under_way_count() {
         let full = Err(Code::Overloaded);

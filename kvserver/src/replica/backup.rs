@@ -1,6 +1,6 @@
-//! What a replica does for a backup: it hands out copies of its keys, and as the leader holds its group's writes up.
+//! A replica's side of a backup: it serves copies of its keys and, as leader, pauses its group's writes.
 //!
-//! Owns the last piece of each copy, so that it can repeat it for a caller who has not heard the answer.
+//! Caches the last chunk of each copy, for a caller that lost the reply.
 
 use super::{BIRTH, LocalReplicas, Replica};
 use crate::machine::KvMachine;
@@ -13,23 +13,23 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// The number on the request lane under which nodes pass on what a backup asks.
+/// The request lane's service number for forwarded backup requests.
 pub(crate) const BACKUP_SERVICE: u8 = 22;
 
-/// A copy ends when nobody has asked for a piece for so long.
+/// A copy ends after this long without a request.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// How long the leader may take to say how far an exact piece must reach, or that it still leads.
+/// The timeout for confirming leadership, or the read index of an exact chunk.
 const CONFIRM_TIME: Duration = Duration::from_secs(1);
 
-/// The copies that a replica hands out.
+/// The backup copies that a replica serves.
 #[derive(Default)]
 pub(super) struct Copies(Mutex<BTreeMap<CopyToken, Copy>>);
 
 struct Copy {
-    /// The number of the piece that comes next.
+    /// The number of the next chunk.
     next: u64,
-    /// The one before it, as it was answered.
+    /// The encoded reply with the previous chunk.
     last: Bytes,
     asked: Instant,
 }
@@ -48,7 +48,7 @@ impl Copies {
         BackupWord::Begun { bytes: machine.usage().bytes }
     }
 
-    /// The answer that holds piece `number`.
+    /// The reply with chunk `number`.
     fn hand_out(&self, machine: &KvMachine, token: CopyToken, number: u64, bytes_max: u32) -> Bytes {
         let ended = || encoded(&BackupWord::Ended);
         let mut copies = self.lock();
@@ -107,7 +107,7 @@ impl Replica {
         }
     }
 
-    /// Holds writes up, and waits until none is under way and no transaction holds a key.
+    /// Pauses writes, and waits until none is in flight and no transaction locks a key.
     async fn hold(&self, hold: u64, time_ms: u32) -> Result<(), String> {
         let status = self.group.status();
         if status.role != Role::Leader {
@@ -115,7 +115,7 @@ impl Replica {
         }
         let until = Instant::now() + Duration::from_millis(time_ms.into());
         self.gate.hold(hold, status.term, time_ms).await?;
-        // Writes whose callers went away may still be on their way to the log. Whatever comes behind them is applied after them.
+        // Writes whose callers have gone may still be in flight to the log. A later command is applied after them.
         let nothing = Command::Own { shards: ShardSet::default(), epoch: BIRTH };
         let still = async {
             let proposed = self.group.propose(Bytes::from(proto::encode(&nothing))).await;
@@ -133,8 +133,8 @@ impl Replica {
         timeout_at(until, still).await.map_err(late)?
     }
 
-    /// Lets writes go on, and says whether they stood still: nobody else has led the group in the term of the hold, and no shard
-    /// has come in.
+    /// Resumes writes and reports whether the group stayed quiescent: no other node led since the pause began, and no shard
+    /// arrived.
     async fn release(&self, hold: u64) -> BackupWord {
         let held = self.gate.take(hold);
         let was_still = match &held {
@@ -156,10 +156,10 @@ impl Replica {
 }
 
 impl LocalReplicas {
-    /// Answers what a backup asks of a replica on this node.
+    /// Answers a backup request for a replica on this node.
     ///
     /// # Errors
-    /// [`Refusal::Unsupported`] where the question is not understood.
+    /// [`Refusal::Unsupported`] if the request cannot be decoded.
     pub(crate) async fn answer_backup(&self, question: &[u8]) -> Result<Bytes, Refusal> {
         let question: BackupQuestion =
             proto::decode(question).map_err(|error| Refusal::Unsupported(error.to_string()))?;
@@ -169,7 +169,7 @@ impl LocalReplicas {
         })
     }
 
-    /// Ends the copies for which nobody asks any more.
+    /// Ends the idle backup copies.
     pub(crate) fn end_idle_backups(&self) {
         for replica in self.all() {
             replica.copies.take_idle().into_iter().for_each(|copy| replica.end_backup(copy));

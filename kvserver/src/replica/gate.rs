@@ -1,12 +1,12 @@
-//! Writes of a group held up for a moment, so that copies of several groups can end at one and the same.
+//! Pauses a group's writes briefly, so that the backup copies of several groups can end at the same instant.
 //!
-//! Owns nothing that replicas agree on: the leader holds up what it is asked to write, before it proposes it. Whoever asks for
-//! a hold must hear in the end whether this replica has led all the while. Must never hold for longer than was said, whoever
-//! went away meanwhile: the next write, whatever it is, ends a hold that is overdue.
+//! Not replicated: the leader delays writes before it proposes them. The requester must learn afterwards whether this
+//! replica led throughout. A pause must never outlast its time, even if the requester disappears: the next write of any kind
+//! ends an overdue one.
 //!
-//! Transactions that have prepared are let through to their end, and no other may prepare: otherwise one of them could have
-//! taken effect in one group and not yet in another. Moves do not pass here, and may bring a shard with such a transaction into
-//! a group that stands still: so a hold remembers which shards were there.
+//! Prepared transactions may finish and no new one may prepare; otherwise one could be applied in one group and not yet in
+//! another. Moves bypass the gate and may bring a shard with such a transaction into a paused group, so a pause records
+//! which shards were served.
 
 use crate::service::HOLD_MS_MAX;
 use proto::{Code, Epoch, Error, Item, Operation, ShardId, Step};
@@ -17,21 +17,20 @@ use std::time::Duration;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, RwLockReadGuard};
 use tokio::time::{Instant, timeout_at};
 
-/// Why a hold is none.
+/// The error for a pause that has ended.
 const ENDED: &str = "this hold has ended";
 
-/// So many holds are remembered by their numbers: as many as two backups ask for that try again and again.
+/// How many pause ids are remembered: enough for all retries of two backups.
 const PAST_MAX: usize = 20;
 
-/// Holds may take half of the time, and this much more at once: two backups that use all their tries. A caller who may only take
-/// backups therefore cannot stop writes for good.
+/// Pauses may take half of the time, plus this burst: two backups that use all their attempts. A caller who may only take
+/// backups therefore cannot stop writes permanently.
 const HOLD_BURST: Duration = Duration::from_secs(20);
 
 /// See the [module](self).
 #[derive(Default)]
 pub(super) struct Gate {
-    /// Shared by the writes under way, and nobody else's while they are held up. Whoever waits for all of it is overtaken by
-    /// no write.
+    /// In-flight writes share this lock, and a pause holds it exclusively. No write overtakes a waiting pause.
     way: Arc<RwLock<()>>,
     holds: Mutex<Holds>,
 }
@@ -39,18 +38,18 @@ pub(super) struct Gate {
 #[derive(Default)]
 struct Holds {
     held: Option<Held>,
-    /// The numbers of the latest that began, or were ended before they could. None begins twice: a question that comes late
-    /// would hold writes up anew, and whoever asked first would take the two for one.
+    /// The ids of the latest pauses that began or were released before they could. None begins twice: a late request would
+    /// pause writes again, and the requester would mistake the two for one.
     past: VecDeque<u64>,
-    /// A leaky bucket: each hold moves this on by twice its duration.
+    /// A leaky bucket: each pause advances this by twice its duration.
     repaid_at: Option<Instant>,
 }
 
 impl Holds {
-    /// Charges a hold that begins now and lasts for `time`.
+    /// Charges a pause that begins now and lasts for `time`.
     ///
     /// # Errors
-    /// If holds have used up their share of the time.
+    /// If pauses have used up their share of the time.
     fn charge(&mut self, time: Duration) -> Result<(), String> {
         let now = Instant::now();
         let repaid_at = self.repaid_at.map_or(now, |at| at.max(now));
@@ -61,7 +60,7 @@ impl Holds {
         Ok(())
     }
 
-    /// From now on no hold of this number begins.
+    /// Prevents any further pause with this id.
     fn use_up(&mut self, hold: u64) {
         if !self.past.contains(&hold) {
             self.past.truncate(PAST_MAX - 1);
@@ -69,10 +68,10 @@ impl Holds {
         }
     }
 
-    /// Whether this hold goes on already.
+    /// Whether this pause is already active.
     ///
     /// # Errors
-    /// Where it may not begin any more.
+    /// If it has ended and may not begin again.
     fn goes_on(&self, hold: u64, term: u64) -> Result<bool, String> {
         match &self.held {
             Some(held) if (held.hold, held.term) == (hold, term) => Ok(true),
@@ -82,31 +81,31 @@ impl Holds {
     }
 }
 
-/// A hold, which ends when it is dropped.
+/// A write pause, which ends when it is dropped.
 pub(super) struct Held {
     hold: u64,
     /// The term in which the replica led when it began.
     term: u64,
     until: Instant,
-    /// The shards that were served here when the group first stood still, with the moves that brought them.
+    /// The shards served when the group first became quiescent, with their move epochs.
     still: Option<Vec<(ShardId, Epoch)>>,
     _way: OwnedRwLockWriteGuard<()>,
 }
 
 impl Held {
-    /// Whether a group that is led in this term, and serves `shards`, has stood still since it first did.
+    /// Whether the group, now in `term` and serving `shards`, has stayed quiescent.
     pub(super) fn was_still(&self, term: u64, shards: Option<&[(ShardId, Epoch)]>) -> bool {
         self.term == term && shards.is_some() && self.still.as_deref() == shards
     }
 }
 
-/// What a hold means for a write.
+/// How a pause treats a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Passage {
-    /// It ends something that has begun.
+    /// It passes, because it finishes something that has begun.
     Always,
     Waits,
-    /// It is refused, because it would have others wait.
+    /// It is rejected, because it would make others wait.
     Never,
 }
 
@@ -123,7 +122,7 @@ fn passage(operation: &Operation<'_>) -> Passage {
 }
 
 impl Gate {
-    /// Lets writes through, at once or after a hold. What comes back is to be kept until they are answered.
+    /// Admits writes, at once or after a pause. The caller keeps the guard until they are answered.
     ///
     /// # Errors
     /// [`Code::Contended`] and [`Code::Timeout`]: none of them may be proposed.
@@ -141,34 +140,32 @@ impl Gate {
         }
         match items.map(|item| passage(&item.operation)).max() {
             None | Some(Passage::Always) => Ok(None),
-            Some(Passage::Never) => {
-                Err(Error::new(Code::Contended, "writes are held up for a moment, by a backup"))
-            }
+            Some(Passage::Never) => Err(Error::new(Code::Contended, "a backup has paused writes briefly")),
             Some(Passage::Waits) => self.wait(deadline).await.map(Some),
         }
     }
 
     async fn wait(&self, deadline: Instant) -> Result<RwLockReadGuard<'_, ()>, Error> {
-        // One future for all rounds keeps this write's place in the queue, ahead of later holds.
+        // One future for all rounds keeps this write's place in the queue, ahead of later pauses.
         let mut way = pin!(self.way.read());
         loop {
-            // A hold that has not begun yet may begin while this waits.
+            // A pause may begin while this waits.
             let held = self.lock().held.as_ref().map(|held| held.until);
             let until = held.unwrap_or_else(|| Instant::now() + time(HOLD_MS_MAX)).min(deadline);
             match timeout_at(until, &mut way).await {
                 Ok(way) => return Ok(way),
                 Err(_) if Instant::now() >= deadline => {
-                    return Err(Error::new(Code::Timeout, "writes were held up for too long, by a backup"));
+                    return Err(Error::new(Code::Timeout, "a backup has paused writes for too long"));
                 }
                 Err(_) => self.end_overdue(),
             }
         }
     }
 
-    /// Waits for the writes under way, and lets no other begin for `time_ms` from then on.
+    /// Waits for the in-flight writes, then blocks new ones for `time_ms`.
     ///
     /// # Errors
-    /// Why they are not held up.
+    /// Why writes could not be paused.
     pub(super) async fn hold(&self, hold: u64, term: u64, time_ms: u32) -> Result<(), String> {
         if self.lock().goes_on(hold, term)? {
             return Ok(());
@@ -176,9 +173,9 @@ impl Gate {
         self.end_overdue();
         let time = time(time_ms);
         let way = timeout_at(Instant::now() + time, self.way.clone().write_owned()).await;
-        let way = way.map_err(|_| "writes under way did not end in time".to_owned())?;
+        let way = way.map_err(|_| "in-flight writes did not finish in time".to_owned())?;
         let mut holds = self.lock();
-        // Another question of the same number may have been here first.
+        // Another request with the same id may have come first.
         holds.goes_on(hold, term)?;
         holds.charge(time)?;
         holds.use_up(hold);
@@ -186,19 +183,19 @@ impl Gate {
         Ok(())
     }
 
-    /// Notes that the group stands still with these shards.
+    /// Records that the group is quiescent with these shards.
     ///
     /// # Errors
-    /// Where the hold has ended.
+    /// If the pause has ended.
     pub(super) fn stands_still(&self, hold: u64, shards: Vec<(ShardId, Epoch)>) -> Result<(), String> {
         let mut holds = self.lock();
         let held = holds.held.as_mut().filter(|held| held.hold == hold).ok_or(ENDED)?;
-        // Asked twice, it answers for the time since the first answer.
+        // A repeated request keeps the first record.
         held.still.get_or_insert(shards);
         Ok(())
     }
 
-    /// The hold, where it has not ended: it goes on until that is dropped. None of its number begins any more.
+    /// Takes the pause, if it is active; it lasts until the result is dropped. Its id cannot be used again.
     pub(super) fn take(&self, hold: u64) -> Option<Held> {
         let mut holds = self.lock();
         holds.use_up(hold);
@@ -241,7 +238,7 @@ mod tests {
         gate.pass([item].into_iter(), deadline).await.map(drop).map_err(|error| error.code)
     }
 
-    /// A hold waits for the writes under way; those that come wait for its end, and a hold that is forgotten ends by itself.
+    /// A pause waits for in-flight writes, new writes wait for its end, and an abandoned pause times out.
     #[tokio::test(start_paused = true)]
     async fn writes_wait() {
         let gate = Gate::default();
@@ -266,7 +263,7 @@ mod tests {
         assert_eq!(code(&gate, &put).now_or_never(), Some(Ok(())));
     }
 
-    /// A write that waits for one hold goes ahead of a hold that was requested after it.
+    /// A write that waits for one pause goes ahead of a pause requested after it.
     #[tokio::test(start_paused = true)]
     async fn a_later_hold_does_not_overtake_a_write() {
         let (gate, put) = (Gate::default(), put());
@@ -274,7 +271,7 @@ mod tests {
         assert_eq!(tokio::join!(biased; code(&gate, &put), gate.hold(8, 1, 2_000)), (Ok(()), Ok(())));
     }
 
-    /// Holds that follow each other without end leave half of the time to writes; short ones are never refused.
+    /// Back-to-back pauses leave half of the time to writes; short ones are never rejected.
     #[tokio::test(start_paused = true)]
     async fn holds_take_half_of_the_time_at_most() {
         let gate = Gate::default();
@@ -290,8 +287,8 @@ mod tests {
         assert_eq!(held_seconds, 100 + HOLD_BURST.as_secs());
     }
 
-    /// A hold that has ended does not begin again, whether its time was over, it was let go, or that was said before it began:
-    /// what was written since would be passed over.
+    /// A pause never begins again after it timed out or was released, even in advance: the backup would miss the writes in
+    /// between.
     #[tokio::test(start_paused = true)]
     async fn no_hold_begins_twice() {
         let gate = Gate::default();
@@ -307,8 +304,8 @@ mod tests {
         assert_eq!(code(&gate, &put()).now_or_never(), Some(Ok(())), "none of them holds anything up");
     }
 
-    /// A group has stood still where the same replica led it in one term, and no shard has come in that may have brought a
-    /// transaction along.
+    /// A group stayed quiescent if the same replica led in one term and no shard arrived, which might have brought a
+    /// transaction.
     #[tokio::test(start_paused = true)]
     async fn a_shard_that_comes_in_ends_the_stillness() {
         let gate = Gate::default();
@@ -325,7 +322,7 @@ mod tests {
         );
     }
 
-    /// Transactions that have prepared come to their end, and no other begins.
+    /// Prepared transactions finish, and no new one prepares.
     #[tokio::test(start_paused = true)]
     async fn transactions_end() {
         let gate = Gate::default();

@@ -23,7 +23,7 @@ impl LocalReplicas {
         self.0.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
-    /// Those that lead their groups, in order.
+    /// The replicas that lead their groups, in order.
     pub(crate) fn led(&self) -> impl Iterator<Item = Arc<Replica>> {
         self.all().into_iter().filter(|replica| replica.group.leads())
     }

@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// How often a write that waits looks at the log. Two looks that find no progress are a stall.
+/// How often a waiting write checks the log. Two checks without progress are a stall.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a handover is waited for; it goes on after that.

@@ -1,15 +1,14 @@
 //! Writers that wait for transactions to release a key.
 //!
-//! Any number of transactions may hold a shared lock on a key, so there may always be one that does, and a writer of that key would
-//! wait for ever. So the leader grants no new lock on a key for which somebody has waited longer. It decides this before it proposes
-//! a command: what a command in the log does must not change.
+//! Any number of transactions may share a lock on a key, so a writer could starve. The leader therefore grants no new lock
+//! on a key for which another writer has waited longer. It decides before it proposes a command, because the effect of a
+//! logged command must not change.
 //!
-//! Owns nothing that replicas agree on; a new leader begins without it. Must never have transactions wait for each other in a
-//! circle:
-//! - One that has waited longer than another is not kept out by it.
-//! - One that waits does not keep out others that need the key for themselves. Two that wait for each other at different leaders,
-//!   each of which has heard of another one first, would go on for ever.
-//! - A plain write keeps all out that came later: it holds nothing itself.
+//! Not replicated; a new leader starts empty. It must never make transactions deadlock:
+//! - A waiting writer does not block one that has waited longer.
+//! - A waiting transaction does not block others that need the key exclusively. Two leaders that saw them in different
+//!   orders would block both forever.
+//! - A plain write blocks all later ones, because it holds no locks itself.
 
 use crate::machine::{KeyRange, LockKey};
 use proto::{Operation, Stamp};
@@ -22,7 +21,7 @@ use tokio::time::Instant;
 /// How long a writer is remembered after an attempt. It tries again within 100 ms, unless its caller has given up.
 const REMEMBERED: Duration = Duration::from_millis(500);
 
-/// The most writers that are remembered, and keys that each of them waits for. The others have their turn later.
+/// The most waiting writers, and the most keys per writer. The others get their turn later.
 const WRITERS_MAX: usize = 4_096;
 const KEYS_MAX: usize = 256;
 
@@ -57,7 +56,7 @@ pub(super) struct WaitingWriters {
 #[derive(Debug, Default)]
 struct WaitQueue {
     writers: BTreeMap<WriterId, WaitingWriter>,
-    /// Who waits for a key; none is kept for which nobody does.
+    /// The writers that wait for each key; no entry is empty.
     keys: BTreeMap<LockKey, BTreeSet<WriterId>>,
     sweep_at: Option<Instant>,
 }
@@ -75,7 +74,7 @@ impl WaitingWriters {
         self.any.load(Ordering::Relaxed)
     }
 
-    /// Notes that a writer was refused because transactions have locked `keys`.
+    /// Records that a writer was rejected because transactions have locked `keys`.
     pub(super) fn wait(&self, writer: WriterId, keys: Vec<LockKey>) {
         if keys.is_empty() {
             return;
@@ -100,8 +99,8 @@ impl WaitingWriters {
         self.any.store(true, Ordering::Relaxed);
     }
 
-    /// Notes that a writer has had `keys` for itself. It keeps its place in the order: a transaction may have to try again because of
-    /// other keys.
+    /// Records that a writer has acquired `keys`. It keeps its place in the order: a transaction may have to retry because
+    /// of other keys.
     pub(super) fn leave(&self, writer: WriterId, keys: &[LockKey]) {
         let mut queue = self.lock();
         let WaitQueue { writers, keys: by_key, .. } = &mut *queue;
@@ -111,7 +110,7 @@ impl WaitingWriters {
         }
     }
 
-    /// Whether a transaction must let others go first, where it wants to lock these keys, each for itself alone or not.
+    /// Whether a transaction that wants these locks, each exclusive or shared, must yield to earlier writers.
     pub(super) fn go_first(&self, writer: WriterId, locks: impl Iterator<Item = (LockKey, bool)>) -> bool {
         let queue = self.lock();
         let since = queue.writers.get(&writer).map(|waiting| waiting.since);
@@ -134,7 +133,7 @@ impl WaitingWriters {
         })
     }
 
-    /// The queue, without those who did not come back in time.
+    /// Locks the queue and removes the writers that did not retry in time.
     fn lock(&self) -> MutexGuard<'_, WaitQueue> {
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();

@@ -1,4 +1,4 @@
-//! Passes what a backup asks of a replica on to the replica's node.
+//! Forwards a backup request to the node of its replica.
 
 use crate::replica::BACKUP_SERVICE;
 use crate::routing::router::Router;

@@ -1,14 +1,13 @@
-//! One page out of the shares of several groups.
+//! Merges the partial scan results of several groups into one page.
 
 use crate::encoded::Encoded;
 use proto::{Code, Epoch, Error, Operation, Record, Reply, ShardId, ShardSet};
 
 /// Merges each group's share of a scan over `shards` shards into one page, in byte order of keys.
 ///
-/// A group that has more may hold keys right after its last record, so nothing beyond the least such record
-/// is handed out. An error of any group is the answer: a page with holes would pass for the whole. So would
-/// one whose shares lack a shard, or have one twice, because it moved while they were read: then the scan is
-/// to be asked again.
+/// A group with more records may have keys right after its last one, so the page ends at the smallest such last key. Any
+/// group's error fails the scan, because a page with holes would look complete. So does a shard that is missing or
+/// duplicated because it moved during the scan; the caller then retries.
 pub(crate) fn shares(scan: &Operation<'_>, shares: &[Encoded], shards: u32) -> Encoded {
     match merged(scan, shares, shards) {
         Ok(page) => Encoded::of(&Ok(page)),
@@ -22,7 +21,7 @@ fn merged<'a>(scan: &Operation<'_>, shares: &'a [Encoded], shards: u32) -> Resul
     };
     let mut all: Vec<Record<'a>> = Vec::new();
     let mut told_of = ShardSet::default();
-    // Up to where every group has told all; `None` where all have told all that they have.
+    // The key up to which every group's result is complete; `None` if no group has more.
     let mut complete_to: Option<&[u8]> = None;
     for share in shares {
         let Reply::Share { shards, records, more } = share.answer()? else {
@@ -49,10 +48,10 @@ fn merged<'a>(scan: &Operation<'_>, shares: &'a [Encoded], shards: u32) -> Resul
     Ok(Reply::Page { records: all, more })
 }
 
-/// A shard was not in just one share.
+/// The error for a shard that is not in exactly one share.
 fn moving(shard: ShardId, told_by: &str) -> Error {
     let code = Code::WrongGroup { shard, to: None, epoch: Epoch(0) };
-    Error::new(code, format!("{shard} was told of by {told_by}: it is moving, ask again"))
+    Error::new(code, format!("{shard} was reported by {told_by}: it is moving; retry"))
 }
 
 /// How many of the first records fit; the first always does.
@@ -94,8 +93,7 @@ mod tests {
     }
 
     proptest! {
-        /// Page after page, the keys of all groups come out once each, in order, wherever each group cuts its
-        /// own.
+        /// Paging returns every group's keys once and in order, wherever each group cuts its page.
         #[test]
         fn shares_join_to_the_whole(
             groups in vec(btree_set(vec(any::<u8>(), 1..3), 0..20), 1..4),

@@ -1,13 +1,11 @@
-//! From a batch of operations to the groups that answer them: here where this node leads, one hop away where
-//! another does. A batch that came over that hop is never sent on: its sender hears of the leader instead, and
-//! asks each node once at most, so that no request goes round in circles.
+//! Routes a batch of operations to their groups: locally if this node leads, otherwise one hop away. A forwarded batch is
+//! never forwarded again: its sender learns the leader instead and asks each node at most once, so requests cannot loop.
 //!
-//! A shard on its way to another group is served by neither for a few commits. What concerns it is sent where
-//! it goes, and waits there, at the replica that leads its new group, until it has arrived: nothing polls for
-//! it.
+//! During a move, neither group serves the shard for a few commits. Its requests go to the new group's leader and wait
+//! there, without polling, until it arrives.
 //!
-//! Relies on stamps for writes that are sent again, which is its callers' business. Must never report "no effect"
-//! for a write of which any attempt may be in a log, nor answer more than a reply may hold.
+//! Relies on its callers to stamp writes that they retry. Must never report "no effect" for a write of which any attempt may
+//! be in a log, nor exceed the size limit of a reply.
 
 mod envelope;
 mod forward;
@@ -50,38 +48,35 @@ use tokio::time::Instant;
 use traces::{Kind, Tracer};
 use tracing::Instrument;
 
-/// How long a message waits, where a shard is to arrive, before it is told that it has not: an arrival takes
-/// milliseconds, and one that takes longer may have been given up.
+/// How long a request waits for a shard to arrive. An arrival takes milliseconds; a slower move may have been aborted.
 const ARRIVAL_WAIT: Duration = Duration::from_millis(200);
 
-/// The pauses, less a random part, before an item is sent where it was said to belong, from the second time
-/// on.
+/// The backoff, before jitter, for redirected items from the second redirect on.
 const REROUTE_PAUSE_MIN: Duration = Duration::from_millis(1);
 const REROUTE_PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// For how long items are sent where they are said to belong before their callers hear of it.
+/// How long redirects are followed before the caller gets the error.
 const REROUTE_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// The same where others of the batch are answered, and should not be held up by a shard that hangs between
-/// groups.
+/// The same limit if other items of the batch are answered and should not wait for a shard that is stuck between groups.
 const REROUTE_TIME_SHARED: Duration = Duration::from_millis(100);
 
-/// Answers batches: the router itself, or a test in its place.
+/// Executes batches: the router, or a test's stub.
 pub(crate) trait Route: Sync {
-    /// Answers each item on its own, once; sending any of them again is the caller's to decide.
+    /// Executes each item independently and once; retries are up to the caller.
     fn route(&self, items: &[Item<'_>], terms: RequestOptions<'_>) -> impl Future<Output = Routed> + Send;
 }
 
-/// Knows the groups on this node and the way to all others.
+/// Routes requests to the groups on this node and on all others.
 pub(crate) struct Router {
     pub(crate) host: Arc<Host>,
     /// The replicas on this node.
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) routes: Routes,
     pub(crate) spaces: SpaceDirectory,
-    /// What the cluster's nodes read.
+    /// The cluster's format level.
     pub(crate) level: watch::Receiver<Level>,
-    /// How many shards there are, fixed when the cluster is born.
+    /// The cluster's shard count, fixed at bootstrap.
     pub(crate) shards: u32,
     pub(crate) traffic: ShardTraffic,
     pub(crate) slow_log: SlowLog,
@@ -90,10 +85,10 @@ pub(crate) struct Router {
     /// Knows which spaces are audited, and the time of day for their records.
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) limits: Limits,
-    /// The most bytes of keys and values that a message between nodes carries, either way, and that the reads of
-    /// one batch are answered.
+    /// The most bytes of keys and values in a message between nodes, in either direction, and in the replies to one batch's
+    /// reads.
     pub(crate) payload_bytes_max: usize,
-    /// How long a replica may be out of touch with its leader, or a leader with its quorum, and count as up to date.
+    /// How long a replica may be without contact with its leader, or a leader with its quorum, and still count as current.
     pub(crate) touch_max: Duration,
     /// Set once the node has begun to stop.
     pub(crate) stopping: AtomicBool,
@@ -105,10 +100,10 @@ impl Route for Router {
     }
 }
 
-/// What one attempt came to.
+/// The result of one routing attempt.
 struct Attempt {
     routed: Routed,
-    /// For each item, whether another node was asked for it because its group is led there. Never for a scan.
+    /// For each item, whether it was forwarded to its group's leader on another node. Never for a scan.
     sent_on: Vec<bool>,
 }
 
@@ -130,8 +125,7 @@ impl Attempt {
 }
 
 impl Router {
-    /// Answers each item, and tells how many of them concern groups that are led elsewhere: their sender
-    /// might have gone there at once.
+    /// Executes each item, and counts those for groups led elsewhere, which the sender could have sent there directly.
     pub(crate) async fn route_counted(
         &self,
         items: &[Item<'_>],
@@ -171,8 +165,8 @@ impl Router {
         audit::author_of((items, space), spaces, &self.authenticator, || self.host.clock_ms()).map(Box::new)
     }
 
-    /// Whether an answer says that its question was sent to the wrong place, and was not carried out there: a shard has
-    /// moved, or a group of which nothing is known here but a hint is led by another.
+    /// Whether a reply is a redirect without effect: a shard has moved, or a group without a local replica has another
+    /// leader.
     fn is_misdirected(&self, answer: &Encoded) -> bool {
         match answer.refusal().map(|error| error.code) {
             Some(Code::WrongGroup { .. }) => true,
@@ -181,18 +175,18 @@ impl Router {
         }
     }
 
-    /// This node's replica of a group, where it has one that takes part in it.
+    /// This node's replica of a group, if it is a member.
     pub(crate) fn replica_of(&self, group: GroupId) -> Option<Arc<Replica>> {
         self.replicas.get(group).filter(|replica| !replica.waits())
     }
 
-    /// What the cluster's nodes read, as far as this one knows.
+    /// The cluster's format level, as far as this node knows.
     pub(crate) fn level(&self) -> Level {
         *self.level.borrow()
     }
 
-    /// Refuses what a node of an earlier build would stop at, as long as the cluster's level lets there be one: to try again is of
-    /// no use before an operator has raised it.
+    /// Rejects a feature above the cluster's level, at which a node of an earlier build would stop. Retrying is useless
+    /// until an operator raises the level.
     pub(crate) fn all_read(&self, needed: Level) -> Result<(), Error> {
         let level = self.level();
         match level < needed {
@@ -208,7 +202,7 @@ impl Router {
         if space == SpaceId::DEFAULT { Ok(None) } else { self.spaces.rules(space).map(Some) }
     }
 
-    /// Sends each item where it belongs by what is known now.
+    /// Routes each item once, by the current routes.
     async fn attempt(&self, items: &[Item<'_>], terms: RequestOptions<'_>) -> Attempt {
         let known = self.routes.map().and_then(|map| Ok((map, self.rules(terms.space)?)));
         let (map, rules) = match known {
@@ -224,7 +218,7 @@ impl Router {
         let mut all = Attempt::unsent(Routed { answers, lag: Duration::ZERO });
         for (at, item) in items.iter().enumerate() {
             let admitted = within(&self.limits, &item.operation);
-            // Its sender may have heard a moment before this node that the level was raised.
+            // Its sender may have learned of a raised level just before this node.
             let soon = |error| Error { code: Code::Unavailable, ..error };
             let admitted = admitted.and_then(|()| self.all_read(item.operation.level()).map_err(soon));
             let admitted = admitted.and_then(|()| rules.map_or(Ok(()), |rules| rules.admit(&item.operation)));
@@ -241,7 +235,7 @@ impl Router {
             }
         }
         let map = &*map;
-        // Most batches concern one group alone, and most calls are but one operation.
+        // Most batches concern one group, and most have one operation.
         if let (true, 1) = (scans.is_empty(), by_group.len())
             && let Some((group, at)) = by_group.pop_first()
         {
@@ -250,11 +244,11 @@ impl Router {
             all.take_all(at, routed, sent_on);
             return all;
         }
-        // What spreads is rare, and its future larger than all others together.
+        // Fan-out is rare, and its future is larger than all others together.
         Box::pin(self.spread(map, items, by_group, scans, terms, all)).await
     }
 
-    /// Asks several groups side by side, and all of them for the scans.
+    /// Sends items to several groups concurrently, and scans to all of them.
     async fn spread(
         &self,
         map: &ClusterMap,
@@ -276,8 +270,8 @@ impl Router {
         all
     }
 
-    /// Each group keeps to what one reply holds; this holds all of them together to the same, but for a
-    /// single answer that is larger. A write's answer is never withheld.
+    /// Each group respects the reply limit; this applies it to all of them together, except for a single larger reply. A
+    /// write's reply is never withheld.
     fn bound(&self, items: &[Item<'_>], answers: &mut [Encoded]) {
         let mut left = self.payload_bytes_max;
         for (_, answer) in items.iter().zip(answers).filter(|(item, _)| item.operation.is_read()) {
@@ -289,8 +283,7 @@ impl Router {
         }
     }
 
-    /// Answers items that all concern one group, and tells whether another node was asked. A scan among them
-    /// is answered with this group's share.
+    /// Executes items of one group, and returns whether they were forwarded. A scan gets this group's share.
     async fn group(
         &self,
         map: &ClusterMap,
@@ -309,7 +302,7 @@ impl Router {
         (routed, sent_on)
     }
 
-    /// Answers items that concern a group of which there is a replica here.
+    /// Routes items of a group that has a local replica.
     async fn resident(
         &self,
         map: &ClusterMap,
@@ -318,7 +311,7 @@ impl Router {
         terms: RequestOptions<'_>,
     ) -> (Routed, bool) {
         let (id, node) = (replica.group.id(), self.host.node());
-        // A replica that is still catching up has nothing to show, for as long as a snapshot takes.
+        // A replica that is catching up cannot serve reads, for as long as a snapshot takes.
         let local_reads = terms.consistency != Consistency::Linearizable && replica.group.has_recovered();
         let leader = replica.group.leader();
         if local_reads && items.iter().all(|item| item.operation.is_read()) {
@@ -334,7 +327,7 @@ impl Router {
             };
             return (routed, false);
         }
-        // A replica that is no member any more hears of no leader, and of no other than it last had.
+        // A removed replica learns of no leader after its last one.
         if !terms.forward || (leader.is_none() && Routes::is_member(map, id, node)) {
             return (Routed::refused(items, |_| not_leader(id, leader)), false);
         }
@@ -361,7 +354,7 @@ impl Router {
         }
     }
 
-    /// Answers items at a replica of this node.
+    /// Executes items at a local replica.
     async fn here(
         &self,
         map: &ClusterMap,
@@ -375,9 +368,8 @@ impl Router {
         self.by_shard(map, replica, items, terms).await
     }
 
-    /// Answers items at a replica of this node. What concerns shards that the replica knows not to be served
-    /// by its group is refused without a place in the log; what concerns those that are to arrive waits for
-    /// them.
+    /// Executes items at a local replica. Items for shards that its group does not serve are rejected without a log entry;
+    /// those for arriving shards wait.
     async fn by_shard(
         &self,
         map: &ClusterMap,
@@ -398,7 +390,7 @@ impl Router {
         Box::pin(self.while_moving(replica, items, shards, terms)).await
     }
 
-    /// Answers items at a replica while shards are on their way.
+    /// Executes items at a replica while shards are moving.
     async fn while_moving(
         &self,
         replica: &Replica,
@@ -425,21 +417,21 @@ impl Router {
         Routed { answers, lag: at_once.lag.max(waited.lag) }
     }
 
-    /// Waits until none of `shards` is on its way to a replica's group any more, for a while.
+    /// Waits briefly until the replica's group is importing none of `shards`.
     async fn arrival(&self, replica: &Replica, shards: &BTreeSet<ShardId>, deadline: Instant) {
         let Some(_place) = self.routes.waiting_place() else { return };
         let until = deadline.min(Instant::now() + ARRIVAL_WAIT);
         let has_arrived = |machine: &KvMachine| {
             !shards.iter().any(|shard| matches!(machine.lifecycle(*shard), ShardState::Importing { .. }))
         };
-        // It is late, or the replica has ended: what the machine says is answered.
+        // Timed out, or the replica has stopped: the machine's current state decides the reply.
         replica.wait_until(until, has_arrived).await;
     }
 
-    /// Answers a batch that another node sent here for one group. What that group does not serve its machine refuses.
+    /// Answers a forwarded batch for one group. The machine rejects items for shards that the group does not serve.
     ///
     /// # Errors
-    /// [`Refusal::Unsupported`], with nothing done, where the sender speaks another format.
+    /// [`Refusal::Unsupported`], without effect, if the sender uses another format.
     pub(crate) async fn serve(&self, service: u8, body: &[u8], deadline: Duration) -> Result<Bytes, Refusal> {
         let malformed = || Refusal::Unsupported(format!("message for service {service} holds no batch"));
         let Envelope { trace, author, space, group, batch } =
@@ -487,8 +479,8 @@ impl Router {
     }
 }
 
-/// Whether a transaction under way held a key that was to be written: it ends soon. Transactions do not wait for each other
-/// so, for they might do it in a circle.
+/// Whether a plain write hit a transaction's lock, which ends soon. Transactions do not wait like this, because they could
+/// deadlock.
 fn is_held_up(item: &Item<'_>, answer: &Encoded) -> bool {
     !item.operation.is_internal() && answer.refusal().is_some_and(|error| error.code == Code::Contended)
 }
@@ -508,8 +500,7 @@ fn states_of(replica: &Replica, shards: &[Option<ShardId>]) -> Vec<Option<(Shard
     })
 }
 
-/// Answers items at a replica, those on shards that it does not know to be served by saying so: a log that
-/// learns of a write to a shard that is elsewhere learns nothing.
+/// Executes items at a replica, and rejects those for unserved shards without a useless log entry.
 async fn served(replica: &Replica, items: &[&Item<'_>], shards: u32, terms: RequestOptions<'_>) -> Routed {
     let of_items: Vec<Option<ShardId>> = items.iter().map(|item| shard_of(&item.operation, shards)).collect();
     let refusals: Vec<Option<Error>> = states_of(replica, &of_items).into_iter().map(not_served).collect();
@@ -520,8 +511,7 @@ async fn served(replica: &Replica, items: &[&Item<'_>], shards: u32, terms: Requ
     by_refusal(refusals, routed)
 }
 
-/// Says a lack of room as a node of the first release understands it, which takes a reply with a code that it does not know
-/// for damaged.
+/// Reports insufficient storage as `overloaded`, because a node of the first release treats an unknown code as corruption.
 fn for_first_release(answer: &mut Encoded) {
     if let Some(error) = answer.refusal().filter(|error| error.code == Code::InsufficientStorage) {
         *answer = Encoded::refused(Error { code: Code::Overloaded, ..error });
@@ -534,7 +524,7 @@ fn rest_of<'i, 'a>(items: &[&'i Item<'a>], refusals: &[Option<Error>]) -> Vec<&'
     kept.map(|(item, _)| *item).collect()
 }
 
-/// The refusals, and between them, in their places, what became of the rest.
+/// Merges the rejections and the replies to the other items, in item order.
 fn by_refusal(refusals: Vec<Option<Error>>, rest: Routed) -> Routed {
     let mut answered = rest.answers.into_iter();
     let mut next = || answered.next().expect("every item that is not refused is answered");
@@ -542,7 +532,7 @@ fn by_refusal(refusals: Vec<Option<Error>>, rest: Routed) -> Routed {
     Routed { answers: answers.collect(), lag: rest.lag }
 }
 
-/// What the machine would say of a shard that it does not serve.
+/// The machine's error for a shard that it does not serve.
 fn not_served(of: Option<(ShardId, ShardState)>) -> Option<Error> {
     let (shard, state) = of?;
     let code = Code::WrongGroup { shard, to: state.moved_to(), epoch: state.epoch() };
@@ -551,8 +541,8 @@ fn not_served(of: Option<(ShardId, ShardState)>) -> Option<Error> {
     (!is_served).then(|| Error::new(code, format!("{shard} is not served by this group, it is {state}")))
 }
 
-/// Reads here what the leader could not send, because it is larger than a message between nodes: the value
-/// was written when limits were higher, or grew beyond them while leaders changed.
+/// Reads locally what the leader could not send because it exceeds a message between nodes: the value was written under
+/// higher limits, or outgrew them during a leader change.
 async fn here_instead(
     replica: &Replica,
     items: &[&Item<'_>],

@@ -1,16 +1,15 @@
 //! Where requests go: which group serves a shard, which node leads a group, where a node is reached.
 //!
-//! Owns what this node learnt beside the controller's map: a group that has given a shard away says where it
-//! went before the map does, and a node that does not lead names the leader. Nothing here needs to be right:
-//! a machine answers only for the shards that its group serves, and refuses a request that came to the wrong
-//! place with a hint where to go.
+//! Owns the hints that this node has learned beyond the controller's map: a shard's former group names its new one before
+//! the map does, and a follower names its leader. Hints may be wrong: a machine answers only for the shards that it serves,
+//! and redirects other requests.
 
 use proto::{ClusterMap, Code, Epoch, Error, GroupId, NodeId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
-/// The most messages that wait at this node for shards to arrive; further ones are told that they have not.
+/// The most requests that wait at this node for shards to arrive; further ones fail at once.
 const WAITING_MAX: usize = 4_096;
 
 /// See the [module](self).
@@ -23,10 +22,10 @@ pub(crate) struct Routes {
 
 #[derive(Default)]
 struct Learnt {
-    /// Where a shard went by a move, as its former group says.
+    /// Each moved shard's destination, as reported by its former group.
     moved: BTreeMap<ShardId, (Epoch, GroupId)>,
     leaders: BTreeMap<GroupId, NodeId>,
-    /// The member that last answered what any can; forgotten when it does not.
+    /// The member that last answered a request that any member can; removed when it fails.
     answering: BTreeMap<GroupId, NodeId>,
     /// The node that was last asked as a group's leader and did not confirm it; cleared when another node names
     /// it again.
@@ -80,8 +79,8 @@ impl Routes {
         map.shard_map.owner_of(shard)
     }
 
-    /// All groups that may serve shards, and whether the map says that they do: of the others, those to which
-    /// shards are moving or have just moved, it is unknown yet whether they serve anything.
+    /// All groups that may serve shards, each with whether the map says so. The others are destinations of current or recent
+    /// moves.
     pub(crate) fn groups(&self, map: &ClusterMap) -> BTreeMap<GroupId, bool> {
         let mut learnt = self.lock();
         learnt.moved.retain(|&shard, &mut (epoch, _)| is_news(map, shard, epoch));
@@ -91,17 +90,17 @@ impl Routes {
         moved.chain(moving).chain(owners).collect()
     }
 
-    /// Whether any shard may be on its way, as far as is known here.
+    /// Whether any shard may be moving, as far as is known here.
     pub(crate) fn is_moving(&self, map: &ClusterMap) -> bool {
         !map.moves.is_empty() || !self.lock().moved.is_empty()
     }
 
-    /// A place among those who wait for shards to arrive, where there is one.
+    /// A permit to wait for a shard, if one is available.
     pub(crate) fn waiting_place(&self) -> Option<SemaphorePermit<'_>> {
         self.waiting.try_acquire().ok()
     }
 
-    /// Learns from a refusal of `group`.
+    /// Updates the hints from an error of `group`.
     pub(crate) fn learn(&self, group: GroupId, code: &Code) {
         let mut learnt = self.lock();
         let known = |shard: &ShardId| learnt.moved.get(shard).copied();
@@ -111,7 +110,7 @@ impl Routes {
             {
                 learnt.moved.insert(shard, (epoch, to));
             }
-            // It was sent there by what was learnt, and is not there: the map knows better.
+            // A hint sent it there and the shard is not there: the map knows better.
             Code::WrongGroup { shard, to: None, epoch }
                 if known(&shard).is_some_and(|(known, at)| at == group && known <= epoch) =>
             {
@@ -124,9 +123,8 @@ impl Routes {
         }
     }
 
-    /// The node to ask next for a group that this node does not lead, of those that were not `asked` yet: the
-    /// last known leader, or else one of the members, who know it, and of them the one that answered last; a
-    /// doubted node comes last.
+    /// The next node to try for a group that this node does not lead, excluding `asked`: the last known leader, then the
+    /// member that answered last, then the other members. A suspect node comes last.
     pub(crate) fn next_to_ask(
         &self,
         map: &ClusterMap,
@@ -155,19 +153,19 @@ impl Routes {
         })
     }
 
-    /// A node answered as only the leader of a group can, which a quorum follows.
+    /// Records a reply that only a leader confirmed by a quorum can give.
     pub(crate) fn led_by(&self, group: GroupId, leader: NodeId) {
         self.lock().led_by(group, leader);
     }
 
-    /// A node answered what any member of a group can, whether it leads or not.
+    /// Records a reply that any member can give.
     pub(crate) fn answered(&self, group: GroupId, member: NodeId) {
         self.lock().answering.insert(group, member);
     }
 
-    /// A node that was asked as the leader of a group was not reached, or did not confirm in time that it
-    /// leads. It may be cut off from all others and go on believing that it does: this node asks them before
-    /// it, whatever the map says, until one of them names it again.
+    /// Marks a supposed leader as suspect: it was unreachable or did not confirm its leadership in time. It may be
+    /// partitioned and still believe that it leads, so the other members are tried first, whatever the map says, until one
+    /// of them names it again.
     pub(crate) fn doubt(&self, group: GroupId, leader: NodeId) {
         let mut learnt = self.lock();
         if learnt.answering.get(&group) == Some(&leader) {
@@ -184,13 +182,13 @@ impl Routes {
         self.lock().doubted.get(&group) == Some(&node)
     }
 
-    /// Where other nodes reach a node.
+    /// A node's peer address.
     pub(crate) fn peer_of(map: &ClusterMap, node: NodeId) -> Option<String> {
         map.nodes.iter().find(|view| view.node == node).map(|view| view.spec.peer.clone())
     }
 }
 
-/// Whether the map does not know yet how a move of a shard has ended, so that its former group knows better.
+/// Whether the map does not yet show how a shard's move ended, so that its former group's hint is newer.
 fn is_news(map: &ClusterMap, shard: ShardId, epoch: Epoch) -> bool {
     let under_way = map.moves.iter().any(|moving| moving.shard == shard && moving.id == epoch);
     under_way || map.shard_map.epoch < epoch
@@ -231,7 +229,7 @@ mod tests {
         Code::WrongGroup { shard: SHARD, to: to.map(GroupId), epoch: Epoch(epoch) }
     }
 
-    /// What a group says of a shard that it gave away holds until the map knows how the move has ended.
+    /// A former group's hint holds until the map shows how the move ended.
     #[test]
     fn moves_are_followed_before_the_map_knows() {
         let routes = Routes::new(watch::Sender::new(None).subscribe());
@@ -248,8 +246,8 @@ mod tests {
         assert_eq!(group(map(8, 1, Some(8))), Some(1), "it is not there yet");
     }
 
-    /// Every group that may serve something is named, and none any more to which a shard went by an earlier
-    /// move: the group may have ended since, and no node would answer for it.
+    /// Every group that may serve a shard is listed, but not the destination of a past move: that group may have ended, and
+    /// no node would answer for it.
     #[test]
     fn groups_of_past_moves_are_not_asked() {
         let routes = Routes::new(watch::Sender::new(None).subscribe());
@@ -358,7 +356,7 @@ mod tests {
         assert_eq!(order(), [2, 1, 3], "a leader comes first");
     }
 
-    /// No more wait than there are places.
+    /// The number of waiting requests is bounded.
     #[test]
     fn those_who_wait_are_bounded() {
         let routes = Routes::new(watch::Sender::new(None).subscribe());

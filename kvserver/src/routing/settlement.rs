@@ -1,11 +1,9 @@
-//! One call of a caller without a session, from its stamps to answers that will not change: what is not
-//! settled is sent again, under the same stamp, until the deadline. Writes beyond what a session may have
-//! open wait for their stamps meanwhile, for each shard in one place of its queue. A write that meets a full
-//! queue is answered so at once: sent again, it would fill it further.
+//! Drives one call of a caller without a session to final replies: it stamps the writes and retries under the same stamps
+//! until the deadline. Writes beyond a session's window wait for stamps, with one queue position per shard. A write that
+//! meets a full queue fails at once, because a retry would fill it further.
 //!
-//! Relies on the route telling of each attempt whether it may have taken effect, and on machines answering a stamp
-//! that they have answered before as they did then. Must never send a write under another stamp once an attempt of
-//! it may have taken effect, nor say "no effect" where any attempt may have had one.
+//! Relies on the router to report whether each attempt may have taken effect, and on machines to deduplicate stamps. Must
+//! never restamp a write once an attempt may have taken effect, nor report "no effect" in that case.
 
 use crate::encoded::Encoded;
 use crate::request::{ReadAfterWrite, RequestOptions};
@@ -24,10 +22,10 @@ use std::time::Duration;
 use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
-/// The first pause before a call is sent again; it doubles, with jitter, up to [`RETRY_MAX`].
+/// The first backoff before a retry; it doubles, with jitter, up to [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_millis(5);
 
-/// The longest such pause: a leader that is elected is found within this time.
+/// The longest backoff, which bounds how late a newly elected leader is found.
 const RETRY_MAX: Duration = Duration::from_millis(100);
 
 /// Where a write's stamp comes from.
@@ -36,9 +34,9 @@ enum Stamped {
     Not,
     /// It waits for a stamp of the front end's own session with this shard; no attempt so far took effect.
     Waiting(ShardId),
-    /// The front end's own session; open until dropped.
+    /// A stamp of the front end's own session; open until dropped.
     Own(ShardId, Ticket),
-    /// A session of the caller's making that holds this one write.
+    /// A stamp of a single-write session derived from the caller's idempotency key.
     Keyed(Stamp),
 }
 
@@ -52,7 +50,7 @@ impl Stamped {
         }
     }
 
-    /// The machine has answered: it knows the session.
+    /// Records that the machine has answered, and so knows the session.
     fn confirm(&self) {
         if let Self::Own(_, ticket) = self {
             ticket.confirm();
@@ -60,38 +58,38 @@ impl Stamped {
     }
 }
 
-/// One operation of a call, on its way to a final answer.
+/// An operation of a call that has no final reply yet.
 struct Pending {
     at: usize,
     stamped: Stamped,
     /// Whether any attempt so far may have taken effect; never cleared.
     unknown: bool,
-    /// Whether the last attempt met a shard between two groups: the route has waited for it by then.
+    /// Whether the last attempt hit a moving shard, for which the router has already waited.
     moving: bool,
 }
 
-/// What an error means for the attempt.
+/// Whether to retry after an error.
 enum Verdict {
-    /// The same again, as long as there is time.
+    /// Retry until the deadline.
     Again(Error),
-    /// It stands.
+    /// The error is final.
     Final(Error),
 }
 
 struct Settlement<'a> {
     stamps: &'a Stamps,
     call: &'a Call,
-    /// One for each shard in `turns` whose turn has not come.
+    /// One future for each shard in `turns` that still waits for its permit.
     queue: FuturesUnordered<BoxFuture<'a, (ShardId, Turn)>>,
-    /// The shards with which writes wait for their stamps, and the turn where it came.
+    /// The shards for which writes await stamps, each with its permit once granted.
     turns: BTreeMap<ShardId, Option<Turn>>,
     answers: Vec<Option<Answer>>,
-    /// What values may still be answered; `None` once one did not fit: further reads would be read for nothing.
+    /// The remaining budget for values; `None` once one did not fit, which makes further reads pointless.
     bytes_left: Option<usize>,
 }
 
-/// Answers each operation of `call` in `space`, in their order, and the largest lag of a replica that was read. Stale reads see the
-/// writes of `after`.
+/// Returns the reply to each operation of `call` in `space`, in order, and the largest lag of any replica read. Stale reads
+/// see the writes of `after`.
 pub(crate) async fn settle(
     route: &impl Route,
     stamps: &Stamps,
@@ -111,7 +109,7 @@ pub(crate) async fn settle(
         }
         let (mut again, of) = settlement.attempt(route, ready, terms, pause).await;
         lag = lag.max(of);
-        // Where all that was sent is answered, writes that wait may find room for their stamps at once.
+        // If everything sent is answered, waiting writes may get stamps at once.
         let at_once = again.is_empty();
         again.extend(settlement.go_on_waiting(waiting, terms.left() <= pause));
         pending = again;
@@ -128,7 +126,7 @@ pub(crate) async fn settle(
 }
 
 impl<'a> Settlement<'a> {
-    /// Nothing is answered, and writes under the front end's own sessions wait for their stamps.
+    /// Starts with no replies; writes under the front end's own sessions await their stamps.
     fn begin(space: SpaceId, stamps: &'a Stamps, shards: u32, call: &'a Call) -> (Self, Vec<Pending>) {
         let stamped = |at: usize, operation: &Operation| match (operation.wire().key(), &call.idempotency_key)
         {
@@ -149,7 +147,7 @@ impl<'a> Settlement<'a> {
         (Self { stamps, call, queue, turns, answers, bytes_left }, pending.collect())
     }
 
-    /// Gives stamps to writes that wait for one, as far as there is room: what can be sent, and what goes on waiting.
+    /// Stamps waiting writes as far as the windows allow; returns those ready to send and those still waiting.
     fn stamped(&mut self, pending: Vec<Pending>) -> (Vec<Pending>, Vec<Pending>) {
         self.note_turns();
         let (mut ready, mut waiting) = (Vec::with_capacity(pending.len()), Vec::new());
@@ -166,7 +164,7 @@ impl<'a> Settlement<'a> {
         (ready, waiting)
     }
 
-    /// A stamp from the session with `shard`, or a place in its queue.
+    /// Takes a stamp from the session with `shard`, or joins its queue.
     fn ticket(&mut self, shard: ShardId) -> Option<Ticket> {
         let turn = match self.turns.get_mut(&shard) {
             Some(turn) => Some(turn.take()?),
@@ -177,7 +175,7 @@ impl<'a> Settlement<'a> {
         let ticket = ticket.or_else(|| self.stamps.open(shard));
         if ticket.is_none() {
             let stamps = self.stamps;
-            // A task that has done much is put off by tokio, and would not even stand in the queue.
+            // Otherwise tokio may defer a task that has used its budget, before it has even joined the queue.
             let turn = unconstrained(async move { (shard, stamps.turn(shard).await) });
             self.queue.push(turn.boxed());
             self.turns.insert(shard, None);
@@ -186,15 +184,15 @@ impl<'a> Settlement<'a> {
         ticket
     }
 
-    /// Notes the turns that have come, and takes a place in each queue that is new.
+    /// Collects the granted permits, and joins each new queue.
     fn note_turns(&mut self) {
         while let Some(Some((shard, turn))) = self.queue.next().now_or_never() {
             self.turns.insert(shard, Some(turn));
         }
     }
 
-    /// Waits until a turn has come, or until `deadline`. One may have come since the writes that are for it were
-    /// put to wait: it is taken before the next is waited for, because it keeps others out until it is.
+    /// Waits for a permit or until `deadline`. A permit that has already arrived is used first, because it blocks others
+    /// until then.
     async fn wait_for_turn(&mut self, deadline: Instant) {
         if self.turns.values().any(Option::is_some) {
             return;
@@ -229,19 +227,19 @@ impl<'a> Settlement<'a> {
         (again, routed.lag)
     }
 
-    /// Writes without a stamp, unless it is too late for one: nothing was done of them.
+    /// Keeps unstamped writes waiting or, if it is too late, fails them without effect.
     fn go_on_waiting(&mut self, waiting: Vec<Pending>, last: bool) -> Vec<Pending> {
         if !last {
             return waiting;
         }
         for open in waiting {
-            let error = Error::new(Code::Overloaded, "writes to the shard under way reached their limit");
+            let error = Error::new(Code::Overloaded, "in-flight writes to the shard reached their limit");
             self.answers[open.at] = Some(Err(error));
         }
         Vec::new()
     }
 
-    /// Takes an answer that will not change; returns the attempt where it must be sent again.
+    /// Stores a final reply, or returns the operation for a retry.
     fn judge(&mut self, mut open: Pending, encoded: &Encoded, last: bool) -> Option<Pending> {
         let answer = match encoded.answer() {
             Ok(reply) => {
@@ -257,13 +255,13 @@ impl<'a> Settlement<'a> {
         None
     }
 
-    /// What an error of one attempt means for the operation, all its attempts taken together.
+    /// Classifies one attempt's error in the light of all attempts of the operation.
     fn verdict(&self, open: &mut Pending, error: Error) -> Verdict {
         let is_read = self.call.operations[open.at].is_read();
         open.moving = matches!(error.code, Code::WrongGroup { .. });
         match error.code {
-            // Only the machine says these, and says of this stamp what it said the first time: whatever became of
-            // earlier attempts, this is what the write came to.
+            // Only the machine returns these, and it repeats its first reply to a stamp, so this is the outcome regardless
+            // of earlier attempts.
             Code::NotFound | Code::VersionMismatch { .. } | Code::LeaseEnded
                 if error.outcome == Outcome::None =>
             {
@@ -273,11 +271,11 @@ impl<'a> Settlement<'a> {
             Code::SessionExpired if !is_read => self.renew(open),
             _ => {
                 open.unknown |= !is_read && error.outcome == Outcome::Unknown;
-                // No effect of the last attempt says nothing of those before it.
+                // That the last attempt had no effect says nothing about earlier ones.
                 let outcome = if open.unknown { Outcome::Unknown } else { Outcome::None };
                 let again = match error.code {
                     Code::TooStale => false,
-                    // A write that is sent again takes up what is short, and its caller can wait as well.
+                    // Retrying a write would add to the overload, and its caller can wait just as well.
                     Code::Overloaded => is_read,
                     Code::Contended => !self.call.operations[open.at].wire().is_internal(),
                     _ => error.retryable(),
@@ -288,9 +286,8 @@ impl<'a> Settlement<'a> {
         }
     }
 
-    /// Opens a new session in the place of one that the machine has forgotten: this attempt had no effect. One
-    /// under the old session that may have had one cannot be told from one that had none any more, so such a write
-    /// is not sent again.
+    /// Replaces a session that the machine has expired; this attempt had no effect. If an earlier attempt may have had one,
+    /// that can no longer be detected, so the write is not retried.
     fn renew(&self, open: &mut Pending) -> Verdict {
         let forgotten = "the session that the write was sent under is forgotten";
         if open.unknown {
@@ -306,7 +303,7 @@ impl<'a> Settlement<'a> {
         Verdict::Again(Error::new(Code::Unavailable, forgotten))
     }
 
-    /// `reply`, unless its value no longer fits what may be answered.
+    /// `reply`, unless its value exceeds the remaining budget.
     fn bounded(&mut self, reply: Reply) -> Answer {
         let Reply::Value { value, .. } = &reply else { return Ok(reply) };
         let left = self.bytes_left.and_then(|left| left.checked_sub(value.len()));
@@ -322,7 +319,7 @@ impl<'a> Settlement<'a> {
         Error::new(Code::BatchTooLarge, format!("values of the answer exceed its limit of {most} bytes"))
     }
 
-    /// Once the answer is full, reads that wait are not asked again.
+    /// Fails the pending reads once the budget is exhausted.
     fn give_up_reads(&mut self, pending: &mut Vec<Pending>) {
         if self.bytes_left.is_some() {
             return;
@@ -338,14 +335,13 @@ impl<'a> Settlement<'a> {
     }
 }
 
-/// The one stamp of a session that a caller's name makes, whichever node it is sent to. The session is that
-/// of the name, the place in the request and the key that is written, the sequence that of the whole
-/// operation. The key has its part in the session because another key may live in another group, which does
-/// not know of this one.
+/// The stamp for an idempotency key, identical on every node. The session derives from that name, the position in the
+/// request and the written key; the sequence from the whole operation. The written key is included because another key may
+/// live in a group that does not know this one.
 fn keyed(name: &IdempotencyKey, space: SpaceId, at: usize, operation: &Operation) -> Stamp {
     let operation = operation.wire();
     let named = Sha256::new().chain_update(name.as_str());
-    // No name holds a 0 or a 1.
+    // No idempotency key contains a byte 0 or 1.
     let named = match space {
         SpaceId::DEFAULT => named.chain_update([0]),
         _ => named.chain_update([1]).chain_update(space.0.to_le_bytes()),

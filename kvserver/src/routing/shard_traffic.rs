@@ -1,9 +1,9 @@
-//! How many operations this node has carried out on each shard, for whoever looks for the busiest.
+//! Counts the operations that this node has executed on each shard, to find hot shards.
 
 use proto::ShardId;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What is counted of one shard.
+/// One shard's counters.
 #[derive(Debug, Default)]
 struct Counts {
     reads: AtomicU64,
@@ -15,7 +15,7 @@ struct Counts {
 pub(crate) struct ShardTraffic(Vec<Counts>);
 
 impl ShardTraffic {
-    /// That of a cluster with so many shards.
+    /// Creates counters for `shards` shards.
     pub(crate) fn new(shards: u32) -> Self {
         Self((0..shards).map(|_| Counts::default()).collect())
     }

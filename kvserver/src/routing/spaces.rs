@@ -1,8 +1,8 @@
-//! The spaces as this node knows them: what a request may do in one, and how much each holds in the whole cluster.
+//! This node's view of the spaces: their rules, and their usage in the whole cluster.
 //!
-//! Owns the figures that the groups' leaders gave. Limits on keys and bytes are held to by them: they are about a second
-//! old while a space has room, and asked for anew where it has little left, so that it goes beyond by what is written at
-//! the same moment. Relies on the machines to refuse what is written in a space that was dropped.
+//! Caches the usage that the groups' leaders report, and enforces key and byte limits by it. The figures are about a second
+//! old, and are refreshed on demand when a space is nearly full, so only concurrent writes overshoot. Relies on the machines
+//! to reject writes to dropped spaces.
 
 use crate::machine::{KvMachine, SpaceUsage};
 use crate::replica::LocalReplicas;
@@ -22,19 +22,19 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How long a node may take to answer that. Writes wait for it where a space has little room left.
+/// The timeout for a node's usage report. Writes to a nearly full space wait for it.
 const ANSWER_TIME: Duration = Duration::from_millis(250);
 
-/// With fewer keys or bytes left than these, a space has little room left: a second's writes might take it far beyond.
+/// A space with fewer keys or bytes left is nearly full: one second's writes might far exceed its limit.
 const LITTLE: SpaceUsage = SpaceUsage { keys: 1 << 10, bytes: 1 << 20 };
 
 /// How much each space holds, `default` included.
 pub(crate) type Usages = BTreeMap<SpaceId, SpaceUsage>;
 
-/// What a group's leader says of spaces.
+/// A group leader's report on spaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct GroupSpaces {
-    /// The spaces that its machine was told of.
+    /// The spaces that its machine knows.
     known: KnownSpaces,
     held: Usages,
 }
@@ -47,7 +47,7 @@ pub(crate) struct SpaceRules {
 }
 
 impl SpaceRules {
-    /// Refuses what may not be done in the space, and a value that is too long for it.
+    /// Rejects an operation that the space does not allow, or whose value is too long for it.
     pub(crate) fn admit(&self, operation: &Operation<'_>) -> Result<(), Error> {
         let needs = if operation.is_read() { Right::Read } else { Right::Write };
         permit(&Caller::Anonymous, needs, self.access).map_err(|error| {
@@ -75,7 +75,7 @@ impl SpaceRules {
         }
     }
 
-    /// Refuses what would take a space that holds so much beyond its limits. What adds nothing always passes.
+    /// Rejects an addition that would take a space at usage `held` beyond its limits. Adding nothing always passes.
     pub(crate) fn has_room(&self, held: SpaceUsage, adds: SpaceUsage) -> Result<(), Error> {
         let SpaceLimits { keys_max, bytes_max, .. } = self.limits;
         let keys = ("keys", held.keys, adds.keys, keys_max);
@@ -88,7 +88,7 @@ impl SpaceRules {
         Ok(())
     }
 
-    /// Whether a space that holds so much has so little room left that older figures do not tell enough.
+    /// Whether a space at usage `held` is so full that cached figures are not enough.
     pub(crate) fn has_little_room(&self, held: SpaceUsage) -> bool {
         self.has_room(held, LITTLE).is_err()
     }
@@ -97,13 +97,13 @@ impl SpaceRules {
 /// See the [module](self).
 pub(crate) struct SpaceDirectory {
     list: watch::Receiver<Arc<Spaces>>,
-    /// What each group's leader said last.
+    /// The latest report of each group's leader.
     groups: Mutex<BTreeMap<GroupId, GroupSpaces>>,
-    /// Held while they are asked.
+    /// Locked during a refresh.
     asked: tokio::sync::Mutex<Asked>,
 }
 
-/// How the last question to all groups' leaders went.
+/// The result of the last refresh.
 #[derive(Default)]
 struct Asked {
     /// When it began.
@@ -112,12 +112,12 @@ struct Asked {
     silent: BTreeSet<NodeId>,
 }
 
-/// Whom a caller waits for who wants to know how much spaces hold.
+/// Which nodes a refresh waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Patience {
     /// All nodes.
     Full,
-    /// Those that answered the last time; the others are asked about once a second, beside the writes.
+    /// Those that answered last time; the others are polled about once a second in the background.
     NoneForTheSilent,
 }
 
@@ -131,11 +131,10 @@ impl SpaceDirectory {
         self.list.borrow().clone()
     }
 
-    /// What a request may do in a space. What shards keep for themselves is there for nodes to read: no caller has a name for
-    /// that space.
+    /// The rules of a space. The system space is readable by nodes; no caller can name it.
     ///
     /// # Errors
-    /// [`Code::UnknownSpace`] where it was dropped, [`Code::Unavailable`] where this node has not heard of it yet.
+    /// [`Code::UnknownSpace`] if it was dropped, [`Code::Unavailable`] if this node does not know it yet.
     pub(crate) fn rules(&self, space: SpaceId) -> Result<SpaceRules, Error> {
         if space == SpaceId::SYSTEM {
             return Ok(SpaceRules { access: Access::ReadOnly, ..SpaceRules::default() });
@@ -171,7 +170,7 @@ impl SpaceDirectory {
         all
     }
 
-    /// Whether each of these groups was told that a space stands so, as far as is known here.
+    /// Whether all these groups last reported `standing` for a space.
     pub(crate) fn all_know(
         &self,
         space: SpaceId,
@@ -182,8 +181,8 @@ impl SpaceDirectory {
         groups.all(|group| told.get(&group).is_some_and(|group| group.known.standing(space) == standing))
     }
 
-    /// Asks all groups' leaders, once for all who want to know by then. Of a group whose leader does not answer, what it
-    /// said last counts.
+    /// Fetches reports from all groups' leaders, once for all concurrent callers. A group whose leader does not answer keeps
+    /// its last report.
     pub(crate) async fn refresh(
         &self,
         host: &Host,
@@ -219,11 +218,11 @@ impl SpaceDirectory {
         groups.extend(led_here(replicas));
         groups.retain(|group, _| map.groups.iter().any(|view| view.group == *group));
         asked.silent.retain(|node| map.nodes.iter().any(|view| view.node == *node));
-        // Only now: a caller who goes away in the middle leaves the question to the next.
+        // Set only now, so that a cancelled caller leaves the refresh to the next.
         asked.at = Some(began);
     }
 
-    /// Whether any space may hold only so much.
+    /// Whether any space has a key or byte limit.
     pub(crate) fn are_limited(&self) -> bool {
         let is_limited = |limits: &SpaceLimits| limits.keys_max.is_some() || limits.bytes_max.is_some();
         self.list.borrow().live.values().any(|space| is_limited(&space.limits))
@@ -234,20 +233,20 @@ impl SpaceDirectory {
     }
 }
 
-/// What another node says of the groups that it leads; `None` where it does not answer.
+/// Fetches another node's reports for the groups that it leads; `None` if it does not answer.
 async fn led_by(host: &Host, node: NodeId, address: &str) -> Option<BTreeMap<GroupId, GroupSpaces>> {
     let answer = host.call(node, address, SPACE_USAGE_SERVICE, Bytes::new(), ANSWER_TIME).await;
     let told = answer.map_err(|error| error.to_string());
     match told.and_then(|told| proto::decode(&told).map_err(|error| error.to_string())) {
         Ok(told) => Some(told),
         Err(why) => {
-            tracing::debug!(%node, why, "what spaces hold there is not known anew");
+            tracing::debug!(%node, why, "cannot refresh space usage from the node");
             None
         }
     }
 }
 
-/// What is to be said of the groups that this node leads.
+/// The reports for the groups that this node leads.
 pub(crate) fn led_here(replicas: &LocalReplicas) -> BTreeMap<GroupId, GroupSpaces> {
     let of =
         |machine: &KvMachine| GroupSpaces { known: machine.spaces().clone(), held: machine.space_usage() };
@@ -308,7 +307,7 @@ mod tests {
         assert!(takes(usage(0, 0)) && !takes(usage(1, 0)) && !takes(usage(0, 1)));
     }
 
-    /// Figures are asked for anew where a second's writes might take a space beyond its limits, and only there.
+    /// Usage is refreshed on demand only if one second's writes might exceed a limit.
     #[test]
     fn little_room_is_noticed() {
         let limits = SpaceLimits { keys_max: Some(10_000), ..SpaceLimits::default() };

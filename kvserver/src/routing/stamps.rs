@@ -1,19 +1,17 @@
-//! The front end's own sessions: what makes a curl request that the front end sends again take effect once.
+//! The front end's own sessions, which make its retries of a plain HTTP request take effect once.
 //!
-//! One session for each shard, counted from 1. A sequence is open from its stamp until its ticket is dropped;
-//! once closed it is never sent again, and machines refuse it when a late copy arrives.
+//! There is one session per shard, with sequence numbers from 1. A number is open until its ticket is dropped; after that it
+//! is never sent again, and machines reject a late duplicate.
 //!
-//! Only a stamp whose lowest open sequence is 1 makes a session with a machine. That a machine knows a session is
-//! certain once it has answered a stamp of it; until then every stamp says 1, whatever is closed.
+//! Only a stamp whose lowest open sequence is 1 opens a session in a machine. Until a machine has answered a stamp of the
+//! session, every stamp therefore says 1, whatever is closed.
 //!
-//! A session is replaced by a new one when no machine has answered in it for [`IDLE_MAX`], when all stamps that may
-//! say 1 are given out and closed, and when a machine says that it has forgotten it. What is open in it by then goes
-//! on under its stamps: nothing is sent for longer than [`TIMEOUT_MAX`], and no machine forgets in that time what it
-//! has done.
+//! A session is replaced when no machine has answered in it for [`IDLE_MAX`], when all stamps that may say 1 are issued and
+//! closed, or when a machine reports it expired. Its open writes keep their stamps: none is retried for longer than
+//! [`TIMEOUT_MAX`], and no machine drops a session within that time.
 //!
-//! While too many sequences are open, a write that needs another waits for a turn. Turns come in the order in
-//! which they were requested, one sequence each, and no newcomer overtakes a waiter: a call of many writes
-//! takes turns with others. Where the session is replaced, waiters ask anew.
+//! While the window is full, a write waits for a permit. Permits are granted in FIFO order, one sequence number each, so a
+//! call with many writes takes turns with others. If the session is replaced, waiters queue again.
 
 use crate::http::TIMEOUT_MAX;
 use crate::machine::bounds::SESSION_IDLE_MIN_MS;
@@ -29,8 +27,8 @@ use tokio::time::Instant;
 /// How far a session's newest sequence may run ahead of its lowest open one; half of what machines accept.
 const WINDOW: usize = 512;
 
-/// A session in which no machine has answered for so long is replaced. The last write under it ends within
-/// [`TIMEOUT_MAX`], before a machine, even under pressure, forgets the session.
+/// A session is replaced after this long without a reply. Its last write ends within [`TIMEOUT_MAX`], before a machine can
+/// evict the session.
 const IDLE_MAX: Duration = Duration::from_secs(4 * 60);
 
 const _: () = assert!(
@@ -49,15 +47,14 @@ struct Session {
     client: ClientId,
     /// The next sequence to hand out; from 1, never goes back.
     next: u64,
-    /// Sequences handed out whose tickets live.
+    /// The issued sequence numbers whose tickets are alive.
     open: BTreeSet<u64>,
-    /// The lowest open sequence as stamps say it: 1 until a machine has answered.
+    /// The lowest open sequence that stamps report: 1 until a machine has answered.
     lowest: u64,
-    /// The latest opening of a sequence that a machine has answered: it has heard of the session then or later.
+    /// The latest issue time of an answered sequence; the machine saw the session then or later.
     confirmed: Option<Instant>,
-    /// `lowest + WINDOW - next` permits, turns that came and were not yet taken among them. tokio gives them
-    /// to waiters in their order, and leaves none to others while one waits. Closed when the session is
-    /// replaced.
+    /// `lowest + WINDOW - next` permits, including granted but unused ones. tokio grants them in FIFO order and lets no
+    /// newcomer overtake a waiter. Closed when the session is replaced.
     window: Arc<Semaphore>,
 }
 
@@ -74,7 +71,7 @@ impl Session {
         }
     }
 
-    /// Whether a machine would take the next stamp, if there is one or may be.
+    /// Whether the session can still issue a stamp, now or later, that a machine would accept.
     fn continues(&self) -> bool {
         match self.confirmed {
             Some(at) => at.elapsed() < IDLE_MAX,
@@ -116,7 +113,7 @@ impl Session {
         }
     }
 
-    /// Makes this a new session; a write that waits for a turn with the old one waits in the new one's queue.
+    /// Starts a new session; writes that wait for a permit move to its queue.
     fn replace(&mut self) {
         self.window.close();
         *self = Self::new();
@@ -140,7 +137,7 @@ pub(crate) struct Ticket {
 }
 
 impl Stamps {
-    /// Opens the next sequence with `shard`; `None` while too many are open, or others wait for their turn.
+    /// Opens the next sequence with `shard`; `None` while the window is full or others wait.
     pub(crate) fn open(&self, shard: ShardId) -> Option<Ticket> {
         let mut sessions = lock(&self.sessions);
         let session = continuing(&mut sessions, shard);
@@ -150,7 +147,7 @@ impl Stamps {
         Some(self.ticket(shard, stamp))
     }
 
-    /// Waits for a turn with `shard`, behind all who wait since before the first poll.
+    /// Waits for a permit for `shard`, behind all who queued before the first poll.
     pub(crate) async fn turn(&self, shard: ShardId) -> Turn {
         loop {
             let (client, window) = {
@@ -165,7 +162,7 @@ impl Stamps {
         }
     }
 
-    /// Opens the sequence that `turn` is for; `None` where its session was replaced meanwhile.
+    /// Opens a sequence with the permit `turn`; `None` if its session has been replaced.
     pub(crate) fn take(&self, shard: ShardId, turn: Turn) -> Option<Ticket> {
         let mut sessions = lock(&self.sessions);
         let session =
@@ -179,7 +176,7 @@ impl Stamps {
         Ticket { sessions: self.sessions.clone(), shard, stamp, opened_at: Instant::now() }
     }
 
-    /// Puts a new session in the place of the one that `stamp` belongs to: a machine has forgotten it.
+    /// Replaces the session of `stamp`, which a machine has expired.
     pub(crate) fn replace(&self, shard: ShardId, stamp: Stamp) {
         let mut sessions = lock(&self.sessions);
         if let Some(session) = sessions.get_mut(&shard).filter(|session| session.client == stamp.client) {
@@ -188,7 +185,7 @@ impl Stamps {
     }
 }
 
-/// The session that takes the next stamps.
+/// The shard's current session, created or replaced if necessary.
 fn continuing(sessions: &mut BTreeMap<ShardId, Session>, shard: ShardId) -> &mut Session {
     let session = sessions.entry(shard).or_insert_with(Session::new);
     session.replace_if_past();
@@ -201,7 +198,7 @@ impl Ticket {
         self.stamp
     }
 
-    /// A machine has answered the stamp: it knows the session.
+    /// Records that a machine has answered the stamp, and so knows the session.
     pub(crate) fn confirm(&self) {
         let mut sessions = lock(&self.sessions);
         if let Some(session) = self.session(&mut sessions) {
@@ -209,7 +206,7 @@ impl Ticket {
         }
     }
 
-    /// The session that it belongs to; a replaced session's sequences belong to none.
+    /// The ticket's session, unless that has been replaced.
     fn session<'a>(&self, sessions: &'a mut BTreeMap<ShardId, Session>) -> Option<&'a mut Session> {
         sessions.get_mut(&self.shard).filter(|session| session.client == self.stamp.client)
     }
@@ -220,7 +217,7 @@ impl Drop for Ticket {
         let mut sessions = lock(&self.sessions);
         if let Some(session) = self.session(&mut sessions) {
             session.end(self.stamp.sequence);
-            // A waiter for a turn of the old session would wait for nothing.
+            // Otherwise a waiter for the old session would never get a permit.
             session.replace_if_past();
         }
     }
@@ -273,8 +270,8 @@ mod tests {
         assert!(stamps.open(ShardId(1)).is_some());
     }
 
-    /// Turns come in the order in which they were requested, whichever waiter looks first; a call that does
-    /// not wait takes what waiters leave, and a turn that is given up goes to the next waiter.
+    /// Permits are granted in request order, whichever waiter polls first; a call that does not wait gets only what waiters
+    /// leave, and a dropped permit goes to the next waiter.
     #[tokio::test]
     async fn turns_come_in_order() {
         let stamps = Stamps::default();
@@ -302,8 +299,7 @@ mod tests {
         assert!(poll!(&mut Box::pin(stamps.turn(ShardId(2)))).is_ready(), "other shards have other queues");
     }
 
-    /// A waiter for a turn with a session that is replaced gets one with the next, and a turn that came
-    /// before is worth nothing any more.
+    /// When a session is replaced, its waiters get permits of the new one, and its old permits are void.
     #[tokio::test]
     async fn turns_outlive_a_session() {
         let stamps = Stamps::default();
@@ -334,8 +330,8 @@ mod tests {
         assert_eq!(numbers(&open()), (4, 2));
     }
 
-    /// Where all stamps that could begin a session are used up unanswered, another session follows once none
-    /// of them is sent any more, and a waiter for a turn gets one with it.
+    /// If all stamps that could open a session go unanswered, a new session follows once none is in flight, and waiters get
+    /// its permits.
     #[tokio::test]
     async fn an_unconfirmed_session_is_replaced() {
         let stamps = Stamps::default();
@@ -349,7 +345,7 @@ mod tests {
         assert_eq!((next.stamp().sequence.0, next.stamp().lowest_open.0), (1, 1));
     }
 
-    /// An answer to the last stamp that is open gives all places back.
+    /// A reply to the last open stamp frees the whole window.
     #[test]
     fn a_late_answer_confirms() {
         let stamps = Stamps::default();
@@ -382,7 +378,7 @@ mod tests {
         assert_eq!((third.sequence.0, third.lowest_open.0), (1, 1));
     }
 
-    /// A forgotten session is replaced once, however many of its writes hear of it.
+    /// An expired session is replaced once, however many of its writes learn of it.
     #[test]
     fn a_forgotten_session_is_replaced() {
         let stamps = Stamps::default();

@@ -1,87 +1,87 @@
-//! What `flotilla backup` and nodes say to each other.
+//! The protocol between `flotilla backup` and the nodes.
 //!
 //! ```text
 //!   each group:   Begin ─▶ Next, Next, … while writes go on, until little remains
 //!   all groups:   Hold ─▶ Next, until nothing remains ─▶ Release: did writes stand still all the while?
 //! ```
 //!
-//! While all groups hold their writes up, what was copied of them is one state, as it was at one moment. Nobody but the caller
-//! knows of more than one group; where it goes away, each hold and each copy ends by itself.
+//! While all groups pause their writes, their copies form one consistent state. Only the caller knows of more than one
+//! group; if it disappears, each hold and copy expires.
 
 use bincode::{Decode, Encode};
 use proto::{CopyToken, GroupId, NodeId};
 
-/// The longest that writes are held up at once, in milliseconds.
+/// The longest write pause, in milliseconds.
 pub const HOLD_MS_MAX: u32 = 2_000;
 
-/// The largest piece that is handed out, in bytes, unless a single record is larger.
+/// The largest chunk, in bytes, unless a single record is larger.
 pub const BACKUP_PIECE_BYTES_MAX: u32 = 1 << 20;
 
-/// A question to one replica, which any node passes on.
+/// A request to one replica, which any node forwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct BackupQuestion {
     /// The node of the replica.
     pub node: NodeId,
     /// Its group.
     pub group: GroupId,
-    /// What.
+    /// The operation.
     pub ask: BackupAsk,
 }
 
-/// What is asked. Each may be asked twice.
+/// A backup operation. Each is idempotent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum BackupAsk {
-    /// Begin a copy of all keys, under a number that the caller draws.
+    /// Begins a copy of all keys, under a token that the caller chooses.
     Begin(CopyToken),
-    /// Hand out a piece of a copy.
+    /// Returns a chunk of a copy.
     Next {
         /// Which copy.
         copy: CopyToken,
-        /// Which piece of it, from 0: the last one again, or the next.
+        /// The chunk's number, from 0: the last one again, or the next.
         number: u64,
         /// About how large, in bytes.
         bytes_max: u32,
-        /// Whether it must tell of every write that was acknowledged before.
+        /// Whether it must include every write acknowledged before.
         is_exact: bool,
     },
     /// The copy is not needed any more.
     End(CopyToken),
-    /// Hold all writes up, for so long at most; the leader's to do.
+    /// Pauses all writes for a bounded time; only the leader can do this.
     Hold {
-        /// A number that the caller draws.
+        /// An id that the caller chooses.
         hold: u64,
-        /// For how many milliseconds, [`HOLD_MS_MAX`] at most. It may take as long until they stand still.
+        /// The duration in milliseconds, at most [`HOLD_MS_MAX`]. In-flight writes may take as long again to finish.
         time_ms: u32,
     },
-    /// Let them go on.
+    /// Resumes writes.
     Release(u64),
 }
 
-/// What is answered.
+/// A replica's reply.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum BackupWord {
     /// The copy runs.
     Begun {
-        /// About how many bytes there are to hand out.
+        /// The approximate number of bytes to copy.
         bytes: u64,
     },
-    /// A piece, which [`backup_records`](crate::machine::backup_records) reads.
+    /// A chunk, which [`backup_records`](crate::machine::backup_records) reads.
     Piece {
         /// Its bytes.
         bytes: Vec<u8>,
-        /// About how many bytes remain. 0: all pieces together say how the keys are now.
+        /// The approximate number of bytes left. At 0, the chunks so far form the current state.
         remaining: u64,
     },
-    /// The copy is not here, or not at that piece: begin another.
+    /// The copy is unknown or at another chunk: begin a new one.
     Ended,
     /// Nothing is being written, and nothing will be until the hold ends.
     Held,
     /// The hold has ended.
     Released {
-        /// Whether nothing was written between the two.
+        /// Whether nothing was written during the hold.
         was_still: bool,
     },
-    /// What was asked for is done.
+    /// The operation succeeded.
     Done,
     /// Not here, or not now; ask again later.
     Refused(String),

@@ -13,7 +13,7 @@ pub enum MetricKind {
     Histogram,
 }
 
-/// Adds to a node's page of metrics what the node does not know itself.
+/// A hook that appends extra metrics to a node's page.
 pub type MoreMetrics = Box<dyn Fn(&mut MetricsText) + Send + Sync>;
 
 /// A page of metrics under construction.

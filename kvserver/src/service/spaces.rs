@@ -1,5 +1,4 @@
-//! What operators see of spaces: the JSON of `/v1/spaces`. Field names are part of the HTTP API; they may be added to,
-//! never renamed.
+//! The JSON of `/v1/spaces`. Field names are part of the HTTP API: add fields, never rename them.
 
 use crate::whole::{whole_or_null, whole_or_told_null};
 use proto::{Access, Space, SpaceChange, SpaceLimits};
@@ -10,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Spaces")]
 pub struct SpacesJson {
-    /// The version of the map that this is told by.
+    /// The epoch of the map that this is based on.
     pub epoch: u64,
     /// The spaces, by id.
     pub spaces: Vec<SpaceJson>,
@@ -33,11 +32,11 @@ pub struct SpaceJson {
     pub keys_max: Option<u64>,
     /// The most bytes of keys and values; null for no limit.
     pub bytes_max: Option<u64>,
-    /// The longest value, in bytes; null for what the nodes take.
+    /// The longest value, in bytes; null for the nodes' limit.
     pub value_bytes_max: Option<u64>,
 }
 
-/// A space that is to be created. What is left out does not bind it.
+/// A space to create. Omitted limits do not apply.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "SpaceRequest")]
@@ -54,12 +53,12 @@ pub struct NewSpaceJson {
     /// The most bytes of keys and values; null for no limit.
     #[serde(default, deserialize_with = "whole_or_null")]
     pub bytes_max: Option<u64>,
-    /// The longest value, in bytes; null for what the nodes take.
+    /// The longest value, in bytes; null for the nodes' limit.
     #[serde(default, deserialize_with = "whole_or_null")]
     pub value_bytes_max: Option<u64>,
 }
 
-/// What of a space is to be otherwise. What is left out stays as it is; a limit that is `null` is taken away.
+/// Changes to a space. Omitted fields are unchanged; `null` removes a limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schemars(rename = "SpaceChange")]
@@ -73,7 +72,7 @@ pub struct SpaceChangeJson {
     /// The most bytes of keys and values; null for no limit.
     #[serde(deserialize_with = "whole_or_told_null", skip_serializing_if = "Option::is_none")]
     pub bytes_max: Option<Option<u64>>,
-    /// The longest value, in bytes; null for what the nodes take.
+    /// The longest value, in bytes; null for the nodes' limit.
     #[serde(deserialize_with = "whole_or_told_null", skip_serializing_if = "Option::is_none")]
     pub value_bytes_max: Option<Option<u64>>,
 }
@@ -129,7 +128,7 @@ impl From<SpaceChangeJson> for SpaceChange {
 mod tests {
     use super::*;
 
-    /// Scripts read and write these names and values, and what is not said of a space's rules is no change of them.
+    /// Scripts depend on these names and values, and omitted fields change nothing.
     #[test]
     fn golden_spaces() {
         let space = SpaceJson {

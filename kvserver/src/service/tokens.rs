@@ -1,11 +1,11 @@
-//! Tokens and what admins did, as JSON tells of them.
+//! The JSON of tokens and of the audit log.
 
 use crate::whole::whole_or_null;
 use access::Role;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A token to be made.
+/// A token to create.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "TokenRequest")]
@@ -16,22 +16,22 @@ pub struct NewTokenJson {
     /// What it allows. `backup` takes no keys or services.
     #[schemars(extend("enum" = ["read", "write", "admin", "backup"]), with = "String")]
     pub role: Role,
-    /// With which keys: `space`, `space/prefix`, or `*`. Where neither keys nor services are named, everything is meant.
+    /// The keys that it covers: `space`, `space/prefix`, or `*`. Without keys and services, it covers everything.
     #[serde(default)]
     pub keys: Vec<String>,
-    /// With which services that there are; `cluster` is what the cluster tells of itself.
+    /// The services that it covers; `cluster` means the cluster's own information.
     #[serde(default)]
     pub services: Vec<String>,
-    /// For how long it is good; for ever where that is null or left out.
+    /// Its lifetime in milliseconds; no expiry if null or omitted.
     #[serde(default, deserialize_with = "whole_or_null")]
     pub lasts_ms: Option<u64>,
 }
 
-/// A token, whose secret is told this once.
+/// A new token. Its secret is returned only this once.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "MadeToken")]
 pub struct MadeTokenJson {
-    /// The whole of it.
+    /// The full token, including its secret.
     pub token: String,
     /// What it allows.
     pub about: TokenJson,
@@ -46,13 +46,13 @@ pub struct TokenJson {
     /// What it allows. A token of the role `backup` shows as `read`, with the services `cluster` and `role:backup`.
     #[schemars(with = "String")]
     pub role: Role,
-    /// With which keys.
+    /// The keys that it covers.
     pub keys: Vec<String>,
-    /// With which services.
+    /// The services that it covers.
     pub services: Vec<String>,
     /// When its latest secret was made, in milliseconds since 1970.
     pub created_ms: u64,
-    /// For each of its secrets until when it is good; null for ever. Two while it is changed over.
+    /// The expiry time of each secret; null for none. There are two during a rotation.
     pub until_ms: Vec<Option<u64>>,
 }
 
@@ -64,15 +64,15 @@ pub struct TokensJson {
     pub tokens: Vec<TokenJson>,
 }
 
-/// What admins did.
+/// The audit log of admin actions.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Audit")]
 pub struct AuditJson {
-    /// The latest last.
+    /// The entries, oldest first.
     pub deeds: Vec<DeedJson>,
 }
 
-/// One thing that an admin did.
+/// An entry of the audit log.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "AuditEntry")]
 pub struct DeedJson {
@@ -80,8 +80,8 @@ pub struct DeedJson {
     pub at_ms: u64,
     /// The token's name.
     pub who: String,
-    /// What was asked.
+    /// The request.
     pub what: String,
-    /// The status that it was answered; 499 where its caller went away before.
+    /// The response's status; 499 if the caller disconnected first.
     pub status: u16,
 }

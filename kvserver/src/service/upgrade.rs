@@ -1,22 +1,21 @@
-//! What operators see while builds are exchanged: the JSON of `/v1/cluster/upgrade`. Field names are part of the HTTP API;
-//! they may be added to, never renamed.
+//! The JSON of `/v1/cluster/upgrade`. Field names are part of the HTTP API: add fields, never rename them.
 
 use proto::{ClusterMap, Level};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use shardctrler::{Builds, all_read};
 
-/// How far an upgrade is.
+/// The progress of an upgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Upgrade")]
 pub struct UpgradeJson {
-    /// The version of the map that tells the nodes.
+    /// The epoch of the map that lists the nodes.
     pub epoch: u64,
-    /// What the cluster's logs, snapshots and messages may hold.
+    /// The format level of the cluster's logs, snapshots and messages.
     pub level: u16,
     /// The highest level that the answering node reads.
     pub latest: u16,
-    /// Why the level cannot be raised to that; none where it can be, or is there.
+    /// Why the level cannot be raised to `latest`; none if it can be, or already is.
     pub hindrance: Option<String>,
     /// All nodes, by id.
     pub nodes: Vec<NodeBuildJson>,
@@ -28,7 +27,7 @@ pub struct UpgradeJson {
 pub struct NodeBuildJson {
     /// The node's id.
     pub id: u64,
-    /// Its release; none where its build does not tell.
+    /// Its release; none if its build does not report one.
     pub version: Option<String>,
     /// The highest level that it reads; none where it did not answer.
     pub latest: Option<u16>,

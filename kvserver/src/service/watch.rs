@@ -6,7 +6,7 @@ use proto::{Code, Error};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// How long a watch may take to learn how far its shards are.
+/// How long a watch may take to learn its shards' revisions.
 pub(crate) const WATCH_BEGIN_TIME: Duration = Duration::from_secs(5);
 
 /// The error where that time was not enough.

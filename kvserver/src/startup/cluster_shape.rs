@@ -1,6 +1,5 @@
-//! What is fixed when a cluster is born, kept on every node's disk: a node that is told otherwise later would
-//! look for keys in groups that never had them, and find nothing. A node that joined later has it from the
-//! others and is told nothing of it.
+//! The settings fixed at bootstrap, stored on every node's disk: a node configured differently later would look for keys in
+//! the wrong groups and find nothing. A node that joins learns them from the others instead of from its settings.
 //!
 //! ```text
 //! cell "shard_map"   version u8 (1) · shards u32 · groups u32, 0 on a node that joined; little-endian
@@ -14,25 +13,25 @@ use std::sync::Arc;
 const CELL: &str = "shard_map";
 const VERSION: u8 = 1;
 
-/// With what a cluster was born.
+/// A cluster's shard and group counts at bootstrap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterShape {
     /// How many shards there are; from 1.
     pub(crate) shards: u32,
-    /// How many groups held data, numbered from 1; at most one for each shard. 0 on a node that joined the
-    /// cluster, for which all of them were born long ago.
+    /// The number of initial data groups, numbered from 1; at most one per shard. 0 on a node that joined, which takes no
+    /// part in their bootstrap.
     pub(crate) groups: u32,
 }
 
-/// Holds `told` against what the disk remembers, or has a new disk remember it.
+/// Checks `told` against the stored shape, or stores it on a new disk.
 ///
 /// # Errors
-/// [`StartError::Config`] that names the field where they differ; [`StartError::Host`] where the disk fails.
+/// [`StartError::Config`] naming the field that differs; [`StartError::Host`] if the disk fails.
 pub(crate) async fn remember(disk: &Arc<dyn Disk>, told: ClusterShape) -> Result<(), StartError> {
     compare(offloaded(disk, move |disk| remembered(disk, told)).await?, told)
 }
 
-/// What the disk remembers, where it does.
+/// The stored shape, if any.
 ///
 /// # Errors
 /// [`Fatal::Storage`] where the disk fails or its cell is damaged.
@@ -40,8 +39,8 @@ pub(crate) async fn recall(disk: &Arc<dyn Disk>) -> Result<Option<ClusterShape>,
     offloaded(disk, |disk| disk.read_cell(CELL)?.map(|cell| read(&cell)).transpose()).await
 }
 
-/// What the disk remembers, `told` itself where it was new. So it counts as well where its node should have
-/// been among the first and joins another cluster before it was: see `node::Recalled`.
+/// Returns the stored shape, or stores and returns `told` on a new disk. A disk also counts as new if its node was to be an
+/// initial member but joins another cluster first: see `node::Recalled`.
 fn remembered(disk: &dyn Disk, told: ClusterShape) -> Result<ClusterShape, DiskError> {
     let known = disk.read_cell(CELL)?.map(|cell| read(&cell)).transpose()?;
     match known.filter(|known| known.groups == 0 || told.groups > 0) {
@@ -98,14 +97,14 @@ mod tests {
         }
     }
 
-    /// A cell that a later build wrote is told from a damaged one.
+    /// A cell from a later build is distinguished from a corrupt one.
     #[test]
     fn a_later_format_is_named() {
         let why = read(&[2, 0, 1, 0, 0, 3, 0, 0, 0, 7]).unwrap_err().to_string();
         assert!(why.contains("format version 2, this build reads 1"), "{why}");
     }
 
-    /// A disk holds a node to the numbers with which its cluster was born.
+    /// A disk rejects counts that differ from the stored ones.
     #[tokio::test]
     async fn a_disk_remembers() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());

@@ -1,4 +1,4 @@
-//! The small durable facts of a start: cells on the node's disk.
+//! Small durable startup facts, stored as cells on the node's disk.
 //!
 //! ```text
 //! a flag's cell     version u8 (1) · the flag's own word while it is raised, or "over". No cell is "over", too
@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 const VERSION: u8 = 1;
 const OVER: &[u8] = b"over";
 
-/// What `work` comes to, done where the disk may block.
+/// Runs `work` where disk I/O may block.
 pub(super) async fn offloaded<T: Send + 'static>(
     disk: &Arc<dyn Disk>,
     work: impl FnOnce(&dyn Disk) -> Result<T, DiskError> + Send + 'static,
@@ -25,13 +25,13 @@ pub(super) async fn offloaded<T: Send + 'static>(
     outcome.await.unwrap_or(gone).map_err(Fatal::from)
 }
 
-/// A checked cell that says `message`.
+/// Encodes `message` as a checksummed cell.
 pub(super) fn checked(message: &impl Encode) -> Vec<u8> {
     let message = proto::encode(message);
     [&crc32fast::hash(&message).to_le_bytes()[..], &message].concat()
 }
 
-/// What the checked cell `name` says.
+/// Verifies and decodes the checksummed cell `name`.
 pub(super) fn read_checked<M: for<'a> BorrowDecode<'a, ()>>(name: &str, cell: &[u8]) -> Result<M, DiskError> {
     let damaged = |why: String| DiskError::Damaged { what: format!("cell {name}"), why };
     let (crc, message) = cell.split_first_chunk().ok_or_else(|| damaged("it is too short".into()))?;
@@ -41,17 +41,17 @@ pub(super) fn read_checked<M: for<'a> BorrowDecode<'a, ()>>(name: &str, cell: &[
     proto::decode(message).map_err(|error| damaged(error.to_string()))
 }
 
-/// A fact that holds or does not, said in words, so that no bit that is lost makes one of the other.
+/// A durable boolean, stored as a word so that no flipped bit can change its value.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flag {
     /// The cell's name.
     pub(super) cell: &'static str,
-    /// What the cell says while the flag is raised.
+    /// The cell's content while the flag is set.
     pub(super) word: &'static [u8],
 }
 
 impl Flag {
-    /// Whether the disk remembers the flag as raised.
+    /// Whether the flag is set on disk.
     ///
     /// # Errors
     /// [`Fatal::Storage`] where the disk fails or the cell is damaged.
@@ -63,7 +63,7 @@ impl Flag {
         .await
     }
 
-    /// Whether the disk remembers anything of the flag.
+    /// Whether the flag's cell exists.
     ///
     /// # Errors
     /// [`Fatal::Storage`] where the disk fails.
@@ -71,7 +71,7 @@ impl Flag {
         offloaded(disk, move |disk| Ok(disk.read_cell(self.cell)?.is_some())).await
     }
 
-    /// Has the disk remember whether the flag is raised.
+    /// Stores the flag.
     ///
     /// # Errors
     /// [`Fatal::Storage`] where the disk fails.
@@ -103,7 +103,7 @@ mod tests {
     use proto::GroupId;
     use raftstore::SimulatedDisk;
 
-    /// The layout of each flag's cell does not drift, and no bit that is lost raises or lowers one.
+    /// The layout of each flag's cell is stable, and no flipped bit changes its value.
     #[test]
     fn golden_cells() {
         for (flag, name, golden) in [
@@ -139,7 +139,7 @@ mod tests {
         assert!(why.contains("cell a") && why.contains("checksum"), "{why}");
     }
 
-    /// A new disk remembers no flag, and one that was set stays as it was set.
+    /// A new disk has no flags, and a stored flag keeps its value.
     #[tokio::test]
     async fn a_disk_remembers() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());

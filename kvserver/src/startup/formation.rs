@@ -1,9 +1,8 @@
-//! How a cluster comes into being: its first nodes meet, and each gives the controller's group the same first
-//! members. What is born then, the controller's leader says.
+//! Cluster bootstrap: the initial nodes meet, and each gives the controller's group the same initial members. The
+//! controller's leader decides the rest.
 //!
-//! Relies on the host, which waits until all first members have met before any of them votes. Runs at every
-//! start of a first member that never knew its cluster's map; where the others know this node by another
-//! disk, its replica of the controller is begun anew, as one that waits to be added.
+//! Relies on the host, which lets no initial member vote until all have met. Runs at every start of an initial member that
+//! has never seen the map. If the others know this node by another disk, its controller replica is recreated as a learner.
 
 use proto::NodeId;
 use raftstore::{Address, Fatal, Group, Host};
@@ -35,8 +34,8 @@ pub(crate) async fn form(
     }
 }
 
-/// What it voted and held is lost with the disk, and this replica is none of the first any more. It has said
-/// nothing yet.
+/// Reopens the replica as a learner: its votes and log were lost with the disk, so it is no longer an initial member. It has
+/// sent nothing yet.
 async fn begin_anew(
     host: &Host,
     controller: &ControllerHandle,

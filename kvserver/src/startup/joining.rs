@@ -1,9 +1,8 @@
-//! How a node comes into a cluster that runs: it asks a seed who the others are and what the cluster was born
-//! with, then announces itself, and is given replicas as the map says.
+//! Joins a running cluster: the node asks a seed for the members and the cluster's shape, announces itself, and gets
+//! replicas according to the map.
 //!
-//! Everything that speaks against it is found out before its disk remembers anything, on a host that lives in
-//! memory: a directory must not belong to a node that could not join. Must never take over the number of a
-//! node that lives.
+//! All checks run on an in-memory host before anything is stored: a directory must not belong to a node that failed to join.
+//! Must never take over the id of a live node.
 
 use crate::config::{Join, NodeConfig};
 use crate::error::{NO_SEED_ANSWERED, StartError};
@@ -20,26 +19,25 @@ use tokio::time::{Instant, sleep};
 /// How long seeds may take to answer: they may be starting, too.
 const SEEDS_TIME: Duration = Duration::from_secs(10);
 
-/// How often it is said meanwhile that none has.
+/// How often the wait for seeds is logged.
 const SEEDS_NOTICE: Duration = Duration::from_secs(3);
 
 /// The pause before seeds are asked again.
 const SEEDS_PACE: Duration = Duration::from_millis(200);
 
-/// How often a node asks its seeds while the controller's leader does not hear of it.
+/// How often a node asks its seeds while it has no contact with the controller's leader.
 const SEEK_PACE: Duration = Duration::from_secs(1);
 
-/// How often a seed's map may have no member in common with this node's before it is that of another cluster.
+/// How many times a seed's map may share no member with this node's before it counts as another cluster's.
 const STRANGE_LOOKS: u32 = 3;
 
-/// How often it is looked whether a former node of this number is dead yet.
+/// How often the node checks whether the former node with its id is dead yet.
 const DEATH_PACE: Duration = Duration::from_millis(500);
 
-/// A sign of life that was given this long after the first look is no straggler of a node that has died
-/// before it.
+/// A heartbeat this long after the first check cannot be a late one from a node that had already died.
 const STRAGGLER_TIME: Duration = Duration::from_secs(1);
 
-/// The number of a node that only asks: no cluster will have so many.
+/// The id of a node that only queries; no cluster has that many nodes.
 const STRANGER: NodeId = NodeId(u64::MAX);
 
 /// What a node knows of its cluster before it has joined.
@@ -48,10 +46,10 @@ pub(crate) struct Introduction {
     pub(crate) known: KnownPeers,
 }
 
-/// Asks the seeds.
+/// Fetches the cluster's shape and peers from the seeds.
 ///
 /// # Errors
-/// [`StartError::Join`] with what speaks against joining.
+/// [`StartError::Join`] with the reason why the node cannot join.
 pub(crate) async fn introduce(
     config: &NodeConfig,
     join: &Join,
@@ -69,7 +67,7 @@ pub(crate) async fn introduce(
     let map = match found {
         Ok(map) => map,
         Err(Hindrance::Other(why)) => return Err(StartError::Join(why)),
-        // Under its own number it is not told which others are free.
+        // Under its own id the node cannot learn which ids are free.
         Err(Hindrance::NumberInUse(why)) => {
             let host = Host::start(stranger, Arc::new(SimulatedDisk::new()), again.0, again.1).await?;
             let free = first_map(&host, join).await.map(|map| format!("; {}", free_number(&map)));
@@ -77,19 +75,19 @@ pub(crate) async fn introduce(
             return Err(StartError::Join(why + &free.unwrap_or_default()));
         }
     };
-    // Its groups have been born long since: it has no part in that.
+    // The groups were bootstrapped long ago, without this node.
     let born = ClusterShape { shards: map.shard_map.shards, groups: 0 };
     Ok(Introduction { born, known: KnownPeers::default().after(&map, config.node, Epoch(0)) })
 }
 
-/// What speaks against joining.
+/// Why a node cannot join.
 enum Hindrance {
-    /// The very node that was asked goes by this node's number.
+    /// The seed itself has this node's id.
     NumberInUse(String),
     Other(String),
 }
 
-/// Which number a new node can have, as it is said on the command line.
+/// Suggests a free node id, as a command-line option.
 fn free_number(map: &ClusterMap) -> String {
     let is_taken = |id: &u64| map.nodes.iter().any(|view| view.node.0 == *id);
     let free = (1..).find(|id| !is_taken(id)).unwrap_or_default();
@@ -137,7 +135,7 @@ async fn find(host: &Host, config: &NodeConfig, join: &Join) -> Result<ClusterMa
     }
 }
 
-/// What the first seed that answers says. A caller hears at once where none does, and why.
+/// The map of the first seed that answers. If none does, the reasons are logged at once.
 async fn first_map(host: &Host, join: &Join) -> Result<ClusterMap, Hindrance> {
     let began = Instant::now();
     let mut notice = began;
@@ -165,8 +163,8 @@ async fn first_map(host: &Host, join: &Join) -> Result<ClusterMap, Hindrance> {
     }
 }
 
-/// The first seed that tells a map, where that has no member in common with this node's; `Some(None)` where it has, `None`
-/// where no seed tells one.
+/// Compares the map of the first seed that answers with this node's: `Some(Some(seed))` if they share no member,
+/// `Some(None)` if they do, `None` if no seed answers.
 async fn strange_seed<'a>(
     host: &Host,
     controller: &ControllerHandle,
@@ -183,12 +181,11 @@ async fn strange_seed<'a>(
     None
 }
 
-/// Asks the seeds while the controller's leader does not hear of this node: those that it knew may have come
-/// back elsewhere, all at once, or have gone while it was away. It learns which nodes the seeds are, and each
-/// of them learns in turn where this node is.
+/// Polls the seeds while this node has no contact with the controller's leader: its known peers may all have moved or left.
+/// The node learns the seeds' ids, and they learn its address.
 ///
-/// A node that is in touch asks until a seed has shown that it is of the same cluster. A directory may hold one of its own
-/// by the same name: its node would be whole by itself, and its operator would wait for it elsewhere.
+/// A node with contact polls until a seed proves to be of the same cluster. The directory may hold a separate cluster of the
+/// same name, which would look healthy while the operator waits for the node elsewhere.
 pub(crate) async fn seek(host: Arc<Host>, controller: Arc<ControllerHandle>, join: Join) {
     let mut told: BTreeMap<&str, SeedError> = BTreeMap::new();
     let (mut is_known, mut strange) = (false, 0);
@@ -202,7 +199,7 @@ pub(crate) async fn seek(host: Arc<Host>, controller: Arc<ControllerHandle>, joi
             match strange_seed(&host, &controller, &join).await {
                 None => {}
                 Some(None) => is_known = true,
-                // A map may be late.
+                // A map may be stale.
                 Some(Some(_)) if strange < STRANGE_LOOKS => strange += 1,
                 Some(Some(seed)) => {
                     return host.fail(Fatal::Config(format!(
@@ -218,7 +215,7 @@ pub(crate) async fn seek(host: Arc<Host>, controller: Arc<ControllerHandle>, joi
                 Ok((map, extension)) => controller.learn_extended(map, extension),
                 Err(error) if told.get(seed) == Some(&error) => {}
                 Err(error) => {
-                    tracing::info!(node = %host.node(), %error, "seed did not tell the map");
+                    tracing::info!(node = %host.node(), %error, "cannot fetch the map from the seed");
                     told.insert(seed, error);
                 }
             }

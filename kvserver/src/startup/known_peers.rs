@@ -1,5 +1,5 @@
-//! The nodes of its cluster that a node knows, kept on its disk: so that it finds the others again when its
-//! seeds are gone, and knows that it was a member once, should it be one no more.
+//! The peers that a node knows, stored on its disk, so that it finds them when its seeds are gone and notices if it has been
+//! removed.
 //!
 //! ```text
 //! checked cell "acquaintance"   the epoch of a map that named this node, 0 where none did · other nodes by id, each with
@@ -20,12 +20,12 @@ const CELL: &str = "acquaintance";
 pub(crate) struct KnownPeers {
     /// The epoch of a map that named this node; it need not be the latest, only earlier than its removal.
     pub(crate) named: Epoch,
-    /// Where the other nodes were reached last.
+    /// The other nodes' last known addresses.
     pub(crate) peers: BTreeMap<NodeId, String>,
 }
 
 impl KnownPeers {
-    /// What the disk remembers; `None` where it never knew of a cluster that was born.
+    /// Loads the stored peers; `None` if the node has never seen a formed cluster.
     ///
     /// # Errors
     /// [`Fatal::Storage`] where the disk fails or its cell is damaged.
@@ -33,7 +33,7 @@ impl KnownPeers {
         offloaded(disk, |disk| disk.read_cell(CELL)?.map(|cell| Self::decode(&cell)).transpose()).await
     }
 
-    /// Makes this what the disk remembers.
+    /// Stores the peers.
     ///
     /// # Errors
     /// [`Fatal::Storage`] where the disk fails.
@@ -42,8 +42,8 @@ impl KnownPeers {
         offloaded(disk, move |disk| disk.write_cell(CELL, &cell)).await
     }
 
-    /// What is known once `map` is, which names `node` where `named` says so. Equal to what was known before
-    /// wherever no node came, went or moved: maps change often, and a disk is not written for each.
+    /// The peers according to `map`; `named` is the epoch of a map that lists `node`. The result changes only if a node
+    /// came, left or moved, so frequent map changes cause no disk writes.
     pub(crate) fn after(&self, map: &ClusterMap, node: NodeId, named: Epoch) -> Self {
         let others = map.nodes.iter().filter(|view| view.node != node);
         let peers = others.map(|view| (view.node, view.spec.peer.clone())).collect();

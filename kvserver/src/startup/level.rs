@@ -1,14 +1,14 @@
-//! What a disk tells of its cluster's level. Builds that knew spaces, transactions and leases did not keep levels yet, and a
-//! cluster of theirs has no other sign of it while it has no space: its callers are to find all that they had, also when
-//! all of its disks have been exchanged since.
+//! Infers the cluster's level from a disk. Some builds had spaces, transactions and leases but no levels, and their clusters
+//! show no other sign of that until they have a space. Their callers must keep all those features, even after every disk has
+//! been replaced.
 //!
 //! ```text
 //! flag "levels"   "implied" where such a build had the disk before the first one that keeps levels, until the node finds out at
 //!                 which level the cluster is; then where that is the level of spaces
 //! ```
 //!
-//! Relies on a cell that each of those builds wrote at its start, and the first release never did. That is a sign and no more:
-//! one node may have had such a build for a while, beside others of the first release.
+//! Relies on a cell that each of those builds wrote at startup and the first release never did. That is only a hint: one
+//! node may have run such a build for a while beside nodes of the first release.
 
 use super::disk_cell::{Flag, offloaded};
 use proto::Level;
@@ -20,7 +20,7 @@ pub(super) const IMPLIED: Flag = Flag { cell: "levels", word: b"implied" };
 /// Where builds after the first release count a disk's starts.
 const STARTS: &str = "position";
 
-/// The level that this disk speaks for. To be asked before the node's host starts, which writes there.
+/// The level that this disk implies. Must be called before the node's host starts, which writes that cell.
 ///
 /// # Errors
 /// [`Fatal::Storage`] where the disk fails or its cell is damaged.
@@ -32,7 +32,7 @@ pub(crate) async fn vouched(disk: &Arc<dyn Disk>) -> Result<Level, Fatal> {
     Ok(if IMPLIED.is_raised(disk).await? { Level::SPACES } else { Level::FIRST })
 }
 
-/// Has the disk speak for the cluster's level once that is found.
+/// Stores the cluster's level once it is known.
 pub(crate) async fn keep(disk: Arc<dyn Disk>, found: impl Future<Output = Level>) {
     let is_there = found.await >= Level::SPACES;
     let kept = async {
@@ -42,7 +42,7 @@ pub(crate) async fn keep(disk: Arc<dyn Disk>, found: impl Future<Output = Level>
         Ok::<_, Fatal>(())
     };
     if let Err(fatal) = kept.await {
-        tracing::warn!(%fatal, "the disk does not remember the cluster's level, and is told again after the next start");
+        tracing::warn!(%fatal, "the disk does not store the cluster's level yet and is told it again after the next start");
     }
 }
 
@@ -51,8 +51,8 @@ mod tests {
     use super::*;
     use raftstore::SimulatedDisk;
 
-    /// A disk speaks for what its first build without levels could do, whatever this build writes there later, until the
-    /// cluster's level is found.
+    /// A disk implies the features of its earlier build without levels, whatever this build writes later, until the
+    /// cluster's level is known.
     #[tokio::test]
     async fn only_earlier_starts_count() {
         for (had_starts, level) in [(false, Level::FIRST), (true, Level::SPACES)] {

@@ -1,11 +1,10 @@
-//! What becomes of a node whose data directory was put back from an older copy: it is emptied, and the node comes back
-//! as one on a new disk, which is given replicas and, once they have caught up, votes.
+//! Resets a node whose data directory was restored from an older copy: the directory is wiped, and the node rejoins as if on
+//! a new disk. It gets replicas, and votes once they have caught up.
 //!
-//! raftstore keeps the replicas of such a disk silent. Their data may still be all that is left: where several
-//! directories were put back, say, or nodes were lost besides. So it goes only once every group of which something is
-//! here has a leader that a quorum has confirmed, which was a quorum without this node. The node stops for that, and
-//! empties the directory when it starts again. That may be much later, and the others may be lost by then: so it asks
-//! them once more before anything goes, on a host that lives in memory.
+//! raftstore keeps such a disk's replicas silent. Their data may still be the last copy, for example if several directories
+//! were restored or other nodes were lost. It is therefore wiped only once every group stored here has a leader confirmed by
+//! a quorum without this node. The node then stops, and wipes the directory at its next start. The others may be lost by
+//! then, so it first asks them again, from an in-memory host.
 //!
 //! ```text
 //! flag "renewal"                  "due" until the directory is emptied
@@ -24,7 +23,7 @@ use tokio::time::{Instant, sleep};
 
 pub(super) const DUE: Flag = Flag { cell: "renewal", word: b"due" };
 
-/// The pause before the groups are looked at again, and how long a leader may take to say that it leads.
+/// The delay before the groups are checked again, and the timeout for a leader's confirmation.
 const PACE: Duration = Duration::from_secs(1);
 const ASK_TIME: Duration = Duration::from_secs(2);
 
@@ -33,8 +32,7 @@ const CONFIRM_TIME: Duration = Duration::from_secs(10);
 
 const GROUPS: &str = "renewal_groups";
 
-/// Has a disk that is due to be emptied keep its data where its groups do not have leaders any more. The node finds out
-/// anew then whether it must be emptied.
+/// Cancels a pending wipe if the disk's groups no longer have leaders. The node then decides again whether to wipe.
 ///
 /// # Errors
 /// [`Fatal`] where the disk fails or a cell is damaged, or the node cannot listen for others.
@@ -54,7 +52,7 @@ pub(crate) async fn reconsider(
     let leaderless = leaderless(&host, &known, groups).await;
     host.shutdown().await?;
     if leaderless.is_empty() {
-        // Whatever is left of it where this is cut short is of use to nobody.
+        // From here on, the remains of an interrupted wipe are useless.
         return save_groups(disk, leaderless).await;
     }
     let (node, groups) = (config.node, list(&leaderless));
@@ -62,7 +60,7 @@ pub(crate) async fn reconsider(
     DUE.set(disk, false).await
 }
 
-/// Those of `groups` that have no leader among the known nodes, for as long as one may take to be elected.
+/// Those of `groups` that have no leader among the known nodes, even after waiting for an election.
 async fn leaderless(host: &Host, known: &KnownPeers, mut groups: Vec<GroupId>) -> Vec<GroupId> {
     let until = Instant::now() + CONFIRM_TIME;
     loop {
@@ -96,8 +94,8 @@ fn list(groups: &[GroupId]) -> String {
     groups.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Empties a disk that is due for it; whether it was. The node has never been a member after that, and knows
-/// where the others are.
+/// Wipes a disk if that is pending; returns whether it did. The node then counts as never having been a member, but still
+/// knows its peers.
 ///
 /// # Errors
 /// [`Fatal::Storage`] where the disk fails or its cell is damaged.
@@ -113,7 +111,7 @@ pub(crate) async fn carry_out(disk: &Arc<dyn Disk>, node: NodeId) -> Result<bool
     Ok(true)
 }
 
-/// The task that has the directory emptied where it must be and may be.
+/// The task that schedules the wipe once it is necessary and safe.
 pub(crate) struct Renewal {
     pub(crate) host: Arc<Host>,
     pub(crate) controller: Arc<ControllerHandle>,
@@ -122,7 +120,7 @@ pub(crate) struct Renewal {
 }
 
 impl Renewal {
-    /// Runs until it is dropped, or has the node stop.
+    /// Runs until it is dropped or stops the node.
     pub(crate) async fn run(self) {
         self.host.disproved().await;
         let node = self.host.node();
@@ -147,7 +145,7 @@ impl Renewal {
         self.host.fail(saved.err().unwrap_or(Fatal::Outdated { node, why }));
     }
 
-    /// The groups that are not known to go on without this node.
+    /// The groups that are not known to work without this node.
     async fn needing(&self) -> Vec<GroupId> {
         let mut needing = Vec::new();
         for group in self.host.stored_groups() {
@@ -180,8 +178,7 @@ mod tests {
     use raftstore::{RaftConfig, SimulatedNetwork, StorageConfig, Syncs, SystemClock, TransportConfig};
     use std::collections::BTreeMap;
 
-    /// Only a disk that is due is emptied, once; it still knows where the others are, and no map has named
-    /// it.
+    /// Only a disk with a pending wipe is wiped, once; it keeps its peers and forgets that a map listed it.
     #[tokio::test]
     async fn a_disk_is_emptied_when_it_is_due() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
@@ -197,8 +194,8 @@ mod tests {
         assert!(!carry_out(&disk, NodeId(1)).await.unwrap());
     }
 
-    /// A disk that is due keeps its data where nobody says that its groups go on without it, and loses it without a question
-    /// where that was said before.
+    /// A pending wipe is cancelled if no node confirms that the groups work without the disk, and proceeds unchecked if that
+    /// was confirmed before.
     #[tokio::test(start_paused = true)]
     async fn the_last_copy_is_kept() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());

@@ -1,13 +1,12 @@
-//! Whether the groups have got back the votes that they lack for this node's sake: the part of readiness by
-//! which an operator who exchanges disks may go on.
+//! Whether the groups have regained the voters that they lack because of this node: the part of readiness that tells an
+//! operator to replace the next disk.
 //!
-//! A group whose member lost its disk goes on with one voter less, and with one loss less that it survives,
-//! until a replica has caught up and was given the vote. A node on a new disk is not ready before that,
-//! however well it answers by asking others, nor is one that was started again meanwhile: its disk remembers
-//! that it waits. Once nothing is lacking it stays so: replicas that come to a node in service catch up beside
-//! it and take it out of nothing, those of other nodes' lost disks among them, or one lost disk would take
-//! every node out of service at once. Must never hold a node up that has the votes itself: it is what the
-//! group still has. Nor for a group that has lost the disks of its quorum: nothing gives it a voter back.
+//! A group whose member lost its disk runs with one voter less, and tolerates one failure less, until a replica has caught
+//! up and is promoted. A node on a new disk is not ready before that, however well it forwards requests, even after a
+//! restart: its disk stores that it waits. Once nothing is lacking, the node stays ready: replicas that arrive later,
+//! including those of other nodes' lost disks, catch up in the background. Otherwise one lost disk would take every node out
+//! of service. Must never delay a node that has the votes itself, because the group depends on it, nor wait for a group that
+//! has lost its quorum's disks, because it cannot regain a voter.
 //!
 //! ```text
 //! flag "restoration"   "waits" from the first start on a disk that is new to its cluster until nothing is lacking
@@ -29,11 +28,11 @@ pub(super) const WAITS: Flag = Flag { cell: "restoration", word: b"waits" };
 pub(crate) struct VoterReadiness {
     node: NodeId,
     disk: Incarnation,
-    /// Whether the cluster did not know the disk when this process began, or the disk has waited since that
-    /// was so. What was on a lost one may be rebuilt on any node, so every group counts then.
+    /// Whether the cluster did not know the disk when this process began, or the disk has waited ever since it was new. Lost
+    /// replicas may be rebuilt on any node, so every group counts then.
     is_new: bool,
     is_done: AtomicBool,
-    /// Whether the disk remembers that it waits.
+    /// Whether the waiting state is stored on disk.
     is_noted: AtomicBool,
 }
 
@@ -57,8 +56,7 @@ impl VoterReadiness {
         Self { node, disk, is_new, is_done: AtomicBool::new(false), is_noted: AtomicBool::new(false) }
     }
 
-    /// As this process begins: on a disk that no map has named before, where `is_new`, or that waits since one
-    /// did.
+    /// Loads the state at startup; `is_new` says that no map has listed this disk before.
     ///
     /// # Errors
     /// [`Fatal::Storage`] where the disk fails or its cell is damaged.
@@ -72,8 +70,8 @@ impl VoterReadiness {
         Ok(Self { is_noted: AtomicBool::new(waits), ..Self::new(node, disk, is_new || waits) })
     }
 
-    /// Has the disk remember whether it waits. To be called before the disk remembers that a map has named it:
-    /// after that, nothing else tells that it was new.
+    /// Stores whether the node waits. Must be called before the disk stores that a map has listed it: after that, nothing
+    /// else shows that it was new.
     ///
     /// # Errors
     /// [`Fatal::Storage`] where the disk fails.
@@ -90,8 +88,8 @@ impl VoterReadiness {
         self.is_done.load(Ordering::Relaxed)
     }
 
-    /// Takes a map's word that nothing is lacking, for as long as this process lives. A map that does not
-    /// know this disk yet has no word on it.
+    /// Marks the node ready for the rest of this process if the map shows nothing lacking. Ignores a map that does not know
+    /// this disk yet.
     pub(crate) fn follow(&self, map: &ClusterMap) {
         let is_known = disks(map).get(&self.node).is_some_and(|disk| disk.incarnation == self.disk);
         if !is_known || self.is_done() {
@@ -108,8 +106,8 @@ impl VoterReadiness {
         self.is_done.store(true, Ordering::Relaxed);
     }
 
-    /// What is lacking by a map that knows this disk, group by group, for people. Of a group that has lost its
-    /// quorum's disks nothing is said here: its voters that are left say that they do not serve.
+    /// Describes the missing voters per group, by a map that knows this disk. Groups without a quorum are left out: their
+    /// remaining voters report themselves as not serving.
     pub(crate) fn missing(&self, map: &ClusterMap) -> Vec<String> {
         if self.is_done() {
             return Vec::new();
@@ -124,7 +122,7 @@ impl VoterReadiness {
         let groups = map.groups.iter().filter(|view| !spent.contains(&view.group));
         let lacking = groups.filter_map(|view| {
             let has_vote = view.voters.get(&self.node) == Some(&self.disk);
-            // A vote under this number that is not this disk's is that of the one that was lost.
+            // A vote under this node's id but another disk belongs to the lost disk.
             let is_here = view.replicas.contains_key(&self.node) || view.voters.contains_key(&self.node);
             let is_kept = |(node, disk): &(&NodeId, &Incarnation)| {
                 disks.get(node).is_some_and(|now| now.incarnation == **disk)
@@ -139,7 +137,7 @@ impl VoterReadiness {
     }
 }
 
-/// The disk that each node is on. A node that is dead for a while has its disk still.
+/// Each node's disk. A temporarily dead node still has its disk.
 fn disks(map: &ClusterMap) -> BTreeMap<NodeId, Disk> {
     let disk = |incarnation| Disk { incarnation, live: true };
     map.nodes.iter().map(|view| (view.node, disk(view.spec.incarnation))).collect()
@@ -210,9 +208,8 @@ mod tests {
     const BEFORE: Members<'_> = &[(1, 1), (2, 1), (3, 1)];
     const WIPED: Members<'_> = &[(1, 1), (2, 1), (3, 2)];
 
-    /// A node on a new disk lacks its votes from the first map that knows the disk until the groups, the
-    /// controller's among them, have all their voters again; also where it was started once more meanwhile.
-    /// Those that have their votes lack nothing.
+    /// A node on a new disk is not ready from the first map that knows the disk until all groups, including the
+    /// controller's, have all voters again, even across a restart. Nodes that have their votes are ready.
     #[test]
     fn a_wiped_node_lacks_its_votes() {
         let lost = map(WIPED, vec![group(0, WIPED, BEFORE), group(1, WIPED, WIPED)]);
@@ -230,8 +227,8 @@ mod tests {
         assert!(wiped.missing(&map(WIPED, vec![group(0, WIPED, WIPED)])).is_empty());
     }
 
-    /// Where a lost replica is rebuilt on another node, the one that lost it waits for that too: by its word
-    /// alone the next disk may be taken.
+    /// If a lost replica is rebuilt on another node, the node that lost it waits for that too: its readiness alone permits
+    /// replacing the next disk.
     #[test]
     fn a_wiped_node_waits_for_what_is_rebuilt_elsewhere() {
         let nodes: Members<'_> = &[(1, 1), (2, 1), (3, 2), (4, 1)];
@@ -243,8 +240,8 @@ mod tests {
         assert!(node(3, 2, false).missing(&short).is_empty(), "an old disk has no part in the group");
     }
 
-    /// A node on a new disk that is started again goes on waiting for what is rebuilt elsewhere, as often as it is
-    /// started, until nothing is lacking; from then on it waits for none of that any more.
+    /// A node on a new disk keeps waiting for replicas rebuilt elsewhere across any number of restarts, until nothing is
+    /// lacking, and never after that.
     #[tokio::test]
     async fn a_wiped_node_that_is_started_again_waits() {
         let nodes: Members<'_> = &[(1, 1), (2, 1), (3, 2), (4, 1)];
@@ -268,7 +265,7 @@ mod tests {
         assert!(start(false).await.missing(&short).is_empty(), "it was in service");
     }
 
-    /// A node that finds nothing lacking leaves no cell: a disk is not written for every birth.
+    /// A node that finds nothing lacking writes no cell.
     #[tokio::test]
     async fn a_disk_that_never_waited_is_not_written() {
         let disk = SimulatedDisk::new();
@@ -280,8 +277,8 @@ mod tests {
         assert_eq!(disk.counters().operations, 0);
     }
 
-    /// A group that has lost the disks of its quorum gets no voter back, so no node waits for it, but says so; one
-    /// whose voters are merely dead does, and every other group is waited for as ever.
+    /// No node waits for a group that has lost its quorum's disks, but it logs that. It still waits for a group whose voters
+    /// are merely dead, and for all others.
     #[test]
     fn a_group_without_a_quorum_is_not_waited_for() {
         let nodes: Members<'_> = &[(1, 1), (2, 2), (3, 2), (4, 1), (9, 1)];
@@ -305,9 +302,8 @@ mod tests {
         }
     }
 
-    /// A node in service stays in it, whatever it has to rebuild; and one that comes while every group has
-    /// its voters is in service at once, also where it will take a replica over, or one of them is dead for
-    /// now.
+    /// A ready node stays ready whatever it must rebuild. A node that joins while every group has its voters is ready at
+    /// once, even if it will take over a replica or a voter is temporarily dead.
     #[test]
     fn catching_up_takes_nobody_out() {
         let nodes: Members<'_> = &[(1, 1), (2, 1), (4, 1), (9, 1)];

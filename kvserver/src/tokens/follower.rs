@@ -1,4 +1,4 @@
-//! Keeps what this node knows of tokens as the cluster has it.
+//! Keeps this node's token cache in sync with the cluster.
 
 use super::store::{Store, TOKENS};
 use crate::service::{Told, Wanted, Watch, Watched};
@@ -12,28 +12,28 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// How long each question to the cluster may take.
+/// The timeout of each request to the cluster.
 const ASKING_TIME: Duration = Duration::from_secs(5);
 
-/// The pause after a question that failed.
+/// The delay after a failed request.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// How often all is read again although no word of a change came.
+/// How often all tokens are reloaded without a change event.
 const REFRESH: Duration = Duration::from_secs(600);
 
 /// The same as long as this node's own token could not be written.
 const REFRESH_UNWRITTEN: Duration = Duration::from_secs(60);
 
-/// How often expiry is judged at least: the wall clock may step at any time.
+/// The longest interval between expiry checks: the wall clock may step at any time.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long the controller may take to say which map is the latest.
+/// The timeout for fetching the latest map from the controller.
 const CONFIRMING_TIME: Duration = Duration::from_secs(1);
 
 /// How long another node may take to bring the first token.
 const FIRST_TOKEN_TIME: Duration = Duration::from_secs(10);
 
-/// What is written down of the first token.
+/// The status in the first token's audit entry.
 const TAKEN_IN: u16 = 201;
 
 /// See the module.
@@ -54,14 +54,14 @@ impl Follower {
             let Some(mut deeds) = deeds else { return };
             while let Some(deed) = deeds.recv().await {
                 if let Err(error) = self.store.note(deed.clone(), soon()).await {
-                    tracing::warn!(who = deed.who, what = deed.what, %error, "the audit log lacks what an admin did");
+                    tracing::warn!(who = deed.who, what = deed.what, %error, "could not write an entry to the audit log");
                 }
             }
         };
         tokio::join!(self.follow(), self.expire(), self.miss_admin(), noting);
     }
 
-    /// Says what to do where everybody needs a token and nobody can make one.
+    /// Logs a warning if tokens are required and no admin token exists.
     async fn miss_admin(&self) {
         if self.authenticator.mode() != Mode::Required {
             return;
@@ -76,7 +76,7 @@ impl Follower {
         }
     }
 
-    /// Has secrets end at their time, whether or not the cluster's tokens can be read by then.
+    /// Expires secrets on time, even if the cluster's tokens cannot be read.
     async fn expire(&self) {
         let mut changes = self.authenticator.changes();
         loop {
@@ -97,7 +97,7 @@ impl Follower {
         loop {
             match self.round().await {
                 Ok(never) => match never {},
-                Err(error) => tracing::debug!(%error, "tokens cannot be followed now"),
+                Err(error) => tracing::debug!(%error, "token sync failed, retrying"),
             }
             sleep(PAUSE).await;
         }
@@ -135,8 +135,8 @@ impl Follower {
         }
     }
 
-    /// Has the cluster know the token of this node, and the first one; whether it does. A cluster that takes no new data does not, and
-    /// its tokens are to be read all the same.
+    /// Stores this node's token and the first token; returns whether this node's was stored. A cluster that rejects new data
+    /// stores neither, but its tokens must still be read.
     async fn write_own(&self) -> Result<bool, Error> {
         match self.introduce().await {
             Ok(is_written) => Ok(is_written),
@@ -148,8 +148,8 @@ impl Follower {
         }
     }
 
-    /// Writes both, this node's own only where it is a member: one that was given a number in use would have the services of the
-    /// right node refused everywhere. Whether this node's own was written.
+    /// Writes both tokens, but this node's only if it is a member: a node started with an id in use would lock out the real
+    /// node's services. Returns whether this node's was written.
     async fn introduce(&self) -> Result<bool, Error> {
         let (own, is_member) = (self.authenticator.own(), self.is_member().await);
         if let Some(own) = own.filter(|_| is_member) {
@@ -167,8 +167,8 @@ impl Follower {
         Ok(is_member)
     }
 
-    /// Whether the cluster counts on this node's present disk, by the controller's latest map: one from before may still name a node
-    /// that was removed, or whose place another disk took. Where the controller does not answer, what this node knows has to do.
+    /// Whether this node's incarnation is a member, by the controller's latest map; an older map may still list a removed or
+    /// replaced node. Falls back to the local map if the controller does not respond.
     async fn is_member(&self) -> bool {
         let latest = self.controller.history(None, CONFIRMING_TIME).await;
         if let Ok(latest) = latest
@@ -179,7 +179,7 @@ impl Follower {
         self.controller.is_member_of_cluster()
     }
 
-    /// Whether the record of this node's token is its own, and not that of another life, as after a backup was put back.
+    /// Whether the stored record matches this node's current token, and not an earlier one, as after a restore.
     fn is_own_among(&self, records: &[(String, Record)]) -> bool {
         let Some(own) = self.authenticator.own() else { return true };
         let record = records.iter().find(|(name, _)| name == own.name());
@@ -188,8 +188,8 @@ impl Follower {
 }
 
 impl Follower {
-    /// Waits as long as the cluster is known to keep no tokens, because nodes of the first release may be in it. Those that
-    /// its operator gave this node are good meanwhile: somebody has to finish the upgrade.
+    /// Waits while the cluster's level is too low to store tokens. Meanwhile the tokens given to this node are valid, so
+    /// that an admin can finish the upgrade.
     async fn wait_for_upgrade(&self) {
         let service = &self.store.service;
         let mut is_told = false;
@@ -208,7 +208,7 @@ impl Follower {
     }
 }
 
-/// Waits until a token has changed, or until then.
+/// Waits for a token change, at most until `until`.
 async fn changed(watch: &mut dyn Watch, until: Instant) -> Result<(), Error> {
     while let Ok(told) = timeout_at(until, watch.next()).await {
         if !matches!(told?, Told::Progress) {

@@ -1,8 +1,8 @@
-//! Whose leases are. Their numbers are easily guessed, and who ends one removes its keys.
+//! Records lease owners. Lease ids are easy to guess, and revoking a lease deletes its keys.
 //!
-//! A lease that was granted to a token for some keys is that token's own: its name is noted in the space `access`, under a key of
-//! the lease's shard that is attached to the lease, and so goes with it. Nothing is noted of those who may write all keys, nor by
-//! nodes of an earlier build.
+//! A token limited to some keys owns the leases granted to it. Its name is stored in the space `access`, under a key in the
+//! lease's shard that is attached to the lease and expires with it. No owner is recorded for tokens that may write all keys,
+//! nor by nodes of an earlier build.
 //!
 //! A lease that holds a key of a protected space has the note [`Leases::PROTECTED`] instead: ending it deletes that key.
 
@@ -12,13 +12,13 @@ use bytes::Bytes;
 use proto::LeaseId;
 use std::sync::OnceLock;
 
-/// What the keys of the notes begin with.
+/// The key prefix of owner records.
 const LEASES: &str = "leases/";
 
 /// See the module.
 pub(crate) struct Leases {
     shards: u32,
-    /// By shard, what stands in the braces of a key that is there.
+    /// For each shard, a hash tag that maps to it.
     tags: OnceLock<Vec<Vec<u8>>>,
 }
 
@@ -31,15 +31,15 @@ impl Leases {
         Self { shards, tags: OnceLock::new() }
     }
 
-    /// Whether a key is such a note.
+    /// Whether a key is an owner record.
     pub(crate) fn is_note(place: &KeyPlace<String>) -> bool {
         place.space == SPACE && place.key.starts_with(LEASES.as_bytes())
     }
 
-    /// The key of a lease's note.
+    /// The key of a lease's owner record.
     pub(crate) fn key(&self, lease: LeaseId) -> Bytes {
         let tags = self.tags.get_or_init(|| proto::keys_of_shards(self.shards));
-        // There is no lease of a shard that there is not, and no note either.
+        // A nonexistent shard has no leases and no owner records.
         let tag = tags.get(lease.shard().0 as usize).map_or(&b"0"[..], Vec::as_slice);
         [LEASES.as_bytes(), b"{", tag, b"}/", lease.to_string().as_bytes()].concat().into()
     }
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
     use proto::ShardId;
 
-    /// What is noted of a lease is in its shard, so that both go at once, and says which lease it is.
+    /// An owner record is in its lease's shard, so that both expire together, and names the lease.
     #[test]
     fn notes_are_beside_their_leases() {
         let leases = Leases::new(16);

@@ -1,4 +1,4 @@
-//! Records of tokens and of what admins did, as the cluster keeps them.
+//! Stores token records and the audit log in the cluster.
 
 use crate::service::{KeyNumbered, LeaseTerms, Operation, Reply, Service};
 use access::{
@@ -14,17 +14,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Where records are, by the tokens' names: all in one shard, so that nodes hear of its changes alone.
+/// The key prefix of token records. All are in one shard, so that nodes watch only that shard.
 pub(super) const TOKENS: &str = "{tokens}/";
 
-/// Where it stands which first tokens were taken in, and which the cluster made that could pass for one: each is once, also where
-/// it was revoked since.
+/// The key prefix that marks imported first tokens, and issued ones that could pass for one, so that none is imported again
+/// after it is revoked.
 const FOUNDED: &str = "founded/";
 
-/// Where it stands what admins did, by number.
+/// The key prefix of the numbered audit entries.
 const AUDIT: &str = "audit/";
 
-/// The most deeds that are kept; older ones go.
+/// The most audit entries kept; older ones are deleted.
 const DEEDS_MAX: u64 = 10_000;
 
 /// The most tokens that there are.
@@ -48,13 +48,13 @@ pub(crate) struct Store {
     pub(crate) authenticator: Arc<Authenticator>,
 }
 
-/// A new token, whose secret is told once.
+/// A newly issued token with its secret.
 pub(crate) struct Made {
     pub(crate) token: Token,
     pub(crate) record: Record,
 }
 
-/// A deed as it is kept.
+/// A stored audit entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Noted {
     pub(crate) at_ms: u64,
@@ -69,7 +69,7 @@ impl Store {
         self.authenticator.corrected_time_ms(self.clock.now_ms())
     }
 
-    /// Creates the space where it is not there yet.
+    /// Creates the space if it does not exist.
     pub(super) async fn found(&self, deadline: Instant) -> Result<(), Error> {
         let resolve =
             || self.service.send(Request::new(SPACE, deadline, 0, request::Operation::ResolveSpace));
@@ -88,7 +88,7 @@ impl Store {
         }
     }
 
-    /// All records, by the tokens' names. One that makes no sense is passed over: its token is unknown.
+    /// All records, by token name. A malformed record is skipped, so its token is unknown.
     pub(crate) async fn list(&self, deadline: Instant) -> Result<Vec<(String, Record)>, Error> {
         let mut records = Vec::new();
         let mut after = None;
@@ -111,7 +111,7 @@ impl Store {
         }
     }
 
-    /// Makes a token of that name, good for `lasts` or for ever.
+    /// Creates a token that is valid for `lasts`, or without expiry.
     pub(crate) async fn create(
         &self,
         name: &str,
@@ -133,8 +133,8 @@ impl Store {
         Ok(Made { token, record })
     }
 
-    /// Gives a token a new secret. The old one is good for `keeps`, so that its holders change over without haste. The new one is
-    /// for `lasts`, or for ever where that is nothing; or for as long as the old one was made for.
+    /// Gives a token a new secret. The old one stays valid for `keeps`, so that clients can switch. The new one is valid for
+    /// `lasts`: zero means no expiry, `None` the old secret's lifetime.
     pub(crate) async fn rotate(
         &self,
         name: &str,
@@ -166,7 +166,7 @@ impl Store {
         }
     }
 
-    /// Refuses where the token is the last by which others can be made.
+    /// Fails if this is the last token that can create others.
     pub(crate) async fn check_not_last(&self, name: &str, deadline: Instant) -> Result<(), Error> {
         match is_last_admin(name, &self.list(deadline).await?, self.now_ms()) {
             true => Err(Error::new(Code::BadRequest, LAST_ADMIN)),
@@ -174,13 +174,13 @@ impl Store {
         }
     }
 
-    /// Makes a token unknown.
+    /// Deletes a token.
     pub(crate) async fn revoke(&self, name: &str, deadline: Instant) -> Result<(), Error> {
         let delete = Operation::Delete { key: key(TOKENS, name), expect: Expect::Any };
         self.carry_out(delete, deadline).await.map(drop)
     }
 
-    /// Has this node's own token known to the others, in place of that of its last life.
+    /// Stores this node's token, replacing that of its previous run.
     pub(super) async fn register(&self, token: &Token, grant: Grant, deadline: Instant) -> Result<(), Error> {
         let (name, record) = self.record(token, grant);
         self.put(&name, &record, Expect::Any, deadline).await
@@ -196,7 +196,7 @@ impl Store {
         Record { grant, secrets: vec![secret(token, created_ms, lasts.map(millis))], created_ms }
     }
 
-    /// Takes in a first token that an operator gave a node, once: it can be revoked like any other. Whether that was now.
+    /// Imports an operator's first token once; it can be revoked like any other. Returns whether this call imported it.
     pub(super) async fn take_in(
         &self,
         token: &Token,
@@ -216,10 +216,7 @@ impl Store {
             Err(Error { code: Code::VersionMismatch { .. }, .. }) => {
                 let known = self.read(token.name(), deadline).await?.0;
                 if known.secrets.iter().all(|known| known.sha256 != record.secrets[0].sha256) {
-                    tracing::warn!(
-                        token = token.name(),
-                        "first token has a name that another has, and is not taken in"
-                    );
+                    tracing::warn!(token = token.name(), "first token was not imported: its name is in use");
                     return Ok(false);
                 }
                 false
@@ -230,7 +227,7 @@ impl Store {
         self.carry_out(put, deadline).await.map(|_| is_new)
     }
 
-    /// Has an admin's new secret not pass for a first token once it is revoked: the file of one may have it by then.
+    /// Marks a new admin secret as imported, so that a first-token file cannot restore it after it is revoked.
     async fn mark(&self, token: &Token, grant: &Grant, deadline: Instant) -> Result<(), Error> {
         if grant.role != Role::Admin {
             return Ok(());
@@ -239,7 +236,7 @@ impl Store {
         self.carry_out(put, deadline).await.map(drop)
     }
 
-    /// Writes down what an admin did, and forgets the oldest deed.
+    /// Appends an audit entry, and deletes the oldest beyond the limit.
     pub(super) async fn note(&self, deed: Deed, deadline: Instant) -> Result<(), Error> {
         let Deed { who, what, status } = deed;
         let noted = Noted { at_ms: self.now_ms(), who, what, status };
@@ -256,7 +253,7 @@ impl Store {
         }
     }
 
-    /// The last `count` deeds, the latest last.
+    /// The last `count` audit entries, oldest first.
     pub(crate) async fn deeds(&self, count: usize, deadline: Instant) -> Result<Vec<Noted>, Error> {
         let mut noted: Vec<Noted> = Vec::new();
         let mut after = None;
@@ -274,7 +271,7 @@ impl Store {
     async fn read(&self, name: &str, deadline: Instant) -> Result<(Record, Version), Error> {
         match self.carry_out(Operation::Get { key: key(TOKENS, name) }, deadline).await? {
             Reply::Value { value, version, .. } => {
-                let why = |error| Error::new(Code::Internal, format!("record makes no sense: {error}"));
+                let why = |error| Error::new(Code::Internal, format!("malformed token record: {error}"));
                 Ok((serde_json::from_slice(&value).map_err(why)?, version))
             }
             _ => Err(senseless()),
@@ -308,17 +305,17 @@ impl Store {
     }
 }
 
-/// What is kept of the token's secret, which was made at `now_ms`.
+/// The stored digest and expiry of a secret created at `now_ms`.
 fn secret(token: &Token, now_ms: u64, lasts_ms: Option<u64>) -> Secret {
     let until_ms = lasts_ms.map(|lasts_ms| now_ms.saturating_add(lasts_ms));
     Secret { sha256: token.digest(), until_ms }
 }
 
 fn senseless() -> Error {
-    Error::unknown(Code::Internal, "the node answered something that was not asked")
+    Error::unknown(Code::Internal, "unexpected reply type")
 }
 
-/// Where it stands that a secret was taken in.
+/// The key that marks a secret as imported.
 fn founded(token: &Token) -> Bytes {
     let digest = serde_json::to_string(&token.digest()).expect("a digest is text");
     key(FOUNDED, digest.trim_matches('"'))
@@ -337,7 +334,8 @@ fn request_id() -> u128 {
     u128::from(random.next_u64()) << 64 | u128::from(random.next_u64())
 }
 
-/// Whether a key of the space of tokens says who a node is. It does for one life of the node, and in its own cluster only.
+/// Whether a key of the token space holds a node's token. Such a token is valid for one run of the node, in its own cluster
+/// only.
 pub fn is_node_token(key: &[u8]) -> bool {
     let name = key.strip_prefix(TOKENS.as_bytes());
     name.is_some_and(|name| name.starts_with(NODE_PREFIX.as_bytes()))
@@ -346,7 +344,7 @@ pub fn is_node_token(key: &[u8]) -> bool {
 /// A token with a new secret.
 ///
 /// # Panics
-/// If no token may be called so.
+/// If `name` is not a valid token name.
 pub fn fresh_token(name: &str) -> Token {
     let mut secret = [0; SECRET_BYTES];
     raftstore::random().fill_bytes(&mut secret);

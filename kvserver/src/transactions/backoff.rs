@@ -1,4 +1,4 @@
-//! The pauses between attempts: each about twice the one before, less a random part, so that those who met do not meet again.
+//! Exponential backoff with jitter, so that conflicting transactions do not collide again.
 
 use proto::Error;
 use raftstore::random;
@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// How long to wait next, and until when at all.
+/// The next delay and the deadline.
 pub(super) struct Backoff {
     pause: Duration,
     deadline: Instant,
@@ -23,7 +23,7 @@ impl Backoff {
     /// Waits after an attempt that failed.
     ///
     /// # Errors
-    /// That attempt's, where no time is left for another.
+    /// That attempt's error, if no time is left for another.
     pub(super) async fn after(&mut self, error: Error) -> Result<(), Error> {
         if self.deadline.saturating_duration_since(Instant::now()) <= self.pause {
             return Err(error);

@@ -1,8 +1,8 @@
-//! Carries one transaction out, from what it reads to its answer.
+//! Coordinates one transaction, from its reads to its reply.
 //!
-//! Owns what is not in any shard yet: a coordinator that dies leaves keys held until the [driver](super::driver) asks for them,
-//! a second or two later where the deciding shard has a leader. Must never say that nothing was done once it has asked that
-//! shard to commit and has not heard.
+//! Owns only what no shard has yet. If a coordinator dies, its keys stay locked until the [driver](super::driver) resolves
+//! them, a second or two later if the deciding shard has a leader. Must never report "no effect" after a commit request to
+//! that shard went unanswered.
 
 use super::backoff::Backoff;
 use super::numbers::Numbers;
@@ -26,13 +26,13 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// How long a shard may take to prepare: the others hold their keys meanwhile.
+/// How long a shard may take to prepare, while the others hold their locks.
 const PREPARE_TIME: Duration = Duration::from_secs(1);
 
 /// The same where the parts together exceed one log entry, or every shard has a part.
 const BULK_PREPARE_TIME: Duration = Duration::from_millis(BULK_PREPARE_MS);
 
-/// After so many vain attempts a transaction that only reads holds its keys while it does.
+/// After this many failed attempts, a read-only transaction locks its keys while it reads.
 const ATTEMPTS_FREE: u32 = 3;
 
 /// Which limits apply to a transaction.
@@ -43,41 +43,41 @@ pub(crate) enum SizeClass {
     Bulk,
 }
 
-/// What was read of each key.
+/// The value read for each key.
 pub(super) type Seen = BTreeMap<Key, Option<KeyFound>>;
 
-/// Carries transactions out, each to its end, whether or not its caller waits.
+/// Runs transactions to completion, whether or not their callers wait.
 pub(crate) struct Coordinator {
     shards: Shards,
     pub(super) numbers: Numbers,
     tasks: Mutex<JoinSet<()>>,
 }
 
-/// One transaction.
+/// The execution of one transaction.
 pub(super) struct Run {
     pub(super) shards: Shards,
     pub(super) transaction: Transaction<SpaceId>,
     class: SizeClass,
 }
 
-/// Why an attempt did not succeed. Nothing was done, unless the error says otherwise.
+/// Why an attempt failed. It had no effect, unless the error says otherwise.
 pub(super) enum Setback {
-    /// The same may succeed at once.
+    /// An immediate retry may succeed.
     Again(Error),
     Final(Error),
 }
 
-/// What a plan came to.
+/// The result of committing a plan.
 pub(super) enum Committed {
-    /// It has taken effect; the deciding shard's revision by then.
+    /// It committed, at this revision of the deciding shard.
     Yes(Revision, Rest),
-    /// Nothing was done: a key was not as it must be.
+    /// No effect: a guard failed.
     No,
-    /// Nothing was done: a sequence is at this number.
+    /// No effect: a sequence is at this number.
     Overtaken(u64),
 }
 
-/// Who is to hear of a transaction that was answered: the shards that have prepared, then the one that decided.
+/// The shards to notify after the reply: the prepared ones, then the deciding one.
 pub(super) type Rest = Option<(TransactionId, Vec<ShardId>, ShardId)>;
 
 impl Coordinator {
@@ -100,7 +100,7 @@ impl Coordinator {
         self.see_through(async move { run.finish().await }).await
     }
 
-    /// A way to read and to commit.
+    /// Creates an empty transaction for reading and committing plans.
     pub(super) fn run(&self, deadline: Instant, request_id: u128) -> Run {
         let (conditions, then, otherwise) = (Vec::new(), Vec::new(), Vec::new());
         let transaction =
@@ -108,8 +108,8 @@ impl Coordinator {
         Run { shards: self.shards.clone(), transaction, class: SizeClass::Ordinary }
     }
 
-    /// Has `work` come to its end, whether or not its caller waits. It is answered once it has taken effect; who else is to
-    /// hear of it does then.
+    /// Runs `work` to completion, whether or not the caller waits. Replies as soon as it has taken effect, and notifies the
+    /// other shards afterwards.
     pub(super) async fn see_through<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<(T, Rest), Error>> + Send + 'static,
@@ -122,7 +122,7 @@ impl Coordinator {
                 Err(error) => (Err(error), None),
             };
             if tell.send(answer).is_err() {
-                tracing::debug!("a transaction has ended whose caller did not wait for it");
+                tracing::debug!("a transaction has ended, but its caller did not wait for it");
             }
             if let Some((transaction, others, decider)) = rest {
                 shards.conclude(transaction, &others, Some(decider)).await;
@@ -139,7 +139,7 @@ impl Coordinator {
     }
 }
 
-/// Refuses a transaction that no cluster would carry out.
+/// Rejects a transaction that is invalid in any cluster.
 pub(super) fn check(transaction: &Transaction<SpaceId>, class: SizeClass) -> Result<(), Error> {
     let Transaction { leases, conditions, then, otherwise, .. } = transaction;
     let lists = [
@@ -190,7 +190,7 @@ impl Run {
         unreachable!("there is always another attempt, until the deadline")
     }
 
-    /// Refuses what the sizes of keys and values and the rules of their spaces forbid.
+    /// Checks key and value sizes and the rules of their spaces.
     pub(super) fn admit(&self) -> Result<(), Error> {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
         let (router, expect) = (&self.shards.router, Expect::Any);
@@ -219,7 +219,7 @@ impl Run {
         Ok(())
     }
 
-    /// Refuses what the sizes of a key and its value and the rules of its space forbid.
+    /// Checks one operation's sizes and the rules of its space.
     pub(super) fn admit_operation(&self, place: &Key, operation: &proto::Operation<'_>) -> Result<(), Error> {
         let router = &self.shards.router;
         within(&router.limits, operation)?;
@@ -242,9 +242,9 @@ impl Run {
         };
         let (answer, plan) = self.decide(&seen);
         if plan.changes.is_empty() && plan.leases.is_empty() {
-            // One key was as it was seen at one moment. Several were so all together where they were held, or where none has
-            // changed by the time that all were read. A key that came and went in between is absent both times, though:
-            // where one was absent, the shards have to say that all are as they were seen.
+            // A single read is atomic. Several are a snapshot if the keys were locked, or if a second read finds no change.
+            // A key created and deleted in between is absent both times, though, so if any key was absent the shards must
+            // validate all of them.
             if plan.guards.len() < 2 || attempt > ATTEMPTS_FREE {
                 return Ok((answer, None));
             }
@@ -260,8 +260,7 @@ impl Run {
         }
     }
 
-    /// What is to be done, where the shards can judge all conditions themselves and there is nothing to tell but whether
-    /// they held.
+    /// A plan that needs no reads, if the shards can check all conditions and the reply is only whether they held.
     fn plan_at_once(&self) -> Option<Plan> {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
         let guards = conditions.iter().map(|(place, test)| match test {
@@ -287,13 +286,13 @@ impl Run {
         })
     }
 
-    /// Whether it matters how much the space of a key holds.
+    /// Whether a key's space has limits.
     pub(super) fn is_limited(&self, place: &Key) -> bool {
         let rules = self.shards.router.rules(place.space).ok().flatten();
         rules.is_some_and(|rules| rules.limits != SpaceLimits::default())
     }
 
-    /// The keys whose values matter, before it is known which actions are carried out.
+    /// The keys to read before it is known which branch runs.
     fn keys_to_read(&self) -> BTreeSet<Key> {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
         let read = |action: &&KeyAction<SpaceId>| {
@@ -303,7 +302,7 @@ impl Run {
         conditions.iter().map(|(place, _)| place).chain(actions).cloned().collect()
     }
 
-    /// Reads keys, all of them no earlier than now.
+    /// Reads keys linearizably.
     pub(super) async fn read(&self, keys: &BTreeSet<Key>) -> Result<Seen, Setback> {
         let mut by_space: BTreeMap<SpaceId, Vec<&Key>> = BTreeMap::new();
         keys.iter().for_each(|key| by_space.entry(key.space).or_default().push(key));
@@ -325,7 +324,7 @@ impl Run {
             .await
     }
 
-    /// What the transaction answers where the keys are as they were seen, and what it does.
+    /// The transaction's reply and plan for the values in `seen`.
     fn decide(&self, seen: &Seen) -> (Transacted, Plan) {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
         let holds = |(place, test): &(Key, KeyTest)| match test {
@@ -353,7 +352,7 @@ impl Run {
         let mut adds = BTreeMap::new();
         for (place, value, _) in changes.iter().filter(|(place, ..)| self.is_limited(place)) {
             let Some(value) = value else { continue };
-            // A space that was given limits since was not read: its key counts as a new one.
+            // A key in a space that has got limits since was not read, and counts as new.
             let found = seen.get(place).and_then(Option::as_ref);
             let before = found.map(|found| place.key.len() + found.value.len());
             let more = (place.key.len() + value.len()).saturating_sub(before.unwrap_or(0));
@@ -372,7 +371,7 @@ impl Run {
         Ok(())
     }
 
-    /// Carries a plan out where all its guards hold; `decider` is the shard that decides, where that matters.
+    /// Commits a plan if all its guards hold; `decider` selects the deciding shard if that matters.
     pub(super) async fn commit(&self, plan: &Plan, decider: Option<ShardId>) -> Result<Committed, Setback> {
         let (shards, request_id) = (&self.shards, self.transaction.request_id);
         let began_ms = shards.router.host.clock_ms();
@@ -394,7 +393,7 @@ impl Run {
             && shards.are_together(others.iter().copied().chain([decider]))
         {
             let commit = last.commit_together(shards, decider, &parts);
-            // Where it is called off, one of the shards has gone elsewhere.
+            // An abort here means that one of the shards has moved.
             if let Some(committed) = self.ask_to_commit(commit, began_ms, (transaction, &[], decider)).await?
             {
                 return Ok(committed);
@@ -436,8 +435,7 @@ impl Run {
         decided.ok_or_else(|| Setback::Again(called_off()))
     }
 
-    /// Has the last shard decide; the others have prepared since `began_ms`. `None` where it has called the
-    /// transaction off.
+    /// Asks the last shard to decide; the others have prepared since `began_ms`. `None` if it has aborted the transaction.
     async fn ask_to_commit(
         &self,
         commit: Operation,
@@ -453,7 +451,7 @@ impl Run {
                 }
                 return Ok(Some(Committed::Yes(revision, rest)));
             }
-            // It may have taken effect: the others ask for themselves.
+            // It may have committed; the other shards will ask the deciding one.
             Err(error) if error.outcome == Outcome::Unknown => return Err(Setback::Final(error)),
             Ok((Standing::Overtaken { last }, _)) => Ok(Some(Committed::Overtaken(last))),
             Ok(_) => Ok(None),
@@ -474,7 +472,7 @@ impl Setback {
     /// Waits before the next attempt.
     ///
     /// # Errors
-    /// That of this one, where another is of no use, or no time is left for it.
+    /// This attempt's error, if it is final or no time is left.
     pub(super) async fn wait_out(self, backoff: &mut Backoff) -> Result<(), Error> {
         match self {
             Self::Again(error) => backoff.after(error).await,
@@ -485,12 +483,12 @@ impl Setback {
     pub(super) fn changed() -> Self {
         Self::Again(Error::new(
             Code::Contended,
-            "others have changed again and again what the transaction read",
+            "other writers kept changing the keys that the transaction read",
         ))
     }
 }
 
-/// What a refusal by a shard means for the transaction, of which nothing was done.
+/// Classifies a shard's rejection of a transaction that had no effect.
 fn not_committed(error: Error) -> Result<Committed, Setback> {
     match error.code {
         Code::VersionMismatch { .. } => Ok(Committed::No),
@@ -513,12 +511,12 @@ fn found(answer: Answer) -> Result<Option<KeyFound>, Error> {
     }
 }
 
-/// That a key is still what it was.
+/// The condition that a key is unchanged since it was read.
 pub(super) fn as_seen(found: Option<&KeyFound>) -> Expect {
     found.map_or(Expect::Absent, |found| Expect::Exactly { version: found.version, revision: found.revision })
 }
 
-/// Whether a key that was seen so meets a condition.
+/// Whether a key as read meets a condition.
 pub(super) fn meets(found: Option<&KeyFound>, expect: Expect) -> bool {
     let (version, revision) = found.map_or_else(Default::default, |found| (found.version, found.revision));
     holds(expect, version, revision)

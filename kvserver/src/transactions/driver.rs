@@ -1,9 +1,8 @@
-//! Does what is left to the leaders of shards: finishes the transactions that their coordinators have left, ends leases, and has
-//! keys go whose time is over.
+//! Background work of shard leaders: finishes abandoned transactions, and expires leases and keys.
 //!
-//! A shard that has prepared asks the one that decides, which calls off what it has not heard of. One that has decided tells
-//! the others, and forgets it once all have heard. Any number of nodes may do the same at once: each word, said again,
-//! changes nothing.
+//! A prepared shard asks the deciding one, which aborts a transaction that it does not know. A deciding shard notifies the
+//! others, and deletes its record once all have answered. Any number of nodes may do this at once, because every message is
+//! idempotent.
 
 use super::Shards;
 use crate::machine::{Errand, KvMachine};
@@ -18,18 +17,18 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// How often it is looked for them.
+/// How often the driver checks for work.
 const PACE: Duration = Duration::from_millis(250);
 
-/// How old the last command of a group may be in which leases or keys end with time. So much longer may these last where a
-/// leader fails and a replica takes over that has just started.
+/// The greatest age of the last command in a group with expiring leases or keys. They may last this much longer if a leader
+/// fails and a freshly started replica takes over.
 const TIME_LAG_MAX: Duration = Duration::from_secs(5);
 
-/// The most errands of a shard in one round, and of a group at the same time.
+/// The most recovery tasks per shard in one round, and per group at a time.
 const OF_SHARD_MAX: usize = 64;
 const AT_ONCE_MAX: usize = 256;
 
-/// What is done for a group: what is due does not wait for errands, which wait for other groups.
+/// The two kinds of round, kept apart so that expiry does not wait for recovery, which waits for other groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Round {
     Due,
@@ -42,7 +41,7 @@ pub(crate) struct TransactionDriver {
 }
 
 impl TransactionDriver {
-    /// Runs until it is dropped. A group that waits for another holds up none but itself.
+    /// Runs until it is dropped. A group that waits for another delays only itself.
     pub(crate) async fn run(self) {
         let (mut rounds, mut at_work) = (JoinSet::new(), BTreeSet::new());
         loop {
@@ -72,7 +71,7 @@ async fn tend(shards: Shards, replica: Arc<Replica>, round: Round) -> (GroupId, 
             let due = replica.group.read_stale(|machine: &KvMachine| machine.due_shards(now_ms));
             shards.expire(&due).await;
             if let Err(error) = replica.group.log_time(TIME_LAG_MAX).await {
-                tracing::debug!(group = %replica.group.id(), %error, "the log does not say what time it is");
+                tracing::debug!(group = %replica.group.id(), %error, "cannot log the current time");
             }
         }
         Round::Errands => {
@@ -87,8 +86,8 @@ async fn tend(shards: Shards, replica: Arc<Replica>, round: Round) -> (GroupId, 
     (replica.group.id(), round)
 }
 
-/// The errands of a group in one round. A group that does not answer is waited for once: it would hold up all
-/// errands to others that come behind its own.
+/// One round of a group's recovery tasks. It waits for an unresponsive group only once, because that would delay all tasks
+/// queued behind.
 struct DriverPass {
     shards: Shards,
     /// The groups that have not answered.
@@ -96,7 +95,7 @@ struct DriverPass {
 }
 
 impl DriverPass {
-    /// Does one errand, as far as others answer.
+    /// Runs one recovery task, as far as other shards answer.
     async fn run(&self, shard: ShardId, errand: Errand) {
         let shards = &self.shards;
         match errand {
@@ -104,7 +103,7 @@ impl DriverPass {
                 let committed = match shards.say(transaction, Word::Ask, &[decider]).await.pop() {
                     Some(Ok(standing)) => standing == Standing::Committed,
                     Some(Err(error)) => {
-                        tracing::debug!(%transaction, %error, "it is not known yet what became of a transaction");
+                        tracing::debug!(%transaction, %error, "a transaction's decision is not known yet");
                         return self.note_silent(&[decider]);
                     }
                     None => return,
@@ -112,7 +111,7 @@ impl DriverPass {
                 tracing::info!(%transaction, committed, "finishing a transaction that its coordinator has left");
                 shards.say(transaction, Word::Finish { committed }, &[shard]).await;
             }
-            // Where one of them is silent, the leaders of the others ask what became of it.
+            // If one of them is unresponsive, the other shards' leaders ask for the decision themselves.
             Errand::Tell { transaction, others } if !others.iter().any(|other| self.is_silent(*other)) => {
                 self.note_silent(&shards.conclude(transaction, &others, Some(shard)).await);
             }
@@ -145,8 +144,7 @@ mod tests {
     use proto::{Code, Epoch, LeaseId, TransactionId};
     use tokio::time::Instant;
 
-    /// However many errands need a group that does not answer, it is waited for once, and all others are
-    /// done.
+    /// However many tasks need an unresponsive group, it is waited for once, and all other tasks finish.
     #[tokio::test]
     async fn a_silent_group_is_waited_for_once() {
         let bench = Bench::start().await;

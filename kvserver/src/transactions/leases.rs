@@ -1,4 +1,4 @@
-//! Leases, and writes that have to do with them.
+//! Lease operations, and writes that attach to or depend on a lease.
 
 use super::backoff::Backoff;
 use super::coordinator::{Committed, Coordinator, Rest, Run, Setback, as_seen, meets};
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use tokio::time::Instant;
 
 impl Coordinator {
-    /// Grants a lease, or does something with one.
+    /// Grants, renews, reads or revokes a lease.
     pub(crate) async fn lease(
         &self,
         ask: LeaseAsk,
@@ -36,7 +36,7 @@ impl Coordinator {
         shards.lease(shard, word, deadline, request_id).await
     }
 
-    /// Carries out a write of one key that has to do with leases.
+    /// Executes a single-key write that involves a lease or a TTL.
     pub(crate) async fn write_leased(
         &self,
         scope: RequestScope,
@@ -50,7 +50,7 @@ impl Coordinator {
 }
 
 impl Run {
-    /// Writes a key if it is still as it was seen, and a lease is alive.
+    /// Writes a key if it is unchanged since it was read and the lease is alive.
     async fn write_once(
         &self,
         space: SpaceId,
@@ -70,7 +70,7 @@ impl Run {
         let found = seen[&place].as_ref();
         let (value, stay) = match (value, operation) {
             (Some(more), Operation::Append { .. }) => {
-                // More of a value is no other: it stays as long as it would have.
+                // An append keeps the key's expiry.
                 let stay = if terms.stay == Stay::Forever { Stay::AsBefore } else { terms.stay };
                 (Some(extended(found, more)), stay)
             }
@@ -111,7 +111,7 @@ impl Run {
     }
 }
 
-/// What became of the keys of a lease that has ended.
+/// The progress of removing an ended lease's keys.
 struct LeaseReleaseProgress {
     /// Whether none is left.
     is_done: bool,
@@ -127,7 +127,7 @@ fn extended(found: Option<&KeyFound>, more: &Bytes) -> Bytes {
 }
 
 impl Shards {
-    /// Asks a shard something of a lease, once no transaction under way rests on it.
+    /// Sends a lease operation to a shard, and retries while a transaction relies on the lease.
     async fn lease(
         &self,
         shard: ShardId,
@@ -152,7 +152,7 @@ impl Shards {
         }
     }
 
-    /// Has shards do what has become due in them. What fails is done later.
+    /// Applies the due expirations in these shards. Failures are retried later.
     pub(super) async fn expire(&self, due: &[ShardId]) {
         if due.is_empty() {
             return;
@@ -162,19 +162,19 @@ impl Shards {
         for (shard, error) in
             due.iter().zip(answers).filter_map(|(shard, answer)| Some((shard, answer.err()?)))
         {
-            tracing::debug!(%shard, %error, "what is due in a shard waits");
+            tracing::debug!(%shard, %error, "expiry failed; the shard waits for the next round");
         }
     }
 
-    /// Removes the keys of a lease that has ended from these shards, and forgets it where they `are_all` that
-    /// have any. What fails is done later; tells which shards did not answer.
+    /// Removes an ended lease's keys from these shards, and deletes the lease if they `are_all` that have any. Failures are
+    /// retried later. Returns the shards that did not answer.
     pub(super) async fn end_lease(&self, lease: LeaseId, homes: &[ShardId], are_all: bool) -> Vec<ShardId> {
         let until = Instant::now() + CONCLUDE_TIME;
         let LeaseReleaseProgress { is_done, silent } = self.release(lease, homes, until).await;
         if is_done && are_all {
             let forget = Operation::Lease { key: self.key_of(lease.shard()), word: LeaseWord::Forget(lease) };
             if let Err(error) = self.ask_one(forget, until, u128::from(lease.0)).await {
-                tracing::debug!(%lease, %error, "a lease that has ended is not forgotten yet");
+                tracing::debug!(%lease, %error, "a lease has ended but cannot be deleted yet");
             }
         }
         silent

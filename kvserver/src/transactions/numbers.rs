@@ -1,13 +1,13 @@
-//! What this node knows of the sequences that it writes to: the last number of each, in whose line its writers stand.
+//! Caches the last number of each sequence that this node writes to; its lock serializes the writers.
 
 use super::plan::Key;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The most sequences of which the last number is remembered here.
+/// The most cached sequences.
 const REMEMBERED_MAX: usize = 1 << 12;
 
-/// The last number of a sequence, as far as this node knows; held by the write that takes the next.
+/// A sequence's last known number; locked by the write that takes the next.
 pub(super) type Last = Arc<tokio::sync::Mutex<u64>>;
 
 /// The sequences that this node writes to.

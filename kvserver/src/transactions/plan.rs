@@ -1,4 +1,4 @@
-//! What a transaction is to do, and each shard's part of it.
+//! A transaction's commit plan, and each shard's part of it.
 
 use super::Shards;
 use crate::service::{KeyAction, KeyPlace, Operation};
@@ -9,17 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A key of a known space.
 pub(super) type Key = KeyPlace<SpaceId>;
 
-/// What becomes of a key: its value, and until when it stays.
+/// A key with its new value, if any, and its expiry.
 pub(super) type Change = (Key, Option<Bytes>, Stay);
 
-/// What is to be done and what it rests on.
+/// A transaction's changes and the conditions that they rely on.
 #[derive(Default)]
 pub(super) struct Plan {
     pub(super) guards: Vec<(Key, Expect)>,
     pub(super) changes: Vec<Change>,
     /// Leases that must be alive.
     pub(super) leases: Vec<LeaseId>,
-    /// The numbers that it takes of sequences: the prefix, the last one before, and this one.
+    /// The sequence numbers that it takes: the prefix, the previous number and the new one.
     pub(super) numbers: Vec<(Key, u64, u64)>,
     /// Range guards, each with the shard that checks it.
     pub(super) ranges: Vec<(ShardId, Key, Expect)>,
@@ -69,7 +69,7 @@ impl Plan {
         guards.chain(changes).sum()
     }
 
-    /// The parts of all shards that it concerns, of so many.
+    /// Splits the plan by shard, in a cluster of `shards` shards.
     pub(super) fn parts(&self, shards: u32) -> BTreeMap<ShardId, ShardPlan> {
         let mut parts = BTreeMap::<ShardId, ShardPlan>::new();
         let shard = |place: &Key| proto::shard_of(&place.key, shards);

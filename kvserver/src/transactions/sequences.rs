@@ -1,8 +1,8 @@
 //! Numbered keys: `jobs/` and then `jobs/0000000042`, in order and without a gap.
 //!
-//! The shard of the prefix remembers the last number, which changes with the write that takes the next. A node's own writes to
-//! one sequence stand in line, so that each knows the last number and costs one transaction; where nodes meet, the shard says
-//! to the one that came late how far it is. A sequence of which no shard knows goes on behind the keys that are there.
+//! The prefix's shard stores the last number and updates it with the write that takes the next. A node serializes its own
+//! writes to a sequence, so each knows the last number and costs one transaction; if nodes race, the shard tells the loser
+//! the current number. An unknown sequence continues after the existing keys.
 
 use super::backoff::Backoff;
 use super::coordinator::{Committed, Coordinator, Rest, Run};
@@ -14,11 +14,10 @@ use proto::{Code, Error, Expect, SequencePosition};
 use std::collections::BTreeMap;
 use tokio::time::timeout_at;
 
-/// How many digits a number has, so that keys are in its order.
+/// The digits of a number, fixed so that keys sort numerically.
 const DIGITS: usize = 10;
 
-/// How many keys are looked at together in search of a number, and how many bytes they may have with their
-/// values.
+/// The page size, in keys and in bytes, of scans that search for a number.
 const PAGE: u32 = 1_000;
 const PAGE_BYTES: u32 = 256 << 10;
 
@@ -26,7 +25,7 @@ fn numbered(prefix: &Bytes, number: u64) -> Bytes {
     proto::numbered_key(prefix, number).into()
 }
 
-/// The number that a key has behind the prefix; what follows it belongs to what was written there.
+/// The number that follows the prefix in a key; any suffix is ignored.
 fn number_of(prefix: &Bytes, key: &[u8]) -> Option<u64> {
     let digits = key.strip_prefix(&prefix[..])?.first_chunk::<DIGITS>()?;
     std::str::from_utf8(digits)
@@ -59,7 +58,7 @@ impl Coordinator {
         self.see_through(work).await
     }
 
-    /// Forgets a sequence: the next number is then found by the keys that are there.
+    /// Deletes a sequence; the next number then follows the existing keys.
     pub(crate) async fn forget_sequence(&self, scope: RequestScope, prefix: Bytes) -> Result<(), Error> {
         let (run, sequence) =
             (self.run(scope.deadline, scope.request_id), Key { space: scope.space, key: prefix });
@@ -78,7 +77,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Has the next number be above `number`, and above those of the keys that are there. Never lowers any.
+    /// Raises a sequence so that its next number is above `number` and the existing keys. Never lowers it.
     pub(crate) async fn raise_sequence(
         &self,
         scope: RequestScope,
@@ -90,7 +89,7 @@ impl Coordinator {
         run.admit_sequence(&sequence)?;
         let mut last = run.last_taken(&sequence).await?;
         loop {
-            // The first number goes by the keys that are there. Nearly always none is beyond.
+            // The first number depends on the existing keys. Usually none is higher.
             let next = if last == 0 { run.last_written(&sequence, number).await? } else { number.max(last) };
             if next == last {
                 return Ok(last);
@@ -122,7 +121,7 @@ impl Run {
         Ok(SequencePosition { last, next })
     }
 
-    /// Writes a value under the next number; `last` is the last one that the shard of the prefix was known to remember.
+    /// Writes a value under the next number; `last` is the last number known from the prefix's shard.
     async fn take_number(
         &self,
         sequence: &Key,
@@ -161,16 +160,16 @@ impl Run {
                     *last = at;
                     number = self.next_after(sequence, at).await?;
                 }
-                // Somebody has written that key by its name.
+                // A client has written that key directly.
                 Ok(Committed::No) => number = self.free_from(sequence, number).await?,
                 Err(setback) => setback.wait_out(&mut backoff).await?,
             }
         }
     }
 
-    /// The last number that was taken, as the shard of the prefix remembers it; 0 for none.
+    /// The last number taken, according to the prefix's shard; 0 for none.
     async fn last_taken(&self, sequence: &Key) -> Result<u64, Error> {
-        // No sequence is at this number: it is told how far it is.
+        // No sequence reaches this number, so the shard replies with the current one.
         let plan = Plan { numbers: vec![(sequence.clone(), u64::MAX, 0)], ..Plan::default() };
         match self.commit_patiently(&plan).await? {
             Committed::Overtaken(last) => Ok(last),
@@ -185,10 +184,10 @@ impl Run {
         Ok(if last == 0 { self.last_written(sequence, 0).await? + 1 } else { last + 1 })
     }
 
-    /// The highest number above `least` under which anything is written, or else `least`.
+    /// The highest number above `least` that has a key, or else `least`.
     ///
-    /// What is no number may stand among the numbers, in any amount. Each turn looks only between what was
-    /// found and what was found empty, so that such keys are passed over once in all.
+    /// Any number of non-numeric keys may lie among the numbers. Each round searches only between the highest hit and the
+    /// range known to be empty, so such keys are scanned once in total.
     async fn last_written(&self, sequence: &Key, least: u64) -> Result<u64, Error> {
         let (mut last, mut most) = (least, SEQUENCE_NUMBER_MAX);
         while last < most {
@@ -201,11 +200,11 @@ impl Run {
         Ok(last)
     }
 
-    /// The first number from `number` on under which anything is written; none is beyond `most`.
+    /// The first number from `number` on that has a key; none is beyond `most`.
     async fn first_between(&self, sequence: &Key, number: u64, most: u64) -> Result<Option<u64>, Error> {
         let prefix = &sequence.key;
         let (start, end) = (numbered(prefix, number), numbered(prefix, most));
-        // The first key has it, unless there are others than numbers.
+        // The first key is enough, unless there are non-numeric keys.
         let (mut after, mut limit) = (None, 1);
         loop {
             let (records, more) = self.scan_page(sequence, (start.clone(), after), limit).await?;
@@ -255,7 +254,7 @@ impl Run {
         }
     }
 
-    /// Carries out a plan that others may hinder for a while.
+    /// Commits a plan, retrying conflicts.
     async fn commit_patiently(&self, plan: &Plan) -> Result<Committed, Error> {
         self.retry(|_| self.commit(plan, None)).await
     }
@@ -265,7 +264,7 @@ impl Run {
 mod tests {
     use super::*;
 
-    /// A key's number is found again, also in front of what else was written there.
+    /// A key's number is parsed back, even with a suffix.
     #[test]
     fn keys_have_their_numbers() {
         let prefix = Bytes::from_static(b"jobs/");

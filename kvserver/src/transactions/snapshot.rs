@@ -1,7 +1,7 @@
-//! Many keys as they are at one moment, however busy they are.
+//! Reads a consistent snapshot of many keys, however often they change.
 //!
-//! Where others change some of them all the time, reading twice never sees the same. So the keys are held while they are read,
-//! shard by shard in one order: who does the same stands in line behind, and nobody waits in a circle.
+//! If some keys change constantly, two reads never agree. The keys are therefore locked during the read, in shard order, so
+//! that concurrent readers queue and cannot deadlock.
 
 use super::backoff::Backoff;
 use super::coordinator::{Run, Seen, Setback};
@@ -12,7 +12,7 @@ use proto::{Code, Error, Expect, Outcome, Standing};
 use std::collections::BTreeSet;
 
 impl Run {
-    /// Reads keys at a moment at which none of them changes.
+    /// Reads keys while they are locked.
     pub(super) async fn read_held(&self, keys: &BTreeSet<Key>) -> Result<Seen, Setback> {
         let (shards, transaction) = (&self.shards, draw());
         let began_ms = shards.router.host.clock_ms();
@@ -26,7 +26,7 @@ impl Run {
                 self.hold(part.prepare(shards, at, transaction, decider)).await?;
             }
             let seen = self.read(keys).await?;
-            // A shard that has let go of its keys in between has asked the last one first, which then refuses this.
+            // A shard that released its locks meanwhile has asked the deciding shard first, which then rejects this commit.
             let commit = ShardPlan::default().commit(shards, decider, transaction, &held);
             let (deadline, request_id) = (self.transaction.deadline, self.transaction.request_id);
             let answer = shards.ask_to_commit(commit, began_ms, deadline, request_id).await;
@@ -36,12 +36,12 @@ impl Run {
             }
         };
         let read = read.await;
-        // It changes nothing, whatever became of it.
+        // The transaction changes nothing, whatever its decision.
         shards.conclude(transaction, &held, read.is_ok().then_some(decider)).await;
         read
     }
 
-    /// Has a shard hold the keys of its part, once others have let go of them.
+    /// Locks the keys of a shard's part, retrying until others release them.
     async fn hold(&self, prepare: Operation) -> Result<(), Setback> {
         let (deadline, request_id) = (self.transaction.deadline, self.transaction.request_id);
         let mut backoff = Backoff::until(deadline);

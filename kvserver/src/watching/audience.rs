@@ -1,11 +1,11 @@
-//! Who watches what on this node, and how far each shard has been told.
+//! The registry of this node's watchers, and the delivery progress of each shard.
 //!
-//! Owns the *front* of each shard that is watched: all changes up to it were handed to those who want them. A watcher who
-//! begins further back *joins*: it is told what it lacks by itself until it has reached the front, and is one of many from
-//! then on. Watchers are found by key and by prefix, so that a change costs those alone who asked for it.
+//! Owns the *front* of each watched shard: all changes up to it have been delivered. A watcher that starts further back
+//! *joins*: it catches up separately until it reaches the front, and then shares the common stream. Watchers are indexed by
+//! key and prefix, so a change costs only those that match it.
 //!
-//! Pure but for the queues: what replicas are to be asked comes out, what they answered goes in. A watcher drops what it
-//! knows already, so telling a change twice does no harm; leaving one out would.
+//! Pure except for the queues: it produces requests for replicas and consumes their replies. A watcher drops duplicates, so
+//! delivering a change twice is safe; skipping one is not.
 
 use crate::machine::Change;
 use crate::service::{KeyChange, Watched};
@@ -19,37 +19,37 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// The most messages that wait for a watcher; one that leaves more unread begins again where it stands.
+/// The most queued messages per watcher; a slower one resumes from its position.
 const QUEUE_MAX: usize = 16;
 
-/// The filter is gathered anew after as many questions as have paid for all watchers, so many each.
+/// The filter is rebuilt after one request per this many watchers, which amortizes the cost.
 const GATHERED_EACH: usize = 64;
 
-/// Changes that a watcher wants to hear of.
+/// A batch of changes for one watcher.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct News {
-    /// Those of each shard in order.
+    /// In order within each shard.
     pub(crate) changes: Vec<Arc<KeyChange>>,
-    /// All of these shards is told up to these revisions.
+    /// These shards are delivered completely up to these revisions.
     pub(crate) reached: Positions,
-    /// Of these shards, all is told that there was when the watcher began.
+    /// The shards in which the watcher has caught up with everything that existed at its start.
     pub(crate) joined: Vec<ShardId>,
 }
 
-/// What a watcher is told.
+/// A message in a watcher's queue.
 #[derive(Clone, Debug)]
 pub(crate) enum Message {
-    /// Boxed, because each queue has room for many messages from its beginning.
+    /// Boxed, because each queue preallocates space for many messages.
     News(Box<News>),
-    /// All is told up to these revisions.
+    /// Everything is delivered up to these revisions.
     Reached(Arc<Positions>),
-    /// Some changes are forgotten.
+    /// Some changes have been compacted.
     Forgotten,
-    /// No replica of this group that is up to date has answered for a while.
+    /// No current replica of this group has answered for a while.
     Unanswered(GroupId),
 }
 
-/// A watcher, as long as it is one.
+/// Identifies a registered watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct WatcherId(u64);
 
@@ -60,20 +60,20 @@ struct Member {
     queue: mpsc::Sender<Message>,
 }
 
-/// A place in the order in which a group is asked: the lowest comes first.
+/// A position in the order of a group's queries; the lowest comes first.
 ///
-/// A replica answers questions in their order and tells 256 KiB in all; a larger change is told only where nothing was told
-/// before it. So whoever was told something had its chance, as had those before the first of these, who had nothing to hear:
-/// they queue behind all others, and the rest keep their places. Newcomers queue at the end, and the first one asked always
-/// had its chance. So nobody waits for more answers than there were questions before its own.
+/// A replica answers queries in order, with 256 KiB in total; a larger change is sent only if it comes first. Queries that
+/// got changes have had their turn, and so have the empty ones before the first of those: they move to the back, and the
+/// rest keep their positions. New queries join at the back, and the first query always has its turn. No query therefore
+/// waits for more replies than there were queries ahead of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Turn(u64);
 
 #[derive(Debug)]
 struct Front {
-    /// The group that is asked.
+    /// The group that is polled.
     home: GroupId,
-    /// `None` until a replica has told where the shard is.
+    /// `None` until a replica has reported the shard's revision.
     told: Option<Revision>,
     members: usize,
     /// How many of them want values.
@@ -81,12 +81,12 @@ struct Front {
     turn: Turn,
 }
 
-/// One that has not reached a front yet.
+/// A watcher that has not reached a shard's front yet.
 #[derive(Debug)]
 struct Joining {
     told: Option<Revision>,
-    /// How far the shard was when it was first asked for the watcher, who is told all up to there by itself: an answer may be
-    /// cut short, and then says nothing of the rest.
+    /// The shard's revision at the watcher's first query. The watcher catches up separately at least to there, because a
+    /// reply may be truncated.
     goal: Option<Revision>,
     turn: Turn,
 }
@@ -107,27 +107,26 @@ pub(crate) struct Audience {
     members: BTreeMap<WatcherId, Member>,
     fronts: BTreeMap<ShardId, Front>,
     joining: BTreeMap<(ShardId, WatcherId), Joining>,
-    /// The last place that was given away.
+    /// The last assigned position.
     turn: Turn,
     spaces: HashMap<SpaceId, Index>,
-    /// Lets through what any member wants.
+    /// Matches everything that any watcher wants.
     wanted: Arc<Filter>,
-    /// How many questions were asked since a member left for which `wanted` may let through more than need be.
+    /// The number of requests since a watcher left and `wanted` became possibly too wide.
     outdated: Option<usize>,
-    /// The groups that somebody asks.
+    /// The groups that have a reader task.
     asked: BTreeSet<GroupId>,
     is_closed: bool,
 }
 
-/// What a group is to be asked, and for whom: for all who watch the shard, or for one that joins.
+/// The queries for a group, each for all watchers of a shard or for one that is catching up.
 pub(crate) type Questions = Vec<(Option<WatcherId>, Cursor)>;
 
-/// A question with what was found.
+/// A query with its result.
 type Answered = ((Option<WatcherId>, Cursor), Found);
 
 impl Audience {
-    /// Adds a watcher that knows each of its shards up to a revision, or wants what comes from now on. `home` tells the
-    /// group of a shard.
+    /// Adds a watcher that starts in each shard after a revision, or from now. `home` maps a shard to its group.
     pub(crate) fn enter(
         &mut self,
         selection: Selection,
@@ -162,7 +161,7 @@ impl Audience {
         (id, messages)
     }
 
-    /// What is watched, and by how many: so many at most.
+    /// At most `most` watched keys and prefixes, with their watcher counts.
     pub(crate) fn selections(&self, most: usize) -> Vec<(SpaceId, Watched, usize)> {
         let of_space = |(space, index): (&SpaceId, &Index)| {
             let space = *space;
@@ -209,7 +208,7 @@ impl Audience {
         }
     }
 
-    /// Has all leave, and no more enter.
+    /// Removes all watchers and accepts no more.
     pub(crate) fn close(&mut self) {
         *self = Self { is_closed: true, ..Self::default() };
     }
@@ -218,12 +217,12 @@ impl Audience {
         self.is_closed
     }
 
-    /// How many watch.
+    /// The number of watchers.
     pub(crate) fn len(&self) -> usize {
         self.members.len()
     }
 
-    /// The groups that are to be asked and that nobody asks yet: the caller does from now on.
+    /// The watched groups without a reader task; the caller must start one for each.
     pub(crate) fn take_unasked(&mut self) -> Vec<GroupId> {
         let homes: BTreeSet<GroupId> = self.fronts.values().map(|front| front.home).collect();
         let new: Vec<GroupId> = homes.difference(&self.asked).copied().collect();
@@ -231,12 +230,12 @@ impl Audience {
         new
     }
 
-    /// The groups that are asked for these shards.
+    /// The groups that are polled for these shards.
     pub(crate) fn homes(&self, shards: &[ShardId]) -> BTreeSet<GroupId> {
         shards.iter().filter_map(|shard| Some(self.fronts.get(shard)?.home)).collect()
     }
 
-    /// What to ask a group, in this order. Where there is nothing, nobody asks it any more.
+    /// The queries for a group, in order. If there are none, its reader task ends.
     pub(crate) fn questions(&mut self, group: GroupId) -> Questions {
         let mut questions = Vec::new();
         for (&shard, front) in self.fronts.iter().filter(|(_, front)| front.home == group) {
@@ -246,7 +245,7 @@ impl Audience {
             }
             let joining = self.joining.range((shard, WatcherId(0))..=(shard, WatcherId(u64::MAX)));
             for ((_, id), one) in joining {
-                // Whoever asks from no revision on is told how far the shard is.
+                // A query without a revision returns the shard's current one.
                 let goal = (one.goal.is_none() && one.told.is_some()).then_some(None);
                 let asked = goal.into_iter().chain([one.told]);
                 questions.extend(asked.map(|after| (one.turn, (Some(*id), cursor(after)))));
@@ -259,8 +258,8 @@ impl Audience {
         questions.into_iter().map(|(_, question)| question).collect()
     }
 
-    /// What any member wants to hear of. Whoever asks [questions](Self::questions) asks for this at the same moment: what is
-    /// answered for all is handed to those alone who were members then.
+    /// The filter for all watchers. Callers take it together with the [queries](Self::questions), because shared results go
+    /// only to the watchers registered at that moment.
     pub(crate) fn wanted(&mut self) -> Arc<Filter> {
         if let Some(questions) = &mut self.outdated {
             *questions += 1;
@@ -273,13 +272,13 @@ impl Audience {
         self.wanted.clone()
     }
 
-    /// The place behind all others.
+    /// A new position at the back.
     fn last_turn(&mut self) -> Turn {
         self.turn.0 += 1;
         self.turn
     }
 
-    /// Has all who had their chance in an answer wait behind the others.
+    /// Moves the queries that had their turn in a reply to the back.
     fn queue_again(&mut self, answered: &[Answered]) {
         let turn = self.last_turn();
         let mut has_told = false;
@@ -300,8 +299,8 @@ impl Audience {
         }
     }
 
-    /// Takes in what a replica of `group` answered, all of one moment, to its first [questions](Self::questions) in their
-    /// order. Gives back the shards that the group does not serve, with where they went, as far as it knows.
+    /// Delivers one consistent reply of a replica of `group` to its first [queries](Self::questions), in order. Returns the
+    /// shards that the group does not serve, with their destinations if known.
     pub(crate) fn take(
         &mut self,
         group: GroupId,
@@ -309,13 +308,13 @@ impl Audience {
     ) -> BTreeMap<ShardId, Option<GroupId>> {
         let mut answered: Vec<Answered> = answered.into_iter().collect();
         self.queue_again(&answered);
-        // What is news to all comes before one of them joins, who would hear it twice otherwise.
+        // Shared changes come before a watcher joins, which would otherwise get them twice.
         answered.sort_by_key(|((whom, cursor), _)| (cursor.shard, *whom));
         let mut astray = BTreeMap::new();
         let mut news = BTreeMap::new();
         let mut lost = BTreeSet::new();
         for ((whom, Cursor { shard, after, .. }), found) in answered {
-            // It may have gone elsewhere since, or have lost all its watchers.
+            // The shard may have moved or lost all its watchers since.
             let Some(front) = self.fronts.get_mut(&shard).filter(|front| front.home == group) else {
                 continue;
             };
@@ -335,7 +334,7 @@ impl Audience {
                 }
                 (Found::Changes { revision, changes }, Some(id)) => {
                     let front = *front.told.get_or_insert(revision);
-                    // It may have left since it was asked for.
+                    // The watcher may have left since the query.
                     let Some(joining) = self.joining.get_mut(&(shard, id)) else { continue };
                     if after.is_none() {
                         joining.goal = Some(revision);
@@ -344,7 +343,7 @@ impl Audience {
                         }
                     }
                     let known = revision.max(after.unwrap_or_default());
-                    // A replica that has not come as far as the watcher says nothing of what it lacks.
+                    // A replica that is behind the watcher cannot tell what the watcher lacks.
                     let has_joined = Some(revision) >= joining.goal.max(Some(front)).max(after);
                     joining.told = Some(known);
                     if has_joined || after < Some(known) {
@@ -368,7 +367,7 @@ impl Audience {
         astray
     }
 
-    /// Has all leave who watch a shard of a group for which nobody answers.
+    /// Removes all watchers of an unresponsive group's shards.
     pub(crate) fn give_up(&mut self, group: GroupId) {
         let is_asked = |shard: &ShardId| self.fronts.get(shard).is_some_and(|front| front.home == group);
         let watching = self.members.iter().filter(|(_, member)| member.shards.iter().any(is_asked));
@@ -376,22 +375,22 @@ impl Audience {
         watching.into_iter().for_each(|id| self.dismiss(id, Message::Unanswered(group)));
     }
 
-    /// Has a watcher leave with a last message.
+    /// Removes a watcher with a final message.
     fn dismiss(&mut self, id: WatcherId, last: Message) {
         if let Some(member) = self.members.get(&id) {
-            // A queue that is full ends without it, and its watcher begins again where it stands.
+            // A full queue closes without it, and its watcher resumes from its position.
             drop(member.queue.try_send(last));
         }
         self.leave(id);
     }
 
-    /// Has a group asked for a shard; whether it is another one.
+    /// Sets the group that is polled for a shard; returns whether it changed.
     pub(crate) fn move_to(&mut self, shard: ShardId, home: GroupId) -> bool {
         let front = self.fronts.get_mut(&shard);
         front.is_some_and(|front| std::mem::replace(&mut front.home, home) != home)
     }
 
-    /// Tells all who have joined how far their shards have been told, so that they can go on from there.
+    /// Sends the shards' progress to all caught-up watchers, so that they can resume from there.
     pub(crate) fn tell_progress(&self) {
         let told = self.fronts.iter().filter_map(|(shard, front)| Some((*shard, front.told?)));
         let all: Arc<Positions> = Arc::new(told.collect());
@@ -404,12 +403,12 @@ impl Audience {
                 }
                 _ => all.clone(),
             };
-            // Who has not read what came before needs no mark behind it.
+            // A watcher with a full queue needs no progress mark.
             drop(member.queue.try_send(Message::Reached(of_member)));
         }
     }
 
-    /// Tells one that joins what it lacks of a shard, also where that is nothing: it knows then where it stands.
+    /// Delivers a shard's changes to a watcher that is catching up; even without changes it learns its position.
     fn tell_one(
         &self,
         id: WatcherId,
@@ -425,7 +424,7 @@ impl Audience {
         news.reached.push((shard, revision));
     }
 
-    /// Tells changes to those who want them and have joined.
+    /// Delivers changes to the matching watchers that have caught up.
     fn tell_all(
         &self,
         shard: ShardId,
@@ -480,7 +479,7 @@ fn shared(shard: ShardId, change: ToldChange) -> KeyChange {
     }
 }
 
-/// Removes a watcher of `name`; whether it was the last.
+/// Removes a watcher of `name`; returns whether it was the last.
 fn without(by_name: &mut HashMap<Bytes, BTreeSet<WatcherId>>, name: &Bytes, id: WatcherId) -> bool {
     let Some(ids) = by_name.get_mut(name) else { return false };
     ids.remove(&id);

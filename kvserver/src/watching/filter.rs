@@ -1,20 +1,20 @@
-//! Which changes the watchers of a node want to hear of, for the replicas that are asked: a few texts, however many watch.
+//! A bounded summary of the keys that a node's watchers want, which is sent to the polled replicas.
 //!
-//! It lets through all that anybody wants, and may let through more: where there are too many texts, those that are most
-//! alike become one shorter prefix, in the end a whole space. The [`audience`](super::audience) looks again at what comes.
+//! It matches everything that any watcher wants, and possibly more: if there are too many patterns, the most similar ones
+//! merge into a shorter prefix, at worst a whole space. The [`audience`](super::audience) filters the results exactly.
 
 use crate::service::Watched;
 use crate::watching::selection::Selection;
 use bincode::{Decode, Encode};
 use proto::SpaceId;
 
-/// The most texts, but for one of each space.
+/// The most patterns, except that each space keeps one.
 const TEXTS_MAX: usize = 64;
 
-/// The longest text. A longer one stands for all keys that begin as it does.
+/// The longest pattern; a longer one is truncated to a prefix.
 const TEXT_BYTES_MAX: usize = 128;
 
-/// Keys of a space: one, or all that begin so.
+/// One key or a prefix in a space.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) struct Pattern {
     space: SpaceId,
@@ -27,7 +27,7 @@ impl Pattern {
         Self { space, text: text.to_vec(), is_prefix: true }
     }
 
-    /// Whether it has all keys that `other` has.
+    /// Whether it matches every key that `other` matches.
     fn covers(&self, other: &Self) -> bool {
         self.has(other.space, &other.text) && (self.is_prefix || !other.is_prefix)
     }
@@ -36,7 +36,7 @@ impl Pattern {
         self.space == space && if self.is_prefix { key.starts_with(&self.text) } else { self.text == key }
     }
 
-    /// How many bytes both begin with; `None` where they are of different spaces.
+    /// The length of the common prefix; `None` for different spaces.
     fn alike(&self, other: &Self) -> Option<usize> {
         let same = self.text.iter().zip(&other.text).take_while(|(one, other)| one == other).count();
         (self.space == other.space).then_some(same)
@@ -56,13 +56,13 @@ impl From<&Selection> for Pattern {
     }
 }
 
-/// See the [module](self). In order, and none covers another: so the last one that is not behind a key is the only one that
-/// may have it.
+/// See the [module](self). The patterns are sorted and none covers another, so only the last one at or before a key can
+/// match it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Filter(Vec<Pattern>);
 
 impl Filter {
-    /// Lets these keys through as well.
+    /// Adds a pattern.
     pub(crate) fn add(&mut self, pattern: Pattern) {
         let mut next = Some(pattern);
         while let Some(pattern) = next {
@@ -76,23 +76,23 @@ impl Filter {
         }
     }
 
-    /// Whether somebody may want to hear of this key.
+    /// Whether any watcher may want this key.
     pub(crate) fn wants(&self, space: SpaceId, key: &[u8]) -> bool {
         self.at(space, key).is_some_and(|pattern| pattern.has(space, key))
     }
 
-    /// As it is sent to another node, which [gathers](FromIterator) it again.
+    /// The patterns, as sent to another node, which [collects](FromIterator) them again.
     pub(crate) fn patterns(&self) -> &[Pattern] {
         &self.0
     }
 
-    /// The last pattern that is not behind `text`.
+    /// The last pattern at or before `text`.
     fn at(&self, space: SpaceId, text: &[u8]) -> Option<&Pattern> {
         let behind = self.0.partition_point(|known| (known.space, &known.text[..]) <= (space, text));
         self.0[..behind].last()
     }
 
-    /// What two patterns of one space have in common that are the most alike; `None` where each space has one.
+    /// The common prefix of the two most similar patterns of one space; `None` if each space has only one.
     fn most_alike(&self) -> Option<Pattern> {
         let pairs = self.0.windows(2).filter_map(|pair| Some((pair[0].alike(&pair[1])?, &pair[0])));
         let (length, pattern) = pairs.max_by_key(|(length, _)| *length)?;
@@ -126,7 +126,7 @@ mod tests {
         pattern(space, Watched::Prefix(Bytes::copy_from_slice(prefix.as_bytes())))
     }
 
-    /// A few texts let through what they say and nothing else, in their space alone.
+    /// A few patterns match exactly, and only in their space.
     #[test]
     fn few_are_exact() {
         let filter: Filter =
@@ -149,7 +149,7 @@ mod tests {
         }
     }
 
-    /// Many texts become few prefixes, those first that have the most in common; each space keeps its own.
+    /// Many patterns merge into few prefixes, the most similar first; each space keeps its own.
     #[test]
     fn many_are_folded() {
         let locks = (0..10_000).map(|number| key(0, &format!("locks/{number:05}")));
@@ -174,7 +174,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever any text has is let through, in whatever order they come.
+        /// Every key that any pattern matches passes, in any insertion order.
         #[test]
         fn nothing_wanted_is_held_back(
             patterns in prop::collection::vec(any_pattern(), 0..200),

@@ -1,9 +1,8 @@
-//! Asks replicas for what is watched on this node: one reader for each group, however many watch.
+//! Polls replicas for the changes watched on this node, with one reader task per group for any number of watchers.
 //!
-//! A replica on this node is read whenever it has applied something; of a group without one, a member is asked on another
-//! node, which answers once there is something to tell. Any replica will do that is in touch with its leader: all tell the
-//! same changes under the same revisions, some a little later. One that still catches up, or is cut off, is passed by. The
-//! router's [`Routes`] remember which member answers, beyond any one watch.
+//! A local replica is read whenever it applies something. Without one, the hub long-polls a member on another node. Any
+//! replica in contact with its leader will do: all report the same changes at the same revisions, some a little later. One
+//! that is catching up or partitioned is skipped. The router's [`Routes`] remember which member answers, across watches.
 
 use crate::machine::KvMachine;
 use crate::replica::Replica;
@@ -25,52 +24,52 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-/// The number on the request lane under which nodes ask each other for all changes.
+/// The request lane's service number for polling all changes.
 pub(crate) const WATCH_SERVICE: u8 = 21;
 
-/// The number under which they ask for those alone that somebody wants. A build that does not know it is asked for all.
+/// The service number for polling filtered changes. A build without it is polled for all changes.
 pub(crate) const NARROW_WATCH_SERVICE: u8 = 23;
 
-/// The pause after something was told: what is written meanwhile is read at once.
+/// The delay after a delivery, which batches the writes in between.
 const PACE: Duration = Duration::from_millis(1);
 
-/// The pause before a shard is looked for elsewhere, and before a node is asked again that did not answer.
+/// The delays before a shard is sought in another group, and before an unresponsive node is retried.
 const SEARCH_PACE: Duration = Duration::from_millis(10);
 const RETRY_PACE: Duration = Duration::from_millis(100);
 
-/// How long a replica may have nothing to tell before it is asked anew, or another one where it has been cut off.
+/// The longest idle poll, after which the replica is polled again, or another one if it is partitioned.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The same where somebody waits to hear how far the shards are.
+/// The same while a watcher waits for the shards' revisions.
 const JOIN_WAIT: Duration = Duration::from_millis(10);
 
-/// How long a question to another node goes on once there is more to ask.
+/// How long a remote poll continues once there are new queries.
 const GATHER_PACE: Duration = Duration::from_millis(50);
 
-/// How much longer its answer may take.
+/// The extra time allowed for its reply.
 const WAIT_GRACE: Duration = Duration::from_secs(1);
 
-/// For how long all members of a group may be silent before its watchers hear of that.
+/// How long all members of a group may be unresponsive before its watchers are notified.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// How long it may take to find out why a replica knows less of a shard than a watcher.
+/// The timeout for finding out why a replica is behind a watcher.
 const CONFIRM_TIME: Duration = Duration::from_millis(500);
 
-/// How often watchers are told how far they have come.
+/// How often watchers get a progress notification.
 const PROGRESS_PACE: Duration = Duration::from_secs(5);
 
-/// The most that is asked in one message: a frame has room for them, and for what is found beside keys and values. The rest
-/// comes first the next time.
+/// The most queries per message, such that they and their results, without keys and values, fit a frame. The rest go first
+/// next time.
 const QUESTIONS_MAX: usize = FRAME_ROOM / 32;
 
-/// The most that watch at one node.
+/// The most watchers per node.
 const WATCHERS_MAX: usize = 100_000;
 
 /// See the [module](self).
 pub(crate) struct Hub {
     router: Arc<Router>,
     audience: Mutex<Audience>,
-    /// Changes whenever there is something else to ask for.
+    /// Signals that there are new queries.
     asks: watch::Sender<()>,
     /// When another node last answered for each group that is watched.
     remote_answers: Mutex<BTreeMap<GroupId, Instant>>,
@@ -86,12 +85,12 @@ impl Hub {
         }
     }
 
-    /// How many watch at this node.
+    /// The number of watchers at this node.
     pub(crate) fn watchers(&self) -> usize {
         self.lock().len()
     }
 
-    /// What is watched at this node, and by how many: so many at most.
+    /// At most `most` watched keys and prefixes, with their watcher counts.
     pub(crate) fn selections(&self, most: usize) -> Vec<(SpaceId, Watched, usize)> {
         self.lock().selections(most)
     }
@@ -101,10 +100,10 @@ impl Hub {
         self.router.shards
     }
 
-    /// Refuses a watch that may not be.
+    /// Checks that a watch is allowed.
     ///
     /// # Errors
-    /// Why it may not be, or may not be any more.
+    /// Why it is not, or no longer, allowed.
     pub(crate) fn permit(&self, selection: &Selection) -> Result<(), Error> {
         self.router.permit_read(selection.space)
     }
@@ -112,7 +111,7 @@ impl Hub {
     /// Whether changes of `shards` reach this node: each group has a replica here that is well in touch with its leader, or another
     /// node has answered for it after `since`.
     pub(super) fn is_current(&self, shards: &[ShardId], since: Instant) -> bool {
-        // Well before the replica is passed by, so that a caller's timeout starts early.
+        // Well before the replica is skipped, so that a caller's timeout starts early.
         let lag_max = self.router.touch_max * 2 / 3;
         let homes = self.lock().homes(shards);
         homes.into_iter().all(|group| {
@@ -125,7 +124,7 @@ impl Hub {
     /// Adds a watcher; see [`Audience::enter`].
     ///
     /// # Errors
-    /// [`Code::Overloaded`] where too many watch, [`Code::Unavailable`] where it is not known whom to ask.
+    /// [`Code::Overloaded`] with too many watchers, [`Code::Unavailable`] if a shard's group is unknown.
     pub(super) fn enter(
         &self,
         selection: Selection,
@@ -141,7 +140,10 @@ impl Hub {
             return Err(Error::new(Code::Unavailable, "the node is stopping"));
         }
         if audience.len() >= WATCHERS_MAX {
-            return Err(Error::new(Code::Overloaded, format!("{WATCHERS_MAX} watch at this node already")));
+            return Err(Error::new(
+                Code::Overloaded,
+                format!("this node already has {WATCHERS_MAX} watchers"),
+            ));
         }
         let entered = audience.enter(selection, from, |shard| home(shard).unwrap_or_default());
         drop(audience);
@@ -161,7 +163,7 @@ impl Hub {
         self.remote_answers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Has every group asked that somebody watches; runs until it is dropped. Then all watches end.
+    /// Runs a reader task for every watched group until it is dropped, which ends all watches.
     pub(crate) async fn run(self: Arc<Self>) {
         let _open = Open(self.clone());
         let mut readers = JoinSet::new();
@@ -184,7 +186,7 @@ impl Hub {
         }
     }
 
-    /// Asks one group for what is watched of it, until nothing is.
+    /// Polls one group for as long as it has watchers.
     async fn read(self: Arc<Self>, group: GroupId) {
         let mut asks = self.asks.subscribe();
         let mut was_given_up = false;
@@ -209,7 +211,7 @@ impl Hub {
                     // A replica whose disk stalls applies nothing, so only a timer shows that it has fallen behind.
                     let fresh_for =
                         self.router.touch_max.saturating_sub(replica.group.lag().unwrap_or_default());
-                    // Who holds on to a replica that ends here never hears that it has.
+                    // Holding the replica would hide its shutdown from this task.
                     drop(replica);
                     if self.take(group, questions, found).await {
                         sleep(PACE).await;
@@ -225,9 +227,9 @@ impl Hub {
                     }
                 }
                 None => {
-                    // What somebody waits for is asked to the end, and so is whatever was given up before. Where answers
-                    // take longer than others take to come, nobody would be told anything otherwise, nor would it be
-                    // found out that a member is silent.
+                    // A poll that a watcher waits for is not interrupted, nor is the one after an interrupted poll.
+                    // Otherwise, if watchers arrived faster than replies, nothing would be delivered and no unresponsive
+                    // member detected.
                     let joins = questions.iter().any(|(whom, _)| whom.is_some());
                     let is_urgent = joins || was_given_up;
                     let wait = if is_urgent { JOIN_WAIT } else { WAIT_MAX };
@@ -251,7 +253,7 @@ impl Hub {
         }
     }
 
-    /// Asks a group on other nodes, and hands out what was found; whether any of them answered.
+    /// Polls a group on other nodes and dispatches the results; returns whether any node answered.
     async fn ask_elsewhere(
         &self,
         group: GroupId,
@@ -269,7 +271,7 @@ impl Hub {
             Some(found) => drop(self.take(group, questions, found).await),
             None => {
                 sleep(RETRY_PACE).await;
-                // The group may be gone, and nobody is left who would say where its shards went.
+                // The group may be gone, with no member left to say where its shards went.
                 let asked = questions.iter().map(|(_, cursor)| (cursor.shard, None));
                 self.look_elsewhere(group, asked.collect());
             }
@@ -277,7 +279,7 @@ impl Hub {
         is_answered
     }
 
-    /// Hands out what was found; whether there was anything.
+    /// Dispatches the results; returns whether any was new.
     async fn take(&self, group: GroupId, questions: Questions, found: Vec<Found>) -> bool {
         let is_news = questions.iter().zip(&found).any(|((_, cursor), found)| found.is_news(cursor));
         let astray = self.lock().take(group, questions.into_iter().zip(found));
@@ -288,7 +290,7 @@ impl Hub {
         is_news
     }
 
-    /// Has other groups asked for shards that `group` does not serve.
+    /// Redirects the shards that `group` does not serve to their new groups.
     fn look_elsewhere(&self, group: GroupId, astray: BTreeMap<ShardId, Option<GroupId>>) {
         let Ok(map) = self.router.routes.map() else { return };
         let mut audience = self.lock();
@@ -303,8 +305,7 @@ impl Hub {
         }
     }
 
-    /// Asks one of a group's members after the other, on other nodes, first those that are likely to answer; `None` where
-    /// none does.
+    /// Tries a group's members on other nodes in turn, the most likely first; `None` if none answers.
     async fn ask(&self, mut question: NarrowQuestion) -> Option<Vec<Found>> {
         let map = self.router.routes.map().ok()?;
         let (group, count) = (question.question.group, question.question.cursors.len());
@@ -327,8 +328,8 @@ impl Hub {
                     self.router.routes.answered(group, node);
                     return Some(found);
                 }
-                Ok(_) => tracing::debug!(%group, %node, "changes were not told: the answer does not fit"),
-                Err(why) => tracing::debug!(%group, %node, why, "changes were not told"),
+                Ok(_) => tracing::debug!(%group, %node, "cannot fetch changes: the answer does not fit"),
+                Err(why) => tracing::debug!(%group, %node, why, "cannot fetch changes"),
             }
             // The watchers have waited already: the next member answers at once, or is passed over sooner.
             (question.question.wait_ms, time) = (0, WAIT_GRACE);
@@ -336,7 +337,7 @@ impl Hub {
         None
     }
 
-    /// Asks one node; for all changes, where it knows no other question.
+    /// Polls one node, without the filter if it does not support one.
     async fn call(
         &self,
         node: NodeId,
@@ -355,8 +356,8 @@ impl Hub {
     }
 }
 
-/// Waits until there is something else to ask for, and for whoever else comes by then: another node works on each question
-/// until it has something to tell, also on those that are given up here.
+/// Waits for new queries, and then a little longer to batch them: another node keeps working on each poll until it has
+/// changes, even on one that was cancelled here.
 async fn more_to_ask(asks: &mut watch::Receiver<()>) {
     // The sender is the hub's own, which outlives its readers.
     if asks.changed().await.is_ok() {
@@ -374,7 +375,7 @@ async fn local_replica_is_current(router: &Router, group: GroupId) {
     }
 }
 
-/// As long as watchers are told anything.
+/// Closes all watches when it is dropped.
 struct Open(Arc<Hub>);
 
 impl Drop for Open {
@@ -383,7 +384,7 @@ impl Drop for Open {
     }
 }
 
-/// This node's replica of a group, unless it still catches up or is cut off: it hears of no change then, or late.
+/// This node's replica of a group, unless it is catching up or partitioned and so sees changes late or never.
 fn replica_of(router: &Router, group: GroupId) -> Option<Arc<Replica>> {
     let is_up_to_date = |replica: &Arc<Replica>| {
         let lag = replica.group.lag();
@@ -392,10 +393,10 @@ fn replica_of(router: &Router, group: GroupId) -> Option<Arc<Replica>> {
     router.replicas.get(group).filter(is_up_to_date)
 }
 
-/// What a replica tells.
+/// Reads the changes from a replica.
 ///
-/// Where a watcher has come further than the replica, the leader is asked how far that must come. If the watcher still is
-/// ahead then, its revisions are of another time: the cluster was restored, and counts anew. So the watcher's place is lost.
+/// If a watcher is ahead of the replica, the replica first catches up to the leader's read index. If the watcher is still
+/// ahead, the cluster was restored and its revisions restarted, so the watcher's position is lost.
 async fn look_at(
     group: &Group<KvMachine>,
     cursors: &[Cursor],
@@ -419,7 +420,7 @@ async fn look_at(
     confirmed
 }
 
-/// Answers another node, once there is something to tell.
+/// Answers another node's poll once there are changes.
 ///
 /// # Errors
 /// [`Refusal`]; another replica may answer.
@@ -428,7 +429,7 @@ pub(crate) async fn serve(router: &Router, body: &[u8], deadline: Duration) -> R
     answer(router, question, None, deadline).await
 }
 
-/// Answers another node, once there is something to tell that it wants, or much that it does not.
+/// Answers another node's poll once there are matching changes, or many others.
 ///
 /// # Errors
 /// [`Refusal`]; another replica may answer.
@@ -457,7 +458,7 @@ async fn answer(
         if is_due || !matches!(timeout_at(until, applied.changed()).await, Ok(Ok(()))) {
             return Ok(Bytes::from(proto::encode(&found)));
         }
-        // What nobody wants is looked at once.
+        // Unwanted changes are scanned only once.
         for (cursor, found) in cursors.iter_mut().zip(&found) {
             if let Found::Changes { revision, .. } = found {
                 cursor.after = cursor.after.max(Some(*revision));

@@ -1,56 +1,56 @@
-//! What a replica tells of its shards to those who follow them, here or on another node.
+//! The changes that a replica reports to watchers, locally or on another node.
 
 use crate::machine::{Change, KvMachine};
 use crate::watching::filter::{Filter, Pattern};
 use bincode::{Decode, Encode};
 use proto::{GroupId, Revision, ShardId, ShardState, SpaceId, Version};
 
-/// The most changes that are looked at at once of one shard, and the most bytes that are told of all shards together, but for
-/// a single change: more are told the next time.
+/// The most changes scanned per shard, and the most bytes reported for all shards except for a single change. The rest
+/// follow in the next poll.
 const CHANGES_MAX: usize = 512;
 const BYTES_MAX: usize = 256 << 10;
 
-/// About what a change takes beside its key and its value.
+/// The approximate size of a change without its key and value.
 const CHANGE_BYTES: usize = 32;
 
-/// Another node is told how far a shard has come at the latest after so many changes that it does not want: half of what
-/// every replica remembers, so that it can go on at any of them.
+/// Another node gets a shard's progress after at most this many unwanted changes: half of every replica's window, so that it
+/// can resume at any of them.
 const PASSED_MAX: u64 = 128;
 
-/// From where a shard is followed.
+/// A watch's position in one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Cursor {
     pub(crate) shard: ShardId,
-    /// All up to this revision is known; `None` for all that there is.
+    /// Everything up to this revision is known; `None` means from now on.
     pub(crate) after: Option<Revision>,
     /// Whether values are asked for.
     pub(crate) values: bool,
 }
 
-/// A question to a replica of a group, on another node: all changes.
+/// A poll of a group's replica on another node, for all changes.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Question {
     pub(crate) group: GroupId,
     pub(crate) cursors: Vec<Cursor>,
-    /// How long to wait for something to tell.
+    /// How long to wait for changes.
     pub(crate) wait_ms: u32,
 }
 
-/// The same, but for the changes that one of `wanted` has.
+/// A poll for only the changes that match one of `wanted`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct NarrowQuestion {
     pub(crate) question: Question,
     pub(crate) wanted: Vec<Pattern>,
 }
 
-/// What is told for a cursor.
+/// The result for one cursor.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Found {
-    /// All wanted changes from the cursor up to this revision: the shard's own, unless there was too much to tell at once.
+    /// All wanted changes from the cursor up to this revision, which is the shard's own unless the result was truncated.
     Changes { revision: Revision, changes: Vec<ToldChange> },
-    /// Some of what follows the cursor is forgotten, or cannot be sent; the shard is at this revision.
+    /// Some changes after the cursor are compacted or cannot be sent; the shard is at this revision.
     Forgotten { revision: Revision },
-    /// The group does not serve the shard; where it went, as far as the replica knows.
+    /// The group does not serve the shard; its destination, if the replica knows it.
     Elsewhere { to: Option<GroupId> },
 }
 
@@ -61,12 +61,12 @@ pub(crate) struct ToldChange {
     pub(crate) change: Change,
     pub(crate) space: SpaceId,
     pub(crate) key: Vec<u8>,
-    /// What the change has made of the key; `None` for a deletion, and where a later one has replaced it since.
+    /// The key's version and value after the change; `None` for a deletion, or if a later change has replaced it.
     pub(crate) now: Option<(Version, Option<Vec<u8>>)>,
 }
 
 impl Found {
-    /// Whether it tells anything that the cursor did not know.
+    /// Whether the result holds anything beyond the cursor.
     pub(crate) fn is_news(&self, cursor: &Cursor) -> bool {
         match self {
             Self::Changes { revision, .. } => cursor.after.is_none_or(|after| *revision > after),
@@ -74,12 +74,12 @@ impl Found {
         }
     }
 
-    /// Whether the shard has come less far, as the replica knows it, than `cursor` has.
+    /// Whether the replica's revision of the shard is below `cursor`.
     pub(crate) fn is_behind(&self, cursor: &Cursor) -> bool {
         matches!(self, Self::Changes { revision, .. } if cursor.after > Some(*revision))
     }
 
-    /// Whether another node that asked from `cursor` on is to hear of it at once.
+    /// Whether a node that polled from `cursor` should get this result at once.
     pub(crate) fn is_due(&self, cursor: &Cursor) -> bool {
         match self {
             Self::Changes { revision, changes } => {
@@ -91,11 +91,10 @@ impl Found {
     }
 }
 
-/// What a replica tells, for each cursor, of the changes that are wanted; of all without a filter. All of it is of one
-/// moment.
+/// Collects the wanted changes for each cursor, or all without a filter, from one consistent state.
 ///
-/// A key and its value may be larger together than a message between nodes, because limits were higher when it was written.
-/// Beyond `payload_bytes_max` they count as forgotten: no replica could ever send them, nor anything that comes after.
+/// A key and its value may exceed a message between nodes if limits were higher when it was written. Beyond
+/// `payload_bytes_max` they count as compacted: no replica could ever send them, nor anything after them.
 pub(crate) fn tell(
     machine: &KvMachine,
     cursors: &[Cursor],
@@ -122,10 +121,10 @@ fn found(
             return Found::Elsewhere { to };
         }
     };
-    // A replica may be behind what others have told: whoever asks it finds out why.
+    // A replica may be behind what others have reported; the caller finds out why.
     let Some(after) = cursor.after.filter(|after| *after < revision) else {
         return match machine.lifecycle(shard) {
-            // The shard changes here no more, and where the group has lost its quorum nobody drops it.
+            // The shard no longer changes here, and a group that has lost its quorum never drops it.
             ShardState::Frozen { to, .. } if cursor.after.is_some() => Found::Elsewhere { to: Some(to) },
             _ => Found::Changes { revision, changes: Vec::new() },
         };
@@ -208,13 +207,13 @@ pub(crate) mod tests {
         [Pattern::from(&Selection { space: SpaceId::DEFAULT, watched, values: true })].into_iter().collect()
     }
 
-    /// The revisions that are told, and up to which all is.
+    /// The reported revisions, and the revision up to which the result is complete.
     fn told(found: &Found) -> (Vec<u64>, u64) {
         let Found::Changes { revision, changes } = found else { panic!("changes, not {found:?}") };
         (changes.iter().map(|change| change.revision.0).collect(), revision.0)
     }
 
-    /// What is not wanted is passed by: nothing is told of it, and the next look begins behind it.
+    /// Unwanted changes are skipped, and the next poll starts after them.
     #[test]
     fn only_what_is_wanted_is_told() {
         let mut machine = machine();
@@ -235,7 +234,7 @@ pub(crate) mod tests {
         assert_eq!(look(0, Some(&Filter::default())), (vec![], 5));
     }
 
-    /// A look has an end, also where nothing is wanted, and the next ones come to what is.
+    /// A poll is bounded even if nothing matches, and later polls reach the matches.
     #[test]
     fn long_ways_are_taken_in_steps() {
         let mut machine = machine();
@@ -250,7 +249,7 @@ pub(crate) mod tests {
         assert_eq!(looks, [vec![], vec![], vec![2 * CHANGES_MAX as u64 + 1]]);
     }
 
-    /// Another node hears at once of what it wants, and of the rest now and then: before any replica forgets it.
+    /// Another node gets wanted changes at once, and progress past the rest before any replica compacts it.
     #[test]
     fn what_is_not_wanted_can_wait() {
         let passed = |revision| Found::Changes { revision: Revision(revision), changes: vec![] };
@@ -263,8 +262,8 @@ pub(crate) mod tests {
         assert!(tell(&machine, &[cursor(0, 0)], Some(&jobs()), usize::MAX)[0].is_due(&cursor(0, 0)));
     }
 
-    /// A value that fits no message is not told, and what comes after it is; where nothing is sent, and where no value is
-    /// asked for, it is told as well.
+    /// A value that fits no message is skipped and later changes are reported; locally, or without values, it is reported
+    /// too.
     #[test]
     fn what_cannot_be_sent_is_passed() {
         let mut machine = machine();
@@ -277,7 +276,7 @@ pub(crate) mod tests {
         assert_eq!(told(&look(Cursor { values: false, ..cursor(0, 0) }, 104)), (vec![1, 2], 2));
     }
 
-    /// What nodes ask and tell each other does not drift.
+    /// The bytes of the watch messages do not drift.
     #[test]
     fn golden_messages() {
         let question = Question { group: GroupId(4), cursors: vec![cursor(2, 7)], wait_ms: 9 };

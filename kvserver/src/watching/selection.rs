@@ -1,19 +1,19 @@
-//! Which keys a watch is about.
+//! The keys that a watch covers.
 
 use crate::service::Watched;
 use proto::{ShardId, SpaceId, shard_of, shard_of_prefix};
 
-/// What is watched, and how much is told of it.
+/// What is watched, and whether with values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Selection {
     pub(crate) space: SpaceId,
     pub(crate) watched: Watched,
-    /// Whether values are told as well.
+    /// Whether values are included.
     pub(crate) values: bool,
 }
 
 impl Selection {
-    /// The shards in which such keys may be, in order, where there are `shards` in all.
+    /// The shards that may hold such keys, in order, in a cluster of `shards` shards.
     pub(crate) fn shards(&self, shards: u32) -> Vec<ShardId> {
         let one = match &self.watched {
             Watched::Key(key) => Some(shard_of(key, shards)),

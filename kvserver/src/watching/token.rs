@@ -1,7 +1,7 @@
-//! Where a watch stands, as its caller keeps it: a revision for each shard that it concerns.
+//! A watch's resume token: a revision for each of its shards.
 //!
-//! Tied by a checksum to what is watched, so that one that is damaged or belongs to another watch is refused instead of
-//! skipping changes. It is no secret and proves nothing.
+//! A checksum ties it to the watched keys, so that a corrupt token or that of another watch is rejected instead of skipping
+//! changes. It is not secret and authenticates nothing.
 //!
 //! ```text
 //! base64url without padding of: version u8 (1) · crc32 u32 little-endian · a revision for each shard, in their order
@@ -18,13 +18,13 @@ use proto::{Revision, ShardId};
 
 const VERSION: u8 = 1;
 
-/// The longest revision.
+/// The longest encoded revision.
 const REVISION_BYTES_MAX: usize = 10;
 
-/// A revision for each shard that a watch concerns, in the shards' order: all up to it was told.
+/// For each shard of a watch, in order, the revision up to which everything was delivered.
 pub(crate) type Positions = Vec<(ShardId, Revision)>;
 
-/// Writes and reads the tokens of one watch.
+/// Encodes and decodes the tokens of one watch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tokens<'a> {
     /// The cluster's name.
@@ -45,7 +45,7 @@ impl Tokens<'_> {
     /// The positions in `shards`.
     ///
     /// # Errors
-    /// Why the text is no token of this watch.
+    /// Why the text is not a token of this watch.
     pub(crate) fn read(&self, token: &[u8], shards: &[ShardId]) -> Result<Positions, &'static str> {
         let bytes_max = 5 + REVISION_BYTES_MAX * shards.len();
         if token.len() > bytes_max.div_ceil(3) * 4 {

@@ -1,8 +1,7 @@
-//! One watch: changes in the order of their revisions, without a gap and none twice.
+//! One watch: changes in revision order, without gaps or duplicates.
 //!
-//! Owns the positions: what was told of each shard. A watcher that does not read fast enough is dropped by the hub and
-//! begins again here, where it stands; only where the changes that it lacks are forgotten by then does its caller hear of
-//! it.
+//! Owns the delivered position in each shard. The hub drops a watcher that reads too slowly, and it resumes here from its
+//! position. The caller notices only if the missing changes have been compacted by then.
 
 use crate::service::{FreshnessCheck, KeyChange, Told, Watch};
 use crate::stages::Idle;
@@ -17,7 +16,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-/// The most changes that are told at once, about.
+/// The approximate limit of changes in one batch.
 const CHANGES_MAX: usize = 1_000;
 
 /// See the [module](self).
@@ -26,12 +25,12 @@ pub(crate) struct Watcher {
     cluster: String,
     selection: Selection,
     positions: Positions,
-    /// The shards that have not told yet what has changed since the token of the watch.
+    /// The shards that have not yet delivered all changes since the watch's token.
     behind: BTreeSet<ShardId>,
     entry: Entry,
 }
 
-/// A place in the audience; free again when dropped.
+/// A watcher's registration, removed when it is dropped.
 struct Entry {
     hub: Arc<Hub>,
     id: WatcherId,
@@ -50,7 +49,7 @@ impl Entry {
         Ok(Self { hub: hub.clone(), id, messages, put_back: None })
     }
 
-    /// The next message; `None` where the watcher was too slow, or has had its last one.
+    /// The next message; `None` if the watcher was too slow or has had its last one.
     async fn next(&mut self) -> Option<Message> {
         match self.put_back.take() {
             Some(message) => Some(message),
@@ -58,7 +57,7 @@ impl Entry {
         }
     }
 
-    /// The next message, where it is there already and tells of changes.
+    /// The next message, if it is already queued and holds changes.
     fn more_news(&mut self) -> Option<News> {
         match self.put_back.take().or_else(|| self.messages.try_recv().ok())? {
             Message::News(news) => Some(*news),
@@ -77,11 +76,11 @@ impl Drop for Entry {
 }
 
 impl Watcher {
-    /// Begins a watch: where `token` says, or else with what changes from now on.
+    /// Starts a watch at `token`, or else from now.
     ///
     /// # Errors
-    /// [`Code::BadRequest`] for a token that is none of this watch; [`Code::Unavailable`] where it is not known by
-    /// `deadline` how far the shards are; or as the space says.
+    /// [`Code::BadRequest`] for a token of another watch; [`Code::Unavailable`] if the shards' revisions are not known by
+    /// `deadline`; or the space's error.
     pub(crate) async fn begin(
         hub: Arc<Hub>,
         cluster: String,
@@ -104,14 +103,14 @@ impl Watcher {
             None => {
                 let begun = timeout_at(deadline, from_now(&hub, &selection, &shards)).await;
                 let late =
-                    || Error::new(Code::Unavailable, "no replica has told in time how far its shards are");
+                    || Error::new(Code::Unavailable, "no replica reported its shards' revisions in time");
                 begun.map_err(|_| late())??
             }
         };
         Ok(Self { hub, cluster, selection, positions, behind, entry })
     }
 
-    /// Adds the changes that are new to `told`.
+    /// Adds the new changes to `told`.
     fn take_in(&mut self, news: News, told: &mut Vec<Arc<KeyChange>>) {
         let positions = &mut self.positions;
         let is_new = |change: &Arc<KeyChange>| {
@@ -127,7 +126,7 @@ impl Watcher {
 
     async fn tell(&mut self) -> Result<Told, Error> {
         loop {
-            // A watch that is behind waits for what there is already; any other for news.
+            // A watch that is behind waits for existing changes; any other is idle.
             let idle = self.behind.is_empty().then(Idle::begin);
             let message = self.entry.next().await;
             drop(idle);
@@ -160,7 +159,7 @@ impl Watcher {
                     return Ok(Told::Compacted);
                 }
                 Some(Message::Unanswered(group)) => return Err(unanswered(group)),
-                // It was too slow, and goes on where it stands.
+                // It was too slow, and resumes from its position.
                 None => self.entry = Entry::new(&self.hub, &self.selection, known(&self.positions))?,
             }
         }
@@ -187,7 +186,7 @@ fn known(positions: &Positions) -> Vec<(ShardId, Option<Revision>)> {
     positions.iter().map(|(shard, revision)| (*shard, Some(*revision))).collect()
 }
 
-/// Begins where each shard is now. What changes until that is known of all of them has been before.
+/// Starts at each shard's current revision. Changes made until all revisions are known count as earlier.
 async fn from_now(
     hub: &Arc<Hub>,
     selection: &Selection,
@@ -204,7 +203,7 @@ async fn from_now(
                     *known = revision.max(*known);
                 }
             }
-            // Comes only behind news of every shard.
+            // Arrives only after a batch for every shard.
             Some(Message::Reached(_)) => {}
             Some(Message::Unanswered(group)) => return Err(unanswered(group)),
             Some(Message::Forgotten) | None => {

@@ -9,7 +9,7 @@ fn assert_equal(copy: &KvMachine, machine: &KvMachine) {
     assert_eq!(copy.usage(), machine.usage());
 }
 
-/// The records of some pieces.
+/// The records of some chunks.
 pub(super) fn records_of(pieces: &[Vec<u8>]) -> Vec<StateRecord<'_>> {
     pieces.iter().flat_map(|piece| records(piece).unwrap()).map(|record| record.unwrap().1).collect()
 }
@@ -37,7 +37,7 @@ fn an_empty_machine_copies() {
     loaded(&[vec![]]);
 }
 
-/// The longest key with the longest value travels in one piece that a snapshot takes.
+/// The longest key with the longest value fits into one snapshot chunk.
 #[test]
 fn the_longest_value_fits_a_piece() {
     let mut rig = Rig::new();
@@ -54,7 +54,7 @@ fn the_longest_value_fits_a_piece() {
     assert!((VALUE_BYTES_MAX..=raftstore::PIECE_BYTES_MAX).contains(&longest), "{longest}");
 }
 
-/// Copies are exact whatever the size of their pieces; pieces stay within it; what remains goes down.
+/// Copies are exact for any chunk size, chunks respect that size, and the remainder decreases.
 #[test]
 fn pieces_of_any_size_make_a_copy() {
     let mut rig = filled();
@@ -74,7 +74,7 @@ fn pieces_of_any_size_make_a_copy() {
     }
 }
 
-/// What a copy would take is told before it begins as its first step tells it, but for what that step hands out.
+/// A copy's size estimate before it begins equals the first step's remainder plus that step's output.
 #[test]
 fn a_copys_size_is_known_before_it_begins() {
     let mut rig = filled();
@@ -88,7 +88,7 @@ fn a_copys_size_is_known_before_it_begins() {
     }
 }
 
-/// Changes ahead of a copy cost it nothing; changes behind it are handed out again, removals as tombstones.
+/// Changes ahead of a copy cost nothing; changes behind it are emitted again, deletions as tombstones.
 #[test]
 fn changes_behind_the_copy_follow() {
     let mut rig = filled();
@@ -194,8 +194,8 @@ fn quick(rig: &mut Rig, operation: &Operation<'_>) {
     assert!(rig.machine.execute_unstamped(S0, SpaceId::DEFAULT, operation).is_ok(), "{operation:?}");
 }
 
-/// However sizes are skewed, what remains is never less than what a copy then hands out, as long as it is
-/// little: a caller that takes the rest under a lock knows how much that is. More is told as more.
+/// However skewed the sizes, a small remainder is never understated, so a caller that copies the rest under a lock knows its
+/// size. A large remainder is reported as large.
 #[test]
 fn what_remains_is_not_understated() {
     const MIB: usize = 1 << 20;

@@ -1,11 +1,11 @@
-//! The bytes of copies: held fast, and checked when they come back.
+//! Golden bytes and validation of the copy format.
 
 use super::super::bounds::{COUNTER_MAX, KEY_BYTES_MAX, SHARDS_MAX, WINDOW};
 use super::super::piece::{StateRecord, VERSION};
 use super::*;
 use proto::{Effect, GroupId, LeaseId, LeaseWord, MoveCommand, MoveStep, Standing, Stay, Step};
 
-/// The layout of a piece, byte for byte: these bytes are on disks.
+/// The exact layout of a chunk, which is stored on disk.
 #[test]
 fn golden_piece() {
     let mut rig = Rig::over(owning(KvMachine::new(), [2]));
@@ -46,7 +46,7 @@ fn golden_piece() {
     assert_eq!(loaded(&[before, after]).digest(), rig.machine.digest());
 }
 
-/// A shard that is emptied at once is told of by one record, and its state by another.
+/// A cleared shard produces one record for the clearing and one for its state.
 #[test]
 fn golden_lifecycle() {
     let mut rig = Rig::over(owning(KvMachine::new(), [2]));
@@ -67,7 +67,7 @@ fn golden_lifecycle() {
     assert_eq!(rig.machine.copy_next(copy, usize::MAX).bytes, golden.concat());
 }
 
-/// A copy that is taken over tells of what is absent in a record of its own, whether or not the loader ever had it.
+/// A resumed copy reports absent keys with a separate kind of record, whether or not the loader had them.
 #[test]
 fn golden_takeover() {
     let shard = ShardId(2);
@@ -95,8 +95,8 @@ fn golden_takeover() {
     assert_eq!((step.bytes, step.remaining), (golden.concat(), 0));
 }
 
-/// What is not in `default` stands behind a record that says where it is, and makes the piece one of another version;
-/// keys in `default` have the bytes that they had before there were other spaces.
+/// Keys outside `default` follow a space record and raise the chunk's version; keys in `default` keep their original
+/// encoding.
 #[test]
 fn golden_spaces() {
     let shard = ShardId(2);
@@ -137,8 +137,7 @@ fn golden_spaces() {
     assert!(refused.to_string().contains("format version 2"), "{refused}");
 }
 
-/// What a shard keeps for itself, of leases and transactions, stands among its keys in a space of its own, and makes the piece
-/// one of a further version.
+/// System records of leases and transactions appear among the keys in their own space, and raise the chunk's version again.
 #[test]
 fn golden_own_records() {
     let shard = ShardId(2);
@@ -197,7 +196,7 @@ fn golden_outcomes() {
     }
 }
 
-/// A digest depends on the state alone, and is held fast: nodes of different builds compare theirs.
+/// A digest depends only on the state and is stable, because nodes of different builds compare theirs.
 #[test]
 fn golden_digest() {
     assert_eq!(KvMachine::new().digest(), 0x0832_8807_b4eb_6fed);
@@ -211,7 +210,7 @@ fn load(records: &[StateRecord<'_>]) -> Result<(), LoadError> {
     KvMachine::new().load(&piece)
 }
 
-/// Records that cannot be the next of any copy are refused, each with its reason.
+/// Records that cannot come next in any copy are rejected, each with its reason.
 #[test]
 fn impossible_records_are_refused() {
     let key = |key, version, created, modified| {
@@ -278,7 +277,7 @@ fn impossible_records_are_refused() {
     }
 }
 
-/// Other versions, and pieces cut short anywhere but between records, are refused.
+/// Unknown versions and chunks truncated inside a record are rejected.
 #[test]
 fn damaged_pieces_are_refused() {
     let mut rig = Rig::over(owning(KvMachine::new(), [0]));

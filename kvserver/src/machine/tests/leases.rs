@@ -1,4 +1,4 @@
-//! Leases by replicated time: what is attached goes when they end, and nothing that rests on one outlives it.
+//! Leases by replicated time: attached keys expire with them, and nothing that relies on one outlives it.
 
 use super::super::Errand;
 use super::super::records::rebased;
@@ -37,7 +37,7 @@ impl Rig {
         self.released(Operation::Lease { key: b"own", word: LeaseWord::Release(lease) })
     }
 
-    /// Puts a key that stays so long.
+    /// Puts a key with the given expiry.
     fn put_until(&mut self, key: &[u8], stay: Stay) -> Result<(), Code> {
         let step = Step::Commit { transaction: TransactionId(1), part: staying(key, stay), others: vec![] };
         let step = proto::encode(&step);
@@ -68,7 +68,7 @@ fn staying(key: &[u8], stay: Stay) -> Part<'_> {
     Part { effects: vec![effect], ties, ..Part::default() }
 }
 
-/// A lease lasts its time from when it was last kept alive, and its number is never given again.
+/// A lease lasts its TTL from the last renewal, and its id is never reused.
 #[test]
 fn leases_last_their_time() {
     let mut rig = Rig::new();
@@ -88,8 +88,7 @@ fn leases_last_their_time() {
     assert!(rig.grant() > second);
 }
 
-/// The keys that are attached to a lease go when it ends, with events; one that was written again since stays, and one that was
-/// appended to goes all the same.
+/// Attached keys expire with their lease and produce events; a later put detaches a key, an append does not.
 #[test]
 fn attached_keys_go_with_their_lease() {
     let mut rig = Rig::new();
@@ -108,7 +107,7 @@ fn attached_keys_go_with_their_lease() {
     assert!(rig.machine.errands(u64::MAX, 9, 0.0).is_empty(), "no other shard has keys of it");
 }
 
-/// A key that stays for a while goes when that is over, unless it was written again.
+/// A key expires after its TTL unless it was written again.
 #[test]
 fn keys_go_by_themselves() {
     let mut rig = Rig::new();
@@ -156,7 +155,7 @@ fn many_keys_go_bit_by_bit() {
     assert_eq!(rig.machine.usage().keys, 1, "how many leases there were");
 }
 
-/// A lease on which a transaction under way rests does not end before that has, and its keys wait for others that hold them.
+/// A lease does not end while an in-flight transaction relies on it, and its locked keys wait for their transactions.
 #[test]
 fn transactions_rest_on_leases() {
     let mut rig = Rig::new();
@@ -173,8 +172,8 @@ fn transactions_rest_on_leases() {
     assert_eq!(rig.value(b"k"), None);
 }
 
-/// A lease of another shard may end while a transaction is about to attach a key to it here: it is not forgotten before the key
-/// has come and gone.
+/// If another shard's lease ends while a transaction is about to attach a key here, the lease is not deleted until that key
+/// has been written and removed.
 #[test]
 fn late_keys_go_with_their_lease() {
     let mut rig = Rig::new();
@@ -187,7 +186,7 @@ fn late_keys_go_with_their_lease() {
     assert_eq!((rig.value(b"k"), rig.machine.usage()), (None, Usage::default()));
 }
 
-/// A space that is dropped takes along what shards keep for themselves about its keys.
+/// Dropping a space frees the system records about its keys.
 #[test]
 fn dropped_spaces_leave_no_records() {
     let mut rig = Rig::new();
@@ -197,7 +196,7 @@ fn dropped_spaces_leave_no_records() {
     }
 }
 
-/// Writes keys in a space, of which the last is removed where others are left, and drops it.
+/// Writes a key in a space, deletes it if other spaces remain, and drops the space.
 fn drop_with_records(rig: &mut Rig, space: SpaceId, left: &[u32]) {
     let effect = Effect { space, key: b"k", value: Some(b"v"), stay: Stay::For(TTL_MS) };
     let tallies = vec![proto::Tally { space, prefix: b"jobs/", last: 0, next: 7 }];
@@ -212,7 +211,7 @@ fn drop_with_records(rig: &mut Rig, space: SpaceId, left: &[u32]) {
     assert_eq!(rig.machine.usage(), Usage::default());
 }
 
-/// What moves with its shard has as much time left as it had, whatever the time is where it comes to.
+/// Moved records keep their remaining time, whatever the destination's clock.
 #[test]
 fn records_move_with_their_time() {
     let mut rig = Rig::new();

@@ -1,5 +1,4 @@
-//! Shards come and go: which step the machine takes in which state, which shards it serves, and what it
-//! forgets.
+//! The shard lifecycle: which steps apply in which state, which shards are served, and what is dropped.
 
 use super::super::bounds::{KEY_BYTES_MAX, SESSION_IDLE_MIN_MS, SESSION_TTL_MS, SHARDS_MAX};
 use super::super::copy::EXPORT_BYTES_MAX;
@@ -29,7 +28,7 @@ impl Rig {
         self.machine.lifecycle(S0)
     }
 
-    /// All pieces of a copy of shard 0 that are left.
+    /// The remaining chunks of a copy of shard 0.
     fn rest_of_shard(&self, copy: CopyToken, bytes_max: usize) -> Vec<Vec<u8>> {
         let mut pieces = Vec::new();
         loop {
@@ -85,8 +84,8 @@ fn in_state(name: &str) -> Rig {
     rig
 }
 
-/// A name takes a place where its shard is, and makes room nowhere while its shard is frozen: so the places
-/// of names that went are free again, and those that came count at their new home, and in every copy.
+/// Named sessions count against the limit of the group that has their shard, and in every copy. They cannot be evicted while
+/// the shard is frozen.
 #[test]
 fn names_count_where_their_shard_is() {
     let bounds = SessionBounds { sessions_max_for_named: 2, ..SessionBounds::FORMAT };
@@ -113,9 +112,8 @@ fn names_count_where_their_shard_is() {
     assert_eq!(there.machine.usage().named_sessions, 2);
 }
 
-/// Every step in every state, of the move before, the same move and the next one: taken (`!`), taken before
-/// (`.`), or refused as stale (`S`), active (`A`), out of place (`W`) or for its copy (`C`), and then nothing
-/// has changed.
+/// Every step in every state, for the previous, the same and the next move: applied (`!`), already applied (`.`), or
+/// rejected without effect as stale (`S`), active (`A`), in the wrong state (`W`) or of the wrong copy (`C`).
 #[test]
 fn every_step_in_every_state() {
     let steps = [
@@ -168,8 +166,8 @@ fn every_step_in_every_state() {
     }
 }
 
-/// A shard that is not served is refused to readers and writers, with what is known of where it went; it is
-/// never said to be empty, and a write leaves nothing behind, not even in its session.
+/// Reads and writes of an unserved shard are rejected with its last known destination. It is never reported as empty, and a
+/// write leaves no trace, even in its session.
 #[test]
 fn what_is_not_served_is_refused() {
     let hints = [
@@ -207,7 +205,7 @@ fn what_is_not_served_is_refused() {
     }
 }
 
-/// A scan says of which shards it tells: those that are served, also where they hold nothing.
+/// A scan names the shards it covers: all served ones, including empty ones.
 #[test]
 fn shares_name_their_shards() {
     let mut rig = Rig::over(owning(KvMachine::new(), [0, 1, 70]));
@@ -224,7 +222,7 @@ fn shares_name_their_shards() {
     assert_eq!(share(&rig), (vec![0, 1, 70], 1));
 }
 
-/// Shards are born once: what was ever here, in whatever state it is now, is left as it is.
+/// Bootstrap leaves every shard that was ever here unchanged.
 #[test]
 fn births_never_resurrect() {
     for name in ["importing", "complete", "arrived", "frozen", "dropped", "aborted", "thawed"] {
@@ -247,7 +245,7 @@ fn births_never_resurrect() {
     assert_eq!(proto::decode::<LifecycleAnswer>(&rig.apply_bytes(&proto::encode(&command))), Ok(invalid));
 }
 
-/// Pieces come in without a gap and of one copy; another copy begins from nothing.
+/// Chunks must be consecutive and of one copy; a new copy starts empty.
 #[test]
 fn pieces_come_in_order() {
     let mut source = Rig::over(owning(KvMachine::new(), [0]));
@@ -290,8 +288,8 @@ fn pieces_come_in_order() {
     assert!(!rig.machine.take_garbage().is_empty());
 }
 
-/// A piece that is none, of another shard or with what no shard's copy has, is refused, and with it all that
-/// had come in: a copy with a hole is never served. The same copy may come in again from its first piece.
+/// A malformed or foreign chunk is rejected and discards the whole import, so an incomplete copy is never served. The same
+/// copy may restart from its first chunk.
 #[test]
 fn a_malformed_piece_voids_the_copy() {
     let mut other = Rig::over(owning(KvMachine::new(), [0, 1]));
@@ -333,8 +331,8 @@ fn a_malformed_piece_voids_the_copy() {
     }
 }
 
-/// Sessions travel: a write that is sent again is answered by the new owner as by the old one, the next one
-/// takes effect there, and the shard's counters go on where they were.
+/// Sessions move with the shard: the new owner answers a retry like the old one, applies the next write, and continues the
+/// shard's counters.
 #[test]
 fn retries_are_answered_by_the_new_owner() {
     let mut source = Rig::over(owning(KvMachine::new(), [0]));
@@ -357,7 +355,7 @@ fn retries_are_answered_by_the_new_owner() {
     assert_eq!(there.machine.usage(), Usage::default());
 }
 
-/// A session stays as idle as it was where its shard goes, whatever the clock there says.
+/// A moved session keeps its idle time, whatever the destination's clock.
 #[test]
 fn idleness_travels() {
     for clock_ms in [SESSION_TTL_MS, 40_000_000_000] {
@@ -382,8 +380,7 @@ fn idleness_travels() {
     }
 }
 
-/// Nothing of a frozen shard changes: its sessions neither expire nor make room for others. Once thawed, they
-/// do.
+/// A frozen shard's sessions neither expire nor are evicted until it thaws.
 #[test]
 fn frozen_shards_keep_still() {
     let bounds = SessionBounds { sessions_max: 2, answers_max: 100, ..SessionBounds::FORMAT };
@@ -404,8 +401,8 @@ fn frozen_shards_keep_still() {
     assert_eq!(rig.machine.usage().sessions, 0);
 }
 
-/// Sessions that come in may be forgotten before their shard is served, by the same rule as all others, and
-/// hear no more of then; a client that writes again opens no second session where it had one.
+/// Imported sessions may expire before their shard is served, by the usual rule; a client that writes again does not open a
+/// second session.
 #[test]
 fn sessions_may_expire_on_their_way() {
     let mut source = Rig::over(owning(KvMachine::new(), [0]));
@@ -427,7 +424,7 @@ fn sessions_may_expire_on_their_way() {
     assert_eq!(refused(&there.stamped(1, 2, 2)).code, Code::SessionExpired);
 }
 
-/// What is dropped counts no more at once, is in no copy and no digest, and waits apart to be freed.
+/// Dropped data leaves the counters, copies and digest at once, and is set aside to be freed.
 #[test]
 fn what_is_dropped_is_set_aside() {
     let mut rig = Rig::over(owning(KvMachine::new(), 0..2));
@@ -451,8 +448,7 @@ fn what_is_dropped_is_set_aside() {
     assert!(matches!(views[1].state, ShardState::Serving { .. }));
 }
 
-/// A copy of one shard holds that shard and nothing else, follows its writers, ends with it, and is one of a
-/// bounded number.
+/// A shard copy contains only that shard, follows its writes and ends with it; the number of copies is bounded.
 #[test]
 fn copies_of_one_shard() {
     let mut rig = Rig::over(owning(KvMachine::new(), 0..3));
@@ -498,8 +494,7 @@ fn copies_of_one_shard() {
     assert!(rig.machine.shard_copy_next(ONE, 300).is_ok());
 }
 
-/// A copy of the whole machine follows shards that are emptied, come in and are born behind it, wherever it
-/// has come.
+/// A whole-machine copy follows shards that are cleared, imported or bootstrapped, at any point of its progress.
 #[test]
 fn copies_follow_shards() {
     let mut source = Rig::over(owning(KvMachine::new(), [0]));
@@ -536,8 +531,7 @@ fn copies_follow_shards() {
     }
 }
 
-/// The longest key with the longest value that may be configured travels in a command of its own: what can be
-/// written can be moved.
+/// The largest configurable key and value fit into one command, so anything that can be written can be moved.
 #[test]
 fn the_largest_record_travels() {
     let (key, value) = ([b'k'; bounds::KEY_BYTES_MAX], vec![7; bounds::VALUE_BYTES_MAX]);
@@ -558,8 +552,8 @@ fn the_largest_record_travels() {
     assert!(command.len() <= key.len() + value.len() + crate::config::COMMAND_OVERHEAD, "{}", command.len());
 }
 
-/// The notes on an exported shard are bounded, whatever comes and goes in it; beyond, no replica takes the
-/// copy over. They end with the shard, with a thaw, and with the next export.
+/// An exported shard's tracked changes are bounded; beyond the bound no replica takes over the copy. Tracking ends with the
+/// shard, a thaw or the next export.
 #[test]
 fn exports_are_bounded_and_end() {
     let exported =

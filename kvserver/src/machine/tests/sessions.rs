@@ -1,4 +1,4 @@
-//! Exactly once: admission, stored answers, expiry and eviction.
+//! Exactly-once writes: admission, cached replies, expiry and eviction.
 
 use super::super::bounds::{
     EVICTED_PER_COMMAND_MAX, EXPIRED_PER_COMMAND_MAX, SESSION_IDLE_MIN_MS, SESSION_TTL_MS, WINDOW,
@@ -6,7 +6,7 @@ use super::super::bounds::{
 use super::*;
 use proto::Outcome as Effect;
 
-/// A write that is sent again gets the first answer byte for byte and takes effect once, refusals included.
+/// A retry gets the first reply byte for byte, including rejections, and takes effect once.
 #[test]
 fn retries_get_the_first_answer() {
     let mut rig = Rig::new();
@@ -49,8 +49,8 @@ fn sequences_arrive_in_any_order() {
     assert_eq!(rig.machine.usage().sessions, 3);
 }
 
-/// Answers below the lowest open sequence are freed; sequences below it are refused, whatever a late stamp
-/// says, as possibly carried out.
+/// Replies below the lowest open sequence are freed; those sequences are then rejected as possibly executed, whatever a late
+/// stamp says.
 #[test]
 fn the_lowest_open_sequence_frees() {
     let mut rig = Rig::new();
@@ -87,7 +87,7 @@ fn bad_stamps_are_refused() {
     assert_eq!(rig.machine.usage(), Usage::default());
 }
 
-/// Only a client that has seen no answer opens a session; any other has lost one, and is told.
+/// Only a client that has seen no reply opens a session; any other gets `session_expired`.
 #[test]
 fn unknown_sessions_have_expired() {
     let mut rig = Rig::new();
@@ -98,8 +98,7 @@ fn unknown_sessions_have_expired() {
     written(&rig.stamped(1, 3, 3));
 }
 
-/// A session outlives any idleness up to its time to live, and is forgotten soon after it, by the time that
-/// commands carry.
+/// A session survives idleness up to its TTL and expires soon after, by replicated time.
 #[test]
 fn idle_sessions_expire() {
     let mut rig = Rig::new();
@@ -133,7 +132,7 @@ fn time_never_goes_back() {
     assert_eq!(rig.machine.time_ms(), u64::MAX);
 }
 
-/// One command forgets a bounded number of sessions, the idlest first.
+/// One command expires a bounded number of sessions, longest idle first.
 #[test]
 fn expiry_is_amortised() {
     let mut rig = Rig::new();
@@ -152,8 +151,7 @@ fn expiry_is_amortised() {
     }
 }
 
-/// When there are too many sessions, a newcomer takes the place of the idlest, but of none that may still
-/// repeat its first request.
+/// At the session limit, a new session evicts the longest-idle one, but never one that may still retry its first request.
 #[test]
 fn eviction_spares_whoever_may_retry() {
     let bounds = SessionBounds { sessions_max: 2, answers_max: 100, ..SessionBounds::FORMAT };
@@ -173,8 +171,8 @@ fn eviction_spares_whoever_may_retry() {
     assert_eq!(written(&rig.stamped(1, 3, 3)).0, 5);
 }
 
-/// A request that is named, by whatever digest, takes effect once under its name; any other under the same
-/// name is told so and changes nothing, also where the session came in with a copy.
+/// A named request takes effect once; a different request with the same name is rejected without effect, also after the
+/// session was copied.
 #[test]
 fn a_name_is_for_one_request() {
     let mut rig = Rig::new();
@@ -201,7 +199,7 @@ fn a_name_is_for_one_request() {
     assert_eq!(written(&rig.stamped(name, 9, 9)).2, 2, "a name that is forgotten is free again");
 }
 
-/// A machine with four places for sessions, two of which names may take.
+/// A machine limited to four sessions, two of them named.
 fn with_few_places() -> Rig {
     let bounds = SessionBounds { sessions_max: 4, sessions_max_for_named: 2, answers_max: 100 };
     Rig::over(owning(KvMachine::with_bounds(bounds), 0..4))
@@ -225,9 +223,8 @@ fn present(rig: &Rig) -> (Vec<u128>, Vec<u128>) {
     (named.iter().map(number).collect(), others.iter().map(|client| client.0).collect())
 }
 
-/// Requests that are named one by one take their share of the places for sessions and no more: then the next
-/// is refused, and clients that keep a session go on and still open new ones. A full house refuses all
-/// newcomers alike and serves the sessions in it.
+/// Named requests are rejected at their own limit while other clients continue and open sessions. At the overall limit all
+/// new sessions are rejected and existing ones are served.
 #[test]
 fn named_requests_leave_room() {
     let mut rig = with_few_places();
@@ -247,8 +244,7 @@ fn named_requests_leave_room() {
     assert_eq!(rig.machine.usage().named_sessions, 2);
 }
 
-/// Sessions without a name take nothing of what names may have: however many there are, a name is refused
-/// only where no place is left at all.
+/// Unnamed sessions do not count against the named limit: they block a named request only at the overall limit.
 #[test]
 fn others_leave_room_for_names() {
     let mut rig = with_few_places();
@@ -260,8 +256,8 @@ fn others_leave_room_for_names() {
     assert_eq!(present(&rig), (vec![1], vec![1, 2, 3]));
 }
 
-/// Where names hold their share, the next replaces the idlest name, or none: no session without a name is
-/// forgotten for it, however idle, in a full house no more than in one with room.
+/// At the named limit, a new named session evicts only the longest-idle named one, never an unnamed one, even at the overall
+/// limit.
 #[test]
 fn a_name_takes_the_place_of_a_name() {
     let mut rig = with_few_places();
@@ -282,8 +278,7 @@ fn a_name_takes_the_place_of_a_name() {
     assert_eq!(present(&rig), (vec![3, 4], vec![2, 3]));
 }
 
-/// In a full house in which names do not hold their share, a newcomer takes the place of the idlest, of
-/// whichever kind it is itself, and of whichever kind that one is.
+/// At the overall limit but below the named limit, a new session of either kind evicts the longest-idle one of either kind.
 #[test]
 fn a_full_house_forgets_the_idlest_of_all() {
     let mut rig = with_few_places();
@@ -304,8 +299,7 @@ fn a_full_house_forgets_the_idlest_of_all() {
     assert_eq!(present(&rig), (vec![2], vec![4, 5, 6]));
 }
 
-/// When too many answers are kept, writes that would add one are refused without effect, and those that free
-/// some are not.
+/// With a full reply cache, writes that would add a reply are rejected without effect, and those that free some are not.
 #[test]
 fn answers_are_bounded() {
     let bounds = SessionBounds { sessions_max: 10, answers_max: 3, ..SessionBounds::FORMAT };
@@ -324,8 +318,8 @@ fn answers_are_bounded() {
     );
 }
 
-/// When too many answers are kept, idle sessions give theirs up, the idlest first and only as many as needed, a
-/// bounded number at a command; none that may still repeat a request.
+/// A full reply cache evicts idle sessions, longest idle first, only as needed and a bounded number per command; never one
+/// that may still retry.
 #[test]
 fn full_answers_evict_the_idle() {
     const SESSIONS: u64 = 2 + 2 * EVICTED_PER_COMMAND_MAX as u64;

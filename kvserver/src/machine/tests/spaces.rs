@@ -1,4 +1,4 @@
-//! Spaces: keys that never meet, and what becomes of a space that is dropped.
+//! Spaces isolate keys, and dropped spaces are freed.
 
 use super::super::bounds::FREED_PER_COMMAND_MAX;
 use super::*;
@@ -28,8 +28,8 @@ fn step(rig: &mut Rig, epoch: u64, step: MoveStep<'_>) {
     assert_eq!(proto::decode::<LifecycleAnswer>(&answer), Ok(Ok(())));
 }
 
-/// The same key in three spaces has three lives: values, versions, conditions and scans; the shard's revision counts the
-/// changes of all, and its events say whose key it was.
+/// The same key in three spaces has independent values, versions, conditions and scans. The shard's revision counts all
+/// their changes, and events name the space.
 #[test]
 fn a_key_lives_once_in_each_space() {
     let mut rig = told();
@@ -74,7 +74,7 @@ fn retries_take_effect_once_in_their_space() {
     assert_eq!(rig.machine.usage().keys, 3);
 }
 
-/// A write in a space that the machine has not heard of is refused, to be sent again; reads find nothing.
+/// A write to an unknown space is rejected as retryable; reads find nothing.
 #[test]
 fn an_unheard_space_takes_no_write() {
     let mut rig = told();
@@ -86,8 +86,8 @@ fn an_unheard_space_takes_no_write() {
     assert_eq!(get(&rig, SpaceId(3), b"k").as_deref(), Ok(&b"v"[..]));
 }
 
-/// From the entry on that tells of it, a dropped space is neither read nor written, whatever lists come late; its keys are
-/// freed a bounded number at a time, all others stay, and a copy that is made meanwhile is exact.
+/// From the entry that drops it, a space rejects reads and writes, even after stale lists. Its keys are freed in bounded
+/// steps, other keys stay, and a concurrent copy is exact.
 #[test]
 fn a_dropped_space_is_freed_in_steps() {
     const KEYS: u32 = 2 * FREED_PER_COMMAND_MAX as u32 + 100;
@@ -124,7 +124,7 @@ fn a_dropped_space_is_freed_in_steps() {
     assert_eq!(twin.spaces(), rig.machine.spaces());
 }
 
-/// A shard that is frozen stays as it will arrive; what of it is in a dropped space is freed once a group serves it.
+/// A frozen shard stays unchanged; its keys in dropped spaces are freed once a group serves it.
 #[test]
 fn a_frozen_shard_is_not_freed() {
     let mut rig = told();
@@ -139,7 +139,7 @@ fn a_frozen_shard_is_not_freed() {
     assert_eq!((rig.machine.usage().keys, rig.machine.holds_dropped()), (0, false));
 }
 
-/// More spaces than there can be are no list, and change nothing.
+/// A list with too many spaces is rejected and changes nothing.
 #[test]
 fn too_many_spaces_are_refused() {
     let mut rig = told();

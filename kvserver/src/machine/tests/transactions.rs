@@ -1,5 +1,5 @@
-//! Transactions in one shard: a part is carried out whole or not at all, its keys are held until the shard hears, and none of it
-//! is forgotten on the way to another replica or group.
+//! Transactions in one shard: a part applies atomically, its keys stay locked until the shard learns the decision, and
+//! copies preserve all of it.
 
 use super::super::{BULK_ID_BITS, BULK_PREPARE_MS, Errand, KeyRange};
 use super::*;
@@ -56,7 +56,7 @@ impl Rig {
         }
     }
 
-    /// What is left to the leader once a coordinator had its time.
+    /// The leader's pending work after the coordinator's grace period.
     fn errands(&self) -> Vec<Errand> {
         let errands = |now_ms| self.machine.errands(now_ms, 9, 0.0).into_iter().map(|(_, errand)| errand);
         assert_eq!(errands(self.time_ms).count(), 0, "it is the coordinator's for a while");
@@ -64,7 +64,7 @@ impl Rig {
     }
 }
 
-/// The leader does not call off a bulk transaction while its coordinator may still be preparing other shards.
+/// The leader does not abort a bulk transaction while its coordinator may still be preparing other shards.
 #[test]
 fn a_bulk_transaction_has_time_to_prepare() {
     let mut rig = Rig::new();
@@ -92,7 +92,7 @@ fn a_part_is_carried_out_whole() {
     assert!(rig.errands().is_empty(), "nobody is to hear of it");
 }
 
-/// What has prepared holds its keys: what it relies on may be read and relied on, what it changes is its own.
+/// A prepared transaction has shared locks on the keys it relies on and exclusive locks on those it changes.
 #[test]
 fn prepared_keys_are_held() {
     let mut rig = Rig::new();
@@ -165,7 +165,7 @@ fn a_prepared_range_is_locked() {
     assert_eq!(rig.commit(TransactionId(10), guarded(), &[]), Err(Code::Contended));
 }
 
-/// One that is called off leaves nothing behind.
+/// An aborted transaction leaves nothing behind.
 #[test]
 fn what_is_called_off_leaves_nothing() {
     let mut rig = Rig::new();
@@ -175,7 +175,7 @@ fn what_is_called_off_leaves_nothing() {
     written(&rig.write(put(b"k", b"v")));
 }
 
-/// A step that arrives again under its stamp is answered as it was, also while it holds what it asks for.
+/// A retried step gets its cached reply, even while it holds the locks it asks for.
 #[test]
 fn steps_take_effect_once() {
     let mut rig = Rig::new();
@@ -230,7 +230,8 @@ fn shards_commit_together() {
     assert!(rig.errands().is_empty(), "nobody is to hear of it");
 }
 
-/// The shard that decides says what it decided until it may forget, and calls off for good what it is asked of too early.
+/// The deciding shard reports its decision until told to delete it, and permanently aborts a transaction that is queried
+/// before it commits.
 #[test]
 fn the_decision_is_remembered() {
     let mut rig = Rig::new();
@@ -268,7 +269,7 @@ fn copies_hold_transactions() {
     }
 }
 
-/// A number is taken once. Who knows an older one is told how far the sequence is, and it is forgotten on request.
+/// A sequence number is allocated once. A stale writer learns the current number, and the sequence can be deleted.
 #[test]
 fn numbers_are_taken_once() {
     let mut rig = Rig::new();
@@ -289,8 +290,7 @@ fn numbers_are_taken_once() {
     assert_eq!(rig.commit(TransactionId(9), take(u64::MAX, 0), &[]), Ok(Standing::Overtaken { last: 0 }));
 }
 
-/// What cannot be done yet keeps nothing else waiting: the leader begins anywhere, also among transactions
-/// that have prepared at the same time.
+/// Blocked work starves no other work: the leader may start anywhere, even among transactions prepared at the same time.
 #[test]
 fn errands_take_turns() {
     let mut at_once = Rig::new();
@@ -315,7 +315,7 @@ fn errands_take_turns() {
     assert_eq!([first(0.0), first(0.45), first(0.99)], [0, 5, 0], "from the oldest on, and round");
 }
 
-/// Changes in spaces that are not there are refused, and those that no machine can hold.
+/// Changes to unknown spaces and oversized changes are rejected.
 #[test]
 fn senseless_steps_are_refused() {
     let mut rig = Rig::new();

@@ -120,7 +120,7 @@ fn what_cannot_be_read_stops_the_machine() {
     }
 }
 
-/// Commands that make no sense are answered so, and change nothing.
+/// Invalid commands get an error and change nothing.
 #[test]
 fn nonsense_is_answered() {
     let mut rig = Rig::new();
@@ -132,7 +132,7 @@ fn nonsense_is_answered() {
     assert_eq!(rig.machine.digest(), before);
 }
 
-/// Watches can resume from any revision that the window still reaches, and are told where it does not.
+/// Watches can resume from any revision in the window, and learn when theirs is outside it.
 #[test]
 fn events_resume() {
     let mut rig = Rig::new();

@@ -1,4 +1,4 @@
-//! Gates that hold the processes of a test: files in a directory, which the test makes and takes away.
+//! Gates that pause a test's processes: files that the test creates and removes.
 //!
 //! ```text
 //!   test:     makes  Frozen-s17               the gate is shut
@@ -6,7 +6,7 @@
 //!   test:     kills the nodes it wants, then takes the file away: the node that waits goes on
 //! ```
 //!
-//! A gate holds one process once: one that comes back after it was killed passes, and so does its successor.
+//! A gate pauses one process once: a restarted process passes, and so does its successor.
 
 use super::Failpoint;
 use proto::{NodeId, ShardId};
@@ -19,7 +19,7 @@ use tokio::time::sleep;
 /// The variable that names the directory.
 pub const VARIABLE: &str = "FAILPOINT_GATES";
 
-/// How often a process looks whether it may go on.
+/// How often a paused process checks its gate.
 const PACE: Duration = Duration::from_millis(5);
 
 static DIRECTORY: LazyLock<Option<PathBuf>> = LazyLock::new(|| std::env::var_os(VARIABLE).map(PathBuf::from));
@@ -29,12 +29,12 @@ pub fn shut(directory: &Path, shard: ShardId, point: Failpoint) -> PathBuf {
     directory.join(format!("{point:?}-{shard}"))
 }
 
-/// The file that says that the gate holds a node.
+/// The file that shows that the gate has paused a node.
 pub fn held(directory: &Path, shard: ShardId, point: Failpoint, node: NodeId) -> PathBuf {
     directory.join(format!("{point:?}-{shard}.held-by-{node}"))
 }
 
-/// Waits at the gate, where there is one and no other node waits there.
+/// Waits at the gate, if there is one and no other node waits there.
 pub(super) async fn pass(node: NodeId, shard: ShardId, point: Failpoint) {
     let Some(directory) = &*DIRECTORY else { return };
     let held = held(directory, shard, point, node);

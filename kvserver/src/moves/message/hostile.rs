@@ -1,4 +1,4 @@
-//! Hostile bytes: made-up questions of a group's destination, and made-up answers of its source.
+//! Fuzzes the decoding of move requests and replies.
 
 #[path = "../../../../proto/tests/hostile/damage.rs"]
 mod damage;
@@ -15,7 +15,7 @@ use proptest::prelude::*;
 use proto::{ClientId, CopyToken, Epoch, GroupId, LifecycleError, NodeId, Revision, ShardId, SpaceId};
 use read_back::read_back;
 
-/// What reading takes: of a message, what its lengths may reserve, and of an error, its text.
+/// The memory that decoding may use: what a message's lengths may reserve, or an error's text.
 const BOUND: Bound = Bound { own: 1 << 10, each: 64 };
 
 fn samples() -> Vec<Vec<u8>> {
@@ -50,8 +50,7 @@ fn read(bytes: &[u8]) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 999, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Any bytes are a message or none, and so are messages that were damaged; neither takes more memory than
-    /// its bytes pay for.
+    /// Arbitrary and corrupted bytes either decode or fail, with memory proportional to their length.
     #[test]
     fn any_bytes(bytes in prop::collection::vec(any::<u8>(), 0..100), damaged in damaged(samples())) {
         read(&[&[proto::VERSION][..], &bytes].concat());

@@ -1,28 +1,26 @@
-//! What limits a container, or a service of the system, has on its memory, and how much of it is taken: in the words of
-//! Linux's control groups, version 1 and 2. A process belongs to a group in a tree of them, and every limit on the way up
-//! holds it. Inside a container the tree begins at the container's own group.
+//! Reads memory limits and usage from Linux cgroups, versions 1 and 2. Every limit on the path from the process's cgroup to
+//! the root applies. Inside a container the tree begins at the container's own cgroup.
 //!
-//! Pages of files that the system keeps count as taken there, and are given back before anybody is killed: they are left
-//! out here.
+//! Cgroups count the page cache as used, but the kernel reclaims it before killing a process, so it is subtracted here.
 
 use super::room::Bound;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Version 1 says so of a group without a limit; as a number, it is what its pages can count to.
+/// Version 1 reports at least this for a cgroup without a limit.
 const UNLIMITED_BYTES: u64 = 1 << 62;
 
-/// The names by which one version of control groups goes.
+/// The file and field names of one cgroup version.
 struct Version {
-    /// Who counts, in a line of `/proc/self/cgroup`: version 2 names nobody there.
+    /// The controller's name in `/proc/self/cgroup`; empty in version 2.
     controller: &'static str,
     limits: &'static [&'static str],
     taken: &'static str,
-    /// In the file `memory.stat`, with the groups below.
+    /// The reclaimable fields of `memory.stat`, including child cgroups.
     given_back: &'static [&'static str],
 }
 
-/// Beyond `memory.high` nobody is killed, but slowed down until nothing goes on.
+/// Above `memory.high` the kernel does not kill a process, but throttles it until it stalls.
 const V2: Version = Version {
     controller: "",
     limits: &["memory.max", "memory.high"],
@@ -52,7 +50,7 @@ impl Cgroup {
         for mount in mounts.lines().filter_map(Mount::parse) {
             let Some(path) = own.lines().find_map(|line| mount.path_in(line)) else { continue };
             let top = root.join(mount.point.trim_start_matches('/'));
-            // A path that is not below the mount's own root is seen from elsewhere: the top is what is known then.
+            // A path outside the mount's root belongs to another view of the tree; only the top is known then.
             let below = Path::new(path).strip_prefix(mount.root).unwrap_or(Path::new(""));
             for folder in below.ancestors() {
                 groups.push(Self { folder: top.join(folder), version: mount.version });
@@ -61,7 +59,7 @@ impl Cgroup {
         groups
     }
 
-    /// What this group may take and has taken, where it has a limit.
+    /// This cgroup's limit and usage, if it has a limit.
     pub(super) fn look(&self) -> Option<Bound> {
         let limits = self.version.limits.iter().filter_map(|name| self.number(name));
         let limit = limits.min().filter(|limit| *limit < UNLIMITED_BYTES)?;
@@ -80,7 +78,7 @@ impl Cgroup {
     }
 }
 
-/// Where a tree of groups that count memory is seen.
+/// A mount of a cgroup hierarchy with the memory controller.
 struct Mount<'a> {
     /// The group at the top of what is seen there.
     root: &'a str,
@@ -183,7 +181,7 @@ mod tests {
         assert_eq!(bounds(&files), [(4_096, 30)]);
     }
 
-    /// Version 1 writes a number that nobody can reach where there is no limit; a system without groups has none.
+    /// Version 1 reports a huge number for no limit; a system without cgroups has no limit.
     #[test]
     fn no_limit() {
         let files = [

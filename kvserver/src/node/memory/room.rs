@@ -1,30 +1,30 @@
-//! When a node takes new data, by how much memory is left to it: a pure machine, told what is taken now and then.
+//! Decides from the free memory whether a node accepts new data. A pure state machine, fed periodic usage samples.
 //!
-//! What deleted keys took is not always given back to the system: the allocator keeps a part of it for what is taken next.
-//! A node that went by the system's word alone would go on refusing new data for which it has the room. So it remembers
-//! what everything but its data took when it began to refuse, and counts the data that is left on top of that.
+//! The allocator keeps some of the memory of deleted keys for reuse. A node that trusted only the kernel's figure would keep
+//! rejecting data that fits. So it remembers its non-data usage from when it began rejecting, and adds the remaining data to
+//! that.
 
 use std::fmt;
 
-/// The most room that is kept, in bytes: what is under way, and what a snapshot takes, does not grow with the data.
+/// The largest reserve, in bytes: in-flight work and snapshot buffers do not grow with the data.
 const RESERVE_BYTES_MAX: u64 = 512 << 20;
 
-/// One bound that holds this process, in bytes.
+/// One memory limit on this process, with its usage, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Bound {
-    /// Whose it is, for people.
+    /// The limit's source, for messages.
     pub(super) what: &'static str,
     pub(super) limit: u64,
-    /// By everything that the bound holds, without what the system can take back at once.
+    /// The usage of everything under the limit, excluding reclaimable memory.
     pub(super) taken: u64,
 }
 
 impl Bound {
-    /// What is kept for everything but new data: a quarter. Queues and caches may not be full yet when data is refused
-    /// first, deletes go through them as well, and the next snapshot is still to be written.
+    /// The memory withheld from new data: a quarter. Queues and caches may still grow after data is first rejected, deletes
+    /// pass through them too, and the next snapshot needs memory.
     pub(super) fn reserve(&self) -> u64 {
         let reserve = (self.limit / 4).min(RESERVE_BYTES_MAX);
-        // What others leave of a machine says little of this node: there it is only kept from the very end.
+        // A machine's free memory depends on other processes, so only a small reserve applies there.
         if self.what == "machine" { reserve / 4 } else { reserve }
     }
 
@@ -40,36 +40,35 @@ impl fmt::Display for Bound {
     }
 }
 
-/// How much there is for new data.
+/// How much memory is left for new data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Room {
-    /// They are taken.
+    /// New data is accepted.
     #[default]
     Plenty,
-    /// They are still taken, and somebody should know.
+    /// New data is still accepted, with a warning.
     Scarce,
-    /// They are refused.
+    /// New data is rejected.
     None,
 }
 
-/// How a node stands to its bound.
+/// Tracks a node's memory pressure.
 #[derive(Debug, Default)]
 pub(super) struct Stand {
     room: Room,
-    /// What everything but the data took when new data was refused first; forgotten once there is plenty of room by the
-    /// system's word, too.
+    /// The non-data usage when new data was first rejected; cleared once the kernel also reports plenty of free memory.
     beside: Option<u64>,
 }
 
 impl Stand {
-    /// Takes in what is taken now, `data` bytes of it by data. Once there was no room, new data is taken again only when
-    /// there is room for some, so that a node does not change its mind with every key.
+    /// Processes a usage sample, of which `data` bytes are data. Hysteresis keeps the node from switching between accepting
+    /// and rejecting with every key.
     pub(super) fn look(&mut self, bound: &Bound, data: u64) -> Room {
         let (left, reserve) = (bound.left(), bound.reserve());
         let reusable =
             self.beside.map_or(0, |beside| bound.taken.saturating_sub(beside.saturating_add(data)));
         let room = room(self.room, left.saturating_add(reusable), reserve);
-        // However much could be used again: what is taken beside it must not reach the limit.
+        // However much is reusable, the real usage must not reach the limit.
         let is_at_the_limit = left < if self.room == Room::None { reserve / 2 } else { reserve / 4 };
         self.room = if is_at_the_limit { Room::None } else { room };
         if self.room == Room::None {

@@ -1,4 +1,4 @@
-//! Replicas opened and dropped by maps made by hand: one node, which has a controller of its own.
+//! Opens and drops replicas by handmade maps, on one node with its own controller.
 
 use super::*;
 use proto::{Epoch, GroupState, NodeSpec, NodeState, NodeView, ShardMap, ShardRun};
@@ -14,7 +14,7 @@ const SHARDS: u32 = 4;
 /// A group that the controller has never heard of.
 const GROUP: GroupId = GroupId(9);
 
-/// What is long enough for what must happen.
+/// A generous timeout for expected events.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 struct Bench {
@@ -114,8 +114,8 @@ async fn a_replica_that_was_never_added_is_dropped() {
     assert!(bench.reconciler.host.open_learner(GROUP, KvMachine::new).await.is_ok(), "it runs no more");
 }
 
-/// Where the map still counts on a replica that this disk has dropped since, another is opened, which waits to be
-/// added in its place: it neither begins the group, nor stays out until the next start.
+/// If the map still counts on a replica that this disk has dropped, a new one opens as a learner: it neither bootstraps the
+/// group nor waits for a restart.
 #[tokio::test]
 async fn a_disk_that_had_a_replica_before_opens_one_that_waits() {
     let mut bench = Bench::start().await;
@@ -128,8 +128,8 @@ async fn a_disk_that_had_a_replica_before_opens_one_that_waits() {
     assert!(bench.settle(&map).await);
 }
 
-/// A new disk knows that it waits before it knows that a map has named it, wherever the power goes between the two;
-/// once nothing is lacking, it knows that as well.
+/// A new disk stores that it waits before it stores that a map has named it, whenever power fails; it also stores when the
+/// wait is over.
 #[tokio::test]
 async fn a_disk_knows_that_it_waits_before_it_knows_its_name() {
     let mut bench = Bench::start().await;
@@ -178,8 +178,7 @@ fn elsewhere(mut map: ClusterMap) -> ClusterMap {
     map
 }
 
-/// A node that was told of another number of shards or groups than its cluster was born with may not go on; one that
-/// joined was told nothing of groups.
+/// A node whose shard or group count differs from the cluster's initial one must stop; a joined node has no group count.
 #[tokio::test]
 async fn births_are_compared() {
     let bench = Bench::start().await;
@@ -190,8 +189,7 @@ async fn births_are_compared() {
     assert!(why(5, 1).contains("shards is 5 here, the cluster was born with 4"));
 }
 
-/// A group is born with the shards that the map gives it and no others, whatever the asking node's settings
-/// say; a group that was added since is born with nothing.
+/// A group's initial shards are exactly those on the map, whatever the node's settings; a group added later has none.
 #[tokio::test]
 async fn shards_are_born_where_the_map_has_them() {
     let mut map = ClusterMap::clone(&Bench::start().await.map);

@@ -1,4 +1,4 @@
-//! Items on their way to the node that leads their group, and back.
+//! Forwards items to the node that leads their group.
 
 use super::{Router, envelope};
 use crate::encoded::{self, Encoded};
@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How much longer than its deadline a forwarded batch is waited for: the leader's own word at the deadline
-/// says which of its writes were confirmed, silence says nothing of any.
+/// How long past its deadline a forwarded batch is awaited: the leader's reply at the deadline says which writes were
+/// confirmed, while a timeout says nothing.
 const HOP_GRACE: Duration = Duration::from_millis(100);
 
 /// How often a forwarded batch that has no answer checks whether its node still leads.
@@ -26,9 +26,8 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const ASKED_MAX: usize = 5;
 
 impl Router {
-    /// Sends items to the node that leads their group: to `first`, the leader as far as is known, and what
-    /// that refuses because another leads, to the leader that it names, or to other members. No node is asked
-    /// twice.
+    /// Forwards items to their group's leader: first to `first`, the last known one, then after a redirect to the named
+    /// leader or to other members. No node is asked twice.
     pub(super) async fn ask(
         &self,
         map: &ClusterMap,
@@ -55,7 +54,7 @@ impl Router {
             let of: Vec<&Item<'_>> = open.iter().map(|&at| items[at]).collect();
             let (routed, word) = self.there(group, leader, &address, &of, terms).await;
             all.lag = all.lag.max(routed.lag);
-            // The leader may have been doubted meanwhile, because of a part that it did not answer.
+            // The leader may have become suspect meanwhile, because it did not answer one part.
             if word == Word::Leads {
                 self.routes.led_by(group, leader);
             }
@@ -75,8 +74,8 @@ impl Router {
         all
     }
 
-    /// Sends items to the node that leads their group, in as many messages as they need; what came back, and what it
-    /// says of whether the node leads.
+    /// Sends items to one node in as many messages as they need; returns the replies and what they show about its
+    /// leadership.
     async fn there(
         &self,
         group: GroupId,
@@ -100,8 +99,8 @@ impl Router {
         (routed, last)
     }
 
-    /// Sends one message and takes its answers. A node that did not answer is doubted at once: other parts of
-    /// a batch may wait for as long as the batch has, and its caller may go away meanwhile.
+    /// Sends one message and returns its replies. A node that does not answer becomes suspect at once: other parts may wait
+    /// until the batch's deadline, and the caller may leave before that.
     async fn sent(
         &self,
         group: GroupId,
@@ -122,7 +121,7 @@ impl Router {
         let call = async {
             match stages::ask_other_node(group, leader) {
                 None => self.host.call(leader, address, service, body, time).await,
-                // Seldom, and so no part of every request's future.
+                // Rare, so it is kept out of every request's future.
                 Some(mut span) => {
                     let called = self.call_traced((leader, address), (service, body), time, &span);
                     let called = Box::pin(called).await;
@@ -163,8 +162,8 @@ impl Router {
         (routed, word)
     }
 
-    /// Resolves with the node that leads `group` in place of `former`, by this node's replica. It takes two checks in a row, so
-    /// that a former leader that does not hang has the time to say what became of each write.
+    /// Resolves with the node that has replaced `former` as leader of `group`, according to the local replica. It takes two
+    /// consecutive checks, so that a responsive former leader has time to report each write's outcome.
     async fn successor_of(&self, group: GroupId, former: NodeId) -> NodeId {
         let mut was_replaced = false;
         loop {
@@ -181,13 +180,13 @@ impl Router {
     }
 }
 
-/// What an answer says of whether the node that gave it leads the group; of several answers the last of these counts.
+/// What a reply shows about its sender's leadership; among several, the greatest counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Word {
     Nothing,
-    /// It may believe so in vain.
+    /// The node may only believe that it leads.
     Silence,
-    /// A quorum has followed it.
+    /// A quorum has confirmed it.
     Leads,
 }
 
@@ -199,7 +198,7 @@ fn word(item: &Item<'_>, answer: &Encoded, consistency: Consistency) -> Word {
     match refusal.code {
         _ if refusal.outcome == Outcome::Unknown => Word::Silence,
         Code::Timeout => Word::Silence,
-        // Only the machine says these.
+        // Only the machine returns these.
         Code::NotFound
         | Code::VersionMismatch { .. }
         | Code::SessionExpired
@@ -213,8 +212,7 @@ fn word(item: &Item<'_>, answer: &Encoded, consistency: Consistency) -> Word {
     }
 }
 
-/// What an answer says where the node that was asked does not lead the group, or was not reached: another may
-/// answer.
+/// The error code, if the node does not lead the group or was not reached, so that another may answer.
 fn led_elsewhere(answer: &Encoded) -> Option<Code> {
     let refusal = answer.refusal().filter(|error| error.outcome == Outcome::None)?;
     let declines = matches!(refusal.code, Code::NotLeader { .. } | Code::NoLeader | Code::Unavailable);
@@ -250,7 +248,7 @@ mod tests {
         Item { stamp: Some(stamp), operation: Operation::Put { key: b"key", value, expect: Expect::Any } }
     }
 
-    /// Items keep their order over messages, none of which is empty, over full or over long.
+    /// Items keep their order across messages, none of which is empty or over its byte or item limit.
     #[test]
     fn large_batches_travel_in_parts() {
         let value = [0; 100];
@@ -267,7 +265,7 @@ mod tests {
         assert_eq!(lengths(&many, 1 << 20), [ITEMS_MAX, ITEMS_MAX, 1]);
     }
 
-    /// A full message of the smallest items fits the room that frames keep for all but keys and values.
+    /// A full message of the smallest items fits the overhead that frames reserve beside keys and values.
     #[test]
     fn full_messages_fit_their_frame() {
         let item = put(b"");
@@ -304,7 +302,7 @@ mod tests {
         assert!(Word::Leads > Word::Silence && Word::Silence > Word::Nothing);
     }
 
-    /// Only what certainly was not carried out is asked of another node.
+    /// Only items that certainly had no effect are sent to another node.
     #[test]
     fn others_are_asked_where_nothing_was_done() {
         let group = GroupId(1);

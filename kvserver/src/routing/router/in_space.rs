@@ -1,8 +1,7 @@
-//! What is asked of a space at the replica that answers it: the group must have heard of the space, and the space must
-//! have room for more.
+//! Admits requests for a space at their replica: the group must know the space, and the space must be within its limits.
 //!
-//! A space may be used as soon as it was created, through any node: a write waits here until the group has been told of
-//! it, as one to a shard on its way waits for the shard.
+//! A space is usable through any node as soon as it is created: a write waits here until the group knows it, as it would for
+//! a moving shard.
 
 use super::{ARRIVAL_WAIT, Router, by_refusal, rest_of};
 use crate::machine::{KvMachine, SpaceUsage};
@@ -14,21 +13,21 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How often a node asks how much limited spaces hold.
+/// How often a node polls the usage of limited spaces.
 const USAGE_PACE: Duration = Duration::from_secs(1);
 
 impl Router {
-    /// Asks all groups' leaders how much spaces hold, on whichever nodes.
+    /// Fetches the usage of spaces from all groups' leaders.
     pub(crate) async fn refresh_spaces(&self, map: &ClusterMap) {
         self.spaces.refresh(&self.host, &self.replicas, map, Patience::Full).await;
     }
 
-    /// Refuses reads of a space in which they may not be.
+    /// Rejects reads of a space that does not allow them.
     pub(crate) fn permit_read(&self, space: SpaceId) -> Result<(), Error> {
         self.rules(space)?.map_or(Ok(()), |rules| rules.admit(&Operation::Get { key: b"" }))
     }
 
-    /// Keeps that up to date where any space is limited; runs until it is dropped.
+    /// Refreshes the usage while any space is limited; runs until it is dropped.
     pub(crate) async fn follow_spaces(self: Arc<Self>) {
         loop {
             if let (true, Ok(map)) = (self.spaces.are_limited(), self.routes.map()) {
@@ -38,7 +37,7 @@ impl Router {
         }
     }
 
-    /// Answers items that all concern one space at a replica of this node.
+    /// Executes items of one space at a local replica.
     pub(super) async fn in_space(
         &self,
         map: &ClusterMap,
@@ -55,7 +54,7 @@ impl Router {
             }
             Err(error) => return Routed::refused(items, |_| error.clone()),
         };
-        // Judged once more: the node that was asked may know an older map.
+        // Checked again, because the forwarding node may have an older map.
         let refusals = match rules.limits != SpaceLimits::default()
             && items.iter().any(|item| item.operation.adds_data())
         {
@@ -76,7 +75,7 @@ impl Router {
         by_refusal(refusals, routed)
     }
 
-    /// How much a space holds in all groups but a replica's own, by figures that are fresh where it has little room left.
+    /// A space's usage in all groups but the replica's own; refreshed first if the space is nearly full.
     async fn held_elsewhere(
         &self,
         map: &ClusterMap,
@@ -94,9 +93,9 @@ impl Router {
     }
 }
 
-/// Why items are refused: they would have their space hold more than it may, or may not be done there. A value that grows is judged by what it is
-/// now: appends on their way may take it further. A write that was carried out before adds nothing when it is sent again,
-/// and one to a shard that is not served here is judged where it is.
+/// For each item, the error if it is not allowed in the space or would exceed its limits. An append is checked against the
+/// current value, so in-flight appends may overshoot. A retry of an executed write adds nothing, and a write to an unserved
+/// shard is checked where that is served.
 fn refusals(
     machine: &KvMachine,
     items: &[&Item<'_>],
@@ -132,8 +131,8 @@ fn refusals(
     items.iter().map(|item| judge(item).err()).collect()
 }
 
-/// Waits for a while until a replica's group has been told of a space; whether it was. One that was dropped is known, and
-/// refused by the machine.
+/// Waits briefly until a replica's group knows a space; returns whether it does. A dropped space is known, and the machine
+/// rejects it.
 async fn heard_of(replica: &Replica, terms: RequestOptions<'_>) -> bool {
     let until = terms.deadline.min(Instant::now() + ARRIVAL_WAIT);
     replica

@@ -1,4 +1,4 @@
-//! Scans: one group's page where the prefix decides the group, or one page out of the shares of all.
+//! Routes scans: to one group if the prefix selects it, otherwise to all groups, merging their results.
 
 use super::{Router, spent, unmapped};
 use crate::encoded::{ANSWER_OVERHEAD, Encoded};
@@ -12,8 +12,7 @@ use std::time::Duration;
 const PAGE_RECORDS_MAX: usize = 16 << 10;
 
 impl Router {
-    /// Scans one after the other, as many as there is time and one reply has room for: each may bring a page
-    /// from every group.
+    /// Runs scans one after another until the deadline or the reply limit: each may fetch a page from every group.
     pub(super) async fn scans(
         &self,
         map: &ClusterMap,
@@ -38,9 +37,8 @@ impl Router {
         (answers, lag)
     }
 
-    /// A scan asks the one group of its prefix, or else every group, and merges their shares. A group that
-    /// need not serve anything yet need not answer either: where it serves a shard all the same, the page
-    /// lacks that, and is not made.
+    /// Scans the one group of the prefix, or else every group, and merges the shares. A group that should not serve anything
+    /// yet need not answer; if it does serve a shard, the merge notices the gap and fails.
     async fn scan(
         &self,
         map: &ClusterMap,
@@ -70,7 +68,7 @@ impl Router {
         (merge::shares(&item.operation, &shares, self.shards), lag)
     }
 
-    /// The same scan, asking for no more than fits a reply with room to spare.
+    /// The same scan, limited to what fits a reply with a margin.
     fn page_of<'a>(&self, scan: &Item<'a>) -> Item<'a> {
         let half = self.payload_bytes_max / 2;
         let most = |bound: usize| u32::try_from(bound).unwrap_or(u32::MAX);
@@ -84,7 +82,7 @@ impl Router {
     }
 }
 
-/// Whether one more scan may be made. Lets others run first: a stale one never waits for anything.
+/// Checks that another scan may run, and yields first: a stale scan never awaits anything.
 async fn turn(bytes_left: usize, terms: RequestOptions<'_>) -> Result<(), Encoded> {
     if bytes_left == 0 {
         return Err(spent());
@@ -103,8 +101,7 @@ mod tests {
     use proto::{Outcome, SpaceId};
     use tokio::time::Instant;
 
-    /// Between scans others have their turn; one that is out of time or room is refused by name and waits for
-    /// nothing.
+    /// Scans yield between each other; one that is past the deadline or the reply limit is rejected at once with the reason.
     #[tokio::test(start_paused = true)]
     async fn scans_take_turns() {
         let deadline = Instant::now() + Duration::from_millis(10);

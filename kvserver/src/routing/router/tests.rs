@@ -1,5 +1,4 @@
-//! A shard's move as its router meets it, step by step: one node, two groups of one voter, and the steps
-//! taken by hand.
+//! Routing during a shard move: one node, two single-voter groups, and steps applied by hand.
 
 mod hops;
 mod spaces;
@@ -32,13 +31,13 @@ const DESTINATION: GroupId = GroupId(2);
 const COPY: CopyToken = CopyToken(7);
 const MOVE: Epoch = Epoch(5);
 
-/// The shard that moves; the first group is born with all of them.
+/// The shard that moves; the first group initially has all shards.
 const SHARD: ShardId = ShardId(1);
 
-/// What is long enough for what must happen, and never waited for where it does.
+/// A generous timeout for expected events.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// How long what must not happen is given to happen.
+/// How long a test waits to see that something does not happen.
 const A_WHILE: Duration = Duration::from_millis(30);
 
 pub(crate) struct Bench {
@@ -62,7 +61,7 @@ impl Services for Peer {
         let router = self.0.clone();
         Box::pin(async move {
             match service {
-                // Who traces nothing answers here as a build does that knows of no traces.
+                // A node without a tracer answers like a build without tracing.
                 TRACED_SERVICE if !router.tracer.is_on() => Err(Refusal::Unsupported("unknown".into())),
                 NARROW_WATCH_SERVICE => serve_narrow(&router, &body, deadline).await,
                 _ => router.serve(service, &body, deadline).await,
@@ -116,7 +115,7 @@ async fn node(
 const BOUNDS: Bounds =
     Bounds { shards: SHARDS, value_bytes_max: 100, answer_bytes_max: 1 << 20, history_bytes_max: 1 << 10 };
 
-/// The map at `epoch`, with the shard under way or not, and at its `owner`.
+/// The map at `epoch`, with the shard at `owner` and moving or not.
 fn map(epoch: Epoch, under_way: bool, owner: GroupId) -> Arc<ClusterMap> {
     let run = |first: u32, count, owner| ShardRun { first: ShardId(first), count, owner, target: owner };
     let (from, to, state) = (SOURCE, DESTINATION, MoveState::Running);
@@ -228,7 +227,7 @@ impl Bench {
         self.step(SOURCE, MoveStep::Freeze { to: DESTINATION }).await;
     }
 
-    /// Has the frozen shard arrive.
+    /// Completes the frozen shard's move.
     async fn arrive(&self) {
         let source = self.replica(SOURCE);
         for number in 0.. {
@@ -293,8 +292,7 @@ fn told(answer: &Encoded) -> Result<u64, (Code, Outcome)> {
     }
 }
 
-/// A request for a frozen shard is not answered, and takes no place in any log, until the shard has arrived;
-/// then its new group answers it.
+/// A request for a frozen shard waits, without a log entry, until the new group has the shard and answers.
 #[tokio::test]
 async fn requests_wait_for_the_arrival() {
     let bench = Bench::start().await;
@@ -312,8 +310,7 @@ async fn requests_wait_for_the_arrival() {
     assert_eq!(told(&bench.ask(&[get(SHARD)]).await[0]), Ok(2));
 }
 
-/// A batch of which nothing is served here is refused without a question to any node, least of all to a
-/// quorum that may be gone.
+/// A batch for unserved shards is rejected without contacting any node or quorum.
 #[tokio::test]
 async fn what_is_not_served_is_refused_at_once() {
     let bench = Bench::start().await;
@@ -327,8 +324,7 @@ async fn what_is_not_served_is_refused_at_once() {
     }
 }
 
-/// A write that is sent again under its stamp is answered as it was and not carried out again, whether the
-/// shard has moved meanwhile or is frozen half-way.
+/// A stamped retry gets its cached reply and is not executed again, whether the shard has moved or is frozen.
 #[tokio::test]
 async fn a_write_takes_effect_once_over_a_move() {
     let bench = Bench::start().await;
@@ -345,7 +341,7 @@ async fn a_write_takes_effect_once_over_a_move() {
     assert_eq!(told(&bench.ask(&[append(SHARD, 2)]).await[0]), Ok(2), "the session goes on");
 }
 
-/// A request that waits for a shard is answered by its old group where the move is given up.
+/// If the move is aborted, the old group answers the waiting requests.
 #[tokio::test]
 async fn requests_outlive_a_move_that_is_given_up() {
     let bench = Bench::start().await;
@@ -363,8 +359,7 @@ async fn requests_outlive_a_move_that_is_given_up() {
     assert_eq!(told(&answers[0]), Ok(2));
 }
 
-/// A batch is not held up for long by a shard that hangs between two groups: what concerns others is
-/// answered, and the rest is told of item by item, as not carried out.
+/// A shard stuck between groups delays a batch only briefly: other items are answered, and its own fail without effect.
 #[tokio::test]
 async fn other_items_do_not_wait_for_a_shard_that_hangs() {
     let bench = Bench::start().await;
@@ -384,8 +379,7 @@ async fn other_items_do_not_wait_for_a_shard_that_hangs() {
     assert_eq!(told_of(bench.ask(&[append(SHARD, 1)]).await), Ok(1), "nothing of it was carried out before");
 }
 
-/// A page of all shards waits for one that is frozen, and has every key once when it has arrived, also where
-/// the map does not know yet that a group serves anything.
+/// A scan of all shards waits for a frozen one and returns every key once, even if the map does not yet show the new owner.
 #[tokio::test]
 async fn pages_wait_for_a_shard_on_its_way() {
     let bench = Bench::start().await;
@@ -410,8 +404,7 @@ async fn pages_wait_for_a_shard_on_its_way() {
     assert_eq!(keys(&bench.ask(&[scan()]).await), all);
 }
 
-/// A group that the map does not say to serve anything need not answer for a page; one that it does say so of
-/// must.
+/// A scan needs replies only from the groups that own shards on the map.
 #[tokio::test]
 async fn groups_that_serve_nothing_yet_do_not_hold_pages_up() {
     let bench = Bench::start().await;
@@ -425,8 +418,7 @@ async fn groups_that_serve_nothing_yet_do_not_hold_pages_up() {
     assert_eq!(told(&page[0]), Err((Code::NoLeader, Outcome::None)));
 }
 
-/// A node whose own replica waits to be added answers as one without a replica does, by asking the leader; so
-/// it does for reads that any replica may answer.
+/// A node whose replica waits to be added forwards to the leader, even for reads that any replica may answer.
 #[tokio::test]
 async fn a_replica_that_waits_is_passed_over() {
     let bench = Bench::start().await;
@@ -449,8 +441,7 @@ async fn a_replica_that_waits_is_passed_over() {
     assert_eq!(told(&answers[0]), Err((Code::NoLeader, Outcome::None)));
 }
 
-/// A node that answers as the leader of a group does, of which it tells nothing itself: no single items, and more of
-/// them only where it is to.
+/// A stub leader that fails single-item batches, and answers larger ones only if `answers_more` is set.
 struct Uneven {
     leader: Arc<Router>,
     answers_more: bool,
@@ -477,7 +468,7 @@ impl Services for Uneven {
     }
 }
 
-/// Who the map says leads where another does.
+/// The node that the map wrongly names as leader.
 const UNEVEN: NodeId = NodeId(3);
 
 impl Bench {
@@ -505,8 +496,7 @@ fn two_parts() -> Vec<Item<'static>> {
     vec![get(SHARD); crate::request::ITEMS_MAX + 1]
 }
 
-/// A leader that did not answer a part of a batch is doubted at once, while other parts wait, and also where the caller
-/// does not wait for them.
+/// A leader that fails one part of a batch becomes suspect at once, while other parts wait and even if the caller leaves.
 #[tokio::test]
 async fn a_leader_is_doubted_before_the_last_part_is_back() {
     let bench = Bench::start().await;
@@ -524,7 +514,7 @@ async fn a_leader_is_doubted_before_the_last_part_is_back() {
     }
 }
 
-/// Where another part of the batch shows that it leads, it is doubted no more when the batch is back.
+/// If another part confirms its leadership, it is no longer suspect when the batch completes.
 #[tokio::test]
 async fn a_leader_that_answers_a_part_is_not_doubted_in_the_end() {
     let bench = Bench::start().await;
@@ -571,7 +561,7 @@ impl Log {
     }
 }
 
-/// The id of a request stands in the traces of the node to which it was sent on.
+/// A request's id appears in the logs of the node to which it was forwarded.
 #[tokio::test]
 async fn request_ids_travel() {
     let bench = Bench::start().await;
@@ -584,8 +574,8 @@ async fn request_ids_travel() {
     assert!(text.contains("forwarded{id=00000000000000000123456789abcdef group=g1}"), "{text}");
 }
 
-/// Bytes that are no batch are refused before anything is proposed; where bytes that are no command stand in a log all
-/// the same, the node stops with the reason, because another build may have carried them out.
+/// A malformed batch is rejected before anything is proposed. A malformed command in a log stops the node with the reason,
+/// because another build may have executed it.
 #[tokio::test]
 async fn only_what_was_read_is_proposed() {
     let bench = Bench::start().await;

@@ -1,6 +1,6 @@
-//! What belongs to a trace on its way to another node: the message that goes there in any case, with the trace in front.
+//! Propagates a trace to another node by prefixing the message with its context.
 //!
-//! A node of an earlier build refuses that and has done nothing: it is sent the message alone, at once and for a while.
+//! A node of an earlier build rejects that without effect. It then gets the plain message, at once and for a while.
 
 use super::Router;
 use super::envelope::{TRACED_SERVICE, with_trace};
@@ -16,7 +16,7 @@ use traces::Span;
 /// For how long a node is sent no traces after it has refused one: it may come back with another build.
 const REFUSED_TIME: Duration = Duration::from_secs(60);
 
-/// Nodes that take no traces, and until when that is believed.
+/// The nodes that reject traces, and until when that is assumed.
 #[derive(Default)]
 pub(crate) struct Traceless(Mutex<BTreeMap<NodeId, Instant>>);
 
@@ -33,7 +33,7 @@ impl Traceless {
 }
 
 impl Router {
-    /// Asks another node as [`Host::call`](raftstore::Host::call) does, for the sake of `span`.
+    /// Like [`Host::call`](raftstore::Host::call), with the trace context of `span`.
     pub(super) async fn call_traced(
         &self,
         (node, address): (NodeId, &str),

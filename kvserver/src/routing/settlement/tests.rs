@@ -1,4 +1,4 @@
-//! What callers are told after scripted attempts: cases that a cluster cannot be brought to at will.
+//! Replies after scripted attempts, for cases that a real cluster cannot produce on demand.
 
 use super::*;
 use crate::request::Routed;
@@ -10,7 +10,7 @@ use std::task::Poll;
 
 type Attempt = Vec<Wire<'static>>;
 
-/// Answers attempt after attempt as told, the last one ever after, and remembers what it was sent.
+/// A stub router that replays scripted replies, repeating the last, and records its requests.
 struct Script {
     answers: Mutex<VecDeque<Attempt>>,
     sent: Mutex<Vec<Vec<Option<Stamp>>>>,
@@ -44,7 +44,7 @@ fn get(key: &'static str) -> Operation {
     Operation::Get { key: Bytes::from(key) }
 }
 
-/// Settles a call in the default space.
+/// Executes a call in the default space.
 async fn settle(script: &Script, stamps: &Stamps, shards: u32, call: &Call) -> (Vec<Answer>, Duration) {
     super::settle(script, stamps, shards, SpaceId::DEFAULT, call, None).await
 }
@@ -87,7 +87,7 @@ async fn told(script: &Script, operation: Operation) -> Result<Reply, (Code, Out
     answers.remove(0).map_err(|error| (error.code, error.outcome))
 }
 
-/// A write goes on under one stamp through every kind of failed attempt, until the machine answers.
+/// A write keeps one stamp through every kind of failed attempt, until the machine answers.
 #[tokio::test(start_paused = true)]
 async fn a_write_keeps_its_stamp() {
     let script = Script::new([
@@ -103,8 +103,7 @@ async fn a_write_keeps_its_stamp() {
     assert!(sent[0][0].is_some() && sent.iter().all(|stamps| *stamps == sent[0]), "{sent:?}");
 }
 
-/// After an attempt of unknown outcome, no later refusal makes it "none": not one that ends the call at once, and
-/// not the deadline.
+/// After an attempt with unknown outcome, neither a final rejection nor the deadline changes the outcome to "none".
 #[tokio::test(start_paused = true)]
 async fn unknown_stays_unknown() {
     for code in [Code::ValueTooLarge, Code::BatchTooLarge, Code::BadRequest, Code::SequenceOutOfWindow] {
@@ -116,7 +115,7 @@ async fn unknown_stays_unknown() {
     assert_eq!(told(&script, put("k")).await, Err((Code::NoLeader, Outcome::Unknown)));
 }
 
-/// What the machine says of the write itself holds, whatever became of the attempts before.
+/// The machine's reply is final, whatever happened to earlier attempts.
 #[tokio::test(start_paused = true)]
 async fn the_machines_word_is_final() {
     for code in [Code::NotFound, Code::VersionMismatch { current: Version(3) }] {
@@ -125,7 +124,7 @@ async fn the_machines_word_is_final() {
     }
 }
 
-/// A write that no attempt can have carried out is said to have had no effect, and a read never has one.
+/// A write that no attempt can have executed is reported as without effect, and so is every read.
 #[tokio::test(start_paused = true)]
 async fn none_is_told_where_it_is_true() {
     let script = Script::new([vec![none(Code::NoLeader)], vec![none(Code::Overloaded)]]);
@@ -134,7 +133,7 @@ async fn none_is_told_where_it_is_true() {
     assert_eq!(told(&script, get("k")).await, Err((Code::Timeout, Outcome::None)));
 }
 
-/// A write that meets a full queue is not sent again, and its caller hears of it at once; a read is.
+/// A write that meets a full queue fails at once; a read is retried.
 #[tokio::test(start_paused = true)]
 async fn overloaded_is_final_for_writes() {
     let started = Instant::now();
@@ -164,7 +163,7 @@ async fn writes_wait_for_their_stamps() {
     assert_eq!(started.elapsed(), Duration::ZERO);
 }
 
-/// A write goes on once others leave it room; where they never do, its deadline ends it without effect.
+/// A write proceeds once the window has capacity; otherwise it fails at its deadline without effect.
 #[tokio::test(start_paused = true)]
 async fn waiting_for_a_stamp_ends() {
     let stamps = Stamps::default();
@@ -185,9 +184,8 @@ async fn waiting_for_a_stamp_ends() {
     assert_eq!(script.sent().len(), 1);
 }
 
-/// Calls that wait for stamps of one session take turns, one write each, in the order in which they came:
-/// neither does one of many writes keep small ones waiting for all of them, nor does a later call overtake
-/// it.
+/// Calls that wait for stamps of one session take turns in FIFO order, one write each: a large call neither blocks small
+/// ones nor is overtaken by later ones.
 #[tokio::test(start_paused = true)]
 async fn calls_take_turns() {
     let stamps = Stamps::default();
@@ -215,8 +213,7 @@ async fn calls_take_turns() {
     assert!(stamps.open(shard).is_some(), "no call waits any more");
 }
 
-/// A write whose turn came while it was put to wait goes on with it, and does not wait for the turn of another
-/// shard first, whose writes may never leave room.
+/// A write uses a permit that has already arrived, instead of waiting for another shard whose window may never open.
 #[tokio::test(start_paused = true)]
 async fn a_turn_that_came_is_taken_first() {
     let stamps = Stamps::default();
@@ -240,7 +237,7 @@ async fn a_turn_that_came_is_taken_first() {
     assert!(settlement.wait_for_turn(call.deadline).now_or_never().is_none(), "the other has not");
 }
 
-/// A forgotten session is replaced by a new one, under which a write that took no effect goes on.
+/// An expired session is replaced, and a write without effect is retried under the new one.
 #[tokio::test(start_paused = true)]
 async fn a_forgotten_session_is_renewed() {
     let script = Script::new([
@@ -256,8 +253,7 @@ async fn a_forgotten_session_is_renewed() {
     assert_eq!(clients[2], clients[3]);
 }
 
-/// Until a machine has answered, each write's stamp is one that makes a session: no machine need know of another. What
-/// the machine says of a write's condition is an answer like any other.
+/// Until a machine has answered, every stamp can open the session. A failed condition counts as an answer.
 #[tokio::test(start_paused = true)]
 async fn what_was_not_answered_makes_no_session() {
     let mismatch = || none(Code::VersionMismatch { current: Version(3) });
@@ -276,8 +272,8 @@ async fn what_was_not_answered_makes_no_session() {
     }
 }
 
-/// Once an attempt may have taken effect, a forgotten session ends the call as unknown: a new stamp could make the
-/// write take effect twice.
+/// Once an attempt may have taken effect, an expired session ends the call as unknown: a new stamp could apply the write
+/// twice.
 #[tokio::test(start_paused = true)]
 async fn an_unknown_write_is_never_stamped_anew() {
     let script =
@@ -286,7 +282,7 @@ async fn an_unknown_write_is_never_stamped_anew() {
     assert_eq!(script.sent().len(), 2);
 }
 
-/// Where the machine never ceases to forget, the deadline ends the call, with the truth that nothing happened.
+/// If sessions keep expiring, the call ends at its deadline and reports no effect.
 #[tokio::test(start_paused = true)]
 async fn renewing_ends_with_the_deadline() {
     let script = Script::new([vec![unknown(Code::SessionExpired)]]);
@@ -324,7 +320,7 @@ async fn answers_are_bounded() {
     assert_eq!(script.sent().len(), 2);
 }
 
-/// Only the caller can decide about too stale an answer: asking this replica again at once does not help.
+/// A `too_stale` error goes to the caller at once: retrying the same replica would not help.
 #[tokio::test(start_paused = true)]
 async fn too_stale_is_told_at_once() {
     let script = Script::new([vec![none(Code::TooStale)]]);
@@ -332,8 +328,7 @@ async fn too_stale_is_told_at_once() {
     assert_eq!(script.sent().len(), 1);
 }
 
-/// What a group does not serve is sent again, a write under its stamp, until the group that serves it
-/// answers.
+/// A redirected operation is retried, a write under the same stamp, until the serving group answers.
 #[tokio::test(start_paused = true)]
 async fn a_shard_that_moves_is_asked_for_again() {
     let wrong = Code::WrongGroup { shard: ShardId(3), to: Some(GroupId(2)), epoch: Epoch(9) };
@@ -346,8 +341,8 @@ async fn a_shard_that_moves_is_asked_for_again() {
     }
 }
 
-/// The front end asks again for a shard between two groups after ever the same short pause, for the route
-/// waits for it; for a group without a leader it asks ever less often.
+/// Retries for a moving shard keep the same short delay, because the router waits for it; retries for a leaderless group
+/// back off.
 #[tokio::test(start_paused = true)]
 async fn shards_on_their_way_are_asked_for_without_long_pauses() {
     let attempts = async |code: Code| {
@@ -360,9 +355,8 @@ async fn shards_on_their_way_are_asked_for_without_long_pauses() {
     assert!(moving >= 100 && leaderless <= 40, "{moving} and {leaderless} in a second");
 }
 
-/// A caller's name gives one stamp to one operation wherever it is sent. Another operation on the same key
-/// has another sequence in the same session, so that it is found out; another key or place has a session of
-/// its own.
+/// An idempotency key gives an operation the same stamp on every node. A different operation on the same key gets another
+/// sequence in the same session, so reuse is detected; another key or position gets its own session.
 #[tokio::test(start_paused = true)]
 async fn keyed_stamps_name_the_request() {
     let key = IdempotencyKey::new(b"order-17").unwrap();
@@ -393,7 +387,7 @@ async fn keyed_stamps_name_the_request() {
     assert!(once[0].sequence >= Sequence(1) && once[0].lowest_open == once[0].sequence);
 }
 
-/// A call holds its place in the session only until it is answered.
+/// A call holds its sequence number only until it is answered.
 #[tokio::test(start_paused = true)]
 async fn tickets_are_given_back() {
     let stamps = Stamps::default();
@@ -405,7 +399,7 @@ async fn tickets_are_given_back() {
     }
 }
 
-/// A caller's name for a request holds in one space: the same key elsewhere is another, and a request of its own.
+/// An idempotency key is scoped to one space.
 #[tokio::test(start_paused = true)]
 async fn names_hold_in_one_space() {
     let key = IdempotencyKey::new(b"order-17");

@@ -24,8 +24,7 @@ fn change(revision: u64, key: &str) -> ToldChange {
     }
 }
 
-/// Answers all questions from a shard that has had these changes, the first at revision 1, of which those up to `floor` are
-/// forgotten.
+/// Answers all queries from a shard with these changes, from revision 1, compacted up to `floor`.
 fn answer(audience: &mut Audience, changes: &[&str], floor: u64) {
     let questions = audience.questions(GROUP);
     let found = questions.iter().map(|(_, cursor)| {
@@ -41,7 +40,7 @@ fn answer(audience: &mut Audience, changes: &[&str], floor: u64) {
     assert!(audience.take(GROUP, questions.into_iter().zip(found)).is_empty());
 }
 
-/// What a watcher has been told since it was last asked: revisions of its changes, and how far it is.
+/// Drains a watcher's queue: the revisions of its changes, and its position.
 fn told(messages: &mut mpsc::Receiver<Message>) -> (Vec<u64>, Option<u64>) {
     let (mut revisions, mut reached) = (Vec::new(), None);
     while let Ok(message) = messages.try_recv() {
@@ -58,7 +57,7 @@ fn told(messages: &mut mpsc::Receiver<Message>) -> (Vec<u64>, Option<u64>) {
     (revisions, reached)
 }
 
-/// Who begins further back is told what it lacks by itself, and from then on what all are told; each hears of its own keys.
+/// A watcher that starts further back catches up separately and then shares the stream; each gets only its own keys.
 #[test]
 fn those_who_join_catch_up() {
     let mut audience = Audience::default();
@@ -86,7 +85,7 @@ fn those_who_join_catch_up() {
     assert!(of_all.is_closed());
 }
 
-/// One that begins before what is remembered is told so, and the others notice nothing; all are told who lost something.
+/// Exactly the watchers that missed compacted changes are notified of it.
 #[test]
 fn what_is_forgotten_is_told() {
     let mut audience = Audience::default();
@@ -101,7 +100,7 @@ fn what_is_forgotten_is_told() {
     assert_eq!((told(&mut early), audience.len()), ((vec![0], None), 0));
 }
 
-/// A replica that is behind takes nobody back, and nobody joins before it has come as far as the others were told.
+/// A lagging replica moves no watcher back, and none joins before it has reached the front.
 #[test]
 fn replicas_that_are_behind() {
     let mut audience = Audience::default();
@@ -115,7 +114,7 @@ fn replicas_that_are_behind() {
     assert_eq!((told(&mut first), told(&mut second)), ((vec![4], Some(4)), (vec![3, 4], Some(4))));
 }
 
-/// A watcher who reads nothing loses its place, and others keep theirs.
+/// A watcher that does not read is removed, and the others stay.
 #[test]
 fn the_slow_lose_their_place() {
     let mut audience = Audience::default();
@@ -133,7 +132,7 @@ fn the_slow_lose_their_place() {
     assert_eq!(revisions, (1..QUEUE_MAX as u64).collect::<Vec<_>>(), "what was told is not lost");
 }
 
-/// A shard that its group gave away is asked for where it went.
+/// A moved shard is polled at its new group.
 #[test]
 fn shards_are_followed() {
     let mut audience = Audience::default();
@@ -153,7 +152,7 @@ fn shards_are_followed() {
     );
 }
 
-/// Replicas are asked for what is watched here, and no more for what was.
+/// Replicas are polled only for what is currently watched.
 #[test]
 fn what_is_watched_is_asked_for() {
     let mut audience = Audience::default();
@@ -169,7 +168,7 @@ fn what_is_watched_is_asked_for() {
     assert_eq!(wanted(&mut audience), [false, true, false]);
 }
 
-/// Who was told something waits behind those who were not, and a question that is given up moves nobody.
+/// A query that got changes moves behind those that did not, and a cancelled request changes no order.
 #[test]
 fn who_was_told_something_waits_again() {
     let mut audience = Audience::default();
@@ -194,7 +193,7 @@ fn who_was_told_something_waits_again() {
     assert_eq!([round(&[1, 3]), round(&[2, 0]), round(&[])], [[0, 1, 2, 3], [2, 0, 1, 3], [1, 3, 0, 2]]);
 }
 
-/// What `machine` answers now, to the first questions alone where there are more than `most`.
+/// Dispatches the results of `machine` for at most the first `most` queries.
 fn look(audience: &mut Audience, machine: &KvMachine, most: usize) {
     let mut questions = audience.questions(GROUP);
     questions.truncate(most);
@@ -203,8 +202,8 @@ fn look(audience: &mut Audience, machine: &KvMachine, most: usize) {
     assert!(audience.take(GROUP, questions.into_iter().zip(found)).is_empty());
 }
 
-/// A value that fits into no answer beside others is told in its turn, however much its shard has to tell all others, and
-/// however many with as much to hear begin after its watcher.
+/// A value that needs a reply of its own is delivered in its turn, however busy its shard is and however many watchers start
+/// later.
 #[test]
 fn large_values_have_their_turn() {
     let mut machine = machine();
@@ -227,7 +226,7 @@ fn large_values_have_their_turn() {
     assert!(!told(&mut of_all).0.is_empty());
 }
 
-/// Where only the first questions are asked each time, all are answered in the end, also behind those with nothing to hear.
+/// If each request holds only the first queries, all are answered eventually, even behind empty ones.
 #[test]
 fn a_few_at_a_time() {
     let mut machine = machine();
@@ -243,8 +242,8 @@ fn a_few_at_a_time() {
     assert!(answers.is_some(), "there are no more than four questions before its own");
 }
 
-/// Who begins further back has joined once it was told all that there was then, however many answers that takes, and not
-/// where a replica answers that has not come as far as itself.
+/// A watcher joins only after it has everything that existed at its start, however many replies that takes, and never by a
+/// replica that is behind it.
 #[test]
 fn who_begins_further_back_is_told_all_before_it_joins() {
     let (mut machine, shard) = (machine(), ShardId(0));
@@ -270,7 +269,7 @@ fn who_begins_further_back_is_told_all_before_it_joins() {
     assert_eq!((joined(&mut late), joined(&mut ahead)), (None, Some(true)));
 }
 
-/// Only those hear that a group is silent who watch a shard of it, and they leave.
+/// Only the watchers of an unresponsive group's shards are notified and removed.
 #[test]
 fn a_silent_group_is_given_up() {
     let mut audience = Audience::default();

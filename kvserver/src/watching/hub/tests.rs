@@ -1,4 +1,4 @@
-//! Watches at a node that has no replica of their group, by what the members answer.
+//! Watches at a node without a replica of their group, which depend on the members' replies.
 
 use super::*;
 use crate::routing::router::tests::Bench;
@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use raftstore::Services;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Counts what it is asked, and answers nothing.
+/// Counts its requests and never answers.
 #[derive(Default)]
 struct Silent(AtomicUsize);
 
@@ -23,7 +23,7 @@ impl Services for Silent {
     }
 }
 
-/// A member that is silent holds up nobody for good, however often others begin to watch, and is not asked again for them.
+/// An unresponsive member blocks no watcher permanently, however many start, and is not polled again for them.
 #[tokio::test]
 async fn the_silent_are_asked_once() {
     let bench = Bench::start().await;

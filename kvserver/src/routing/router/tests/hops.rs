@@ -1,4 +1,4 @@
-//! What another node does for a request that is traced.
+//! Tracing across a forwarded request.
 
 use super::*;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,7 @@ fn tracer(first: u64) -> (Tracer, Ended) {
     Tracer::new(1.0, || 1, move || drawn.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Has `router` append to the shard for a request that is traced; its version then.
+/// Sends a traced append through `router`; returns the new version.
 async fn appended(router: &Router) -> Result<u64, (Code, Outcome)> {
     let span = router.tracer.begin("request", Kind::Server);
     let items = [Item { stamp: None, ..append(SHARD, 1) }];
@@ -19,7 +19,7 @@ async fn appended(router: &Router) -> Result<u64, (Code, Outcome)> {
     told(&routed.answers[0])
 }
 
-/// The stages of the leader stand below its part, that below the hop, and that below the request, all in one trace.
+/// The leader's stages, its span, the hop and the request nest in one trace.
 #[tokio::test]
 async fn a_trace_goes_on_at_the_leader() {
     let ((leader, mut there), (asked, mut here)) = (tracer(1_000), tracer(1));
@@ -44,8 +44,7 @@ async fn a_trace_goes_on_at_the_leader() {
     assert!(stages > 0 && stages + 1 == there.len(), "{there:?}");
 }
 
-/// A node of an earlier build carries out once what it is asked for a request that is traced, and is not asked to read traces
-/// again for a while.
+/// A node of an earlier build executes a traced request once, and is sent no traces for a while.
 #[tokio::test]
 async fn earlier_builds_are_asked_without_a_trace() {
     let (asked, mut here) = tracer(1);

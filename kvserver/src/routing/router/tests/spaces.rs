@@ -1,4 +1,4 @@
-//! Spaces as a router meets them: new ones, dropped ones, full ones.
+//! Routing to new, dropped and full spaces.
 
 use super::*;
 use proto::{KnownSpaces, Space, SpaceLimits};
@@ -9,20 +9,20 @@ fn put(shard: ShardId) -> Operation<'static> {
     Operation::Put { key: key_of(shard), value: b"x", expect: Expect::Any }
 }
 
-/// A cluster with one space that lives.
+/// A cluster with one live space.
 fn one_space() -> Spaces {
     Spaces { last: SpaceId(1), live: [(SpaceId(1), Space::default())].into() }
 }
 
-/// Has a group hear of spaces.
+/// Proposes a list of spaces in a group.
 async fn tell(replica: &Replica, known: KnownSpaces) {
     let command = Bytes::from(proto::encode(&Command::Spaces(known)));
     let answer = replica.group.propose(command).await.unwrap();
     assert_eq!(proto::decode::<LifecycleAnswer>(&answer), Ok(Ok(())));
 }
 
-/// A write in a space that its group has not heard of yet waits for that, whichever node is asked, and reads find nothing
-/// meanwhile. The same key in `default` is another.
+/// A write to a space that its group does not know yet waits, through any node, and reads find nothing meanwhile. The same
+/// key in `default` is separate.
 #[tokio::test]
 async fn a_new_space_is_waited_for() {
     let bench = Bench::start().await;
@@ -46,8 +46,8 @@ async fn a_new_space_is_waited_for() {
     assert_eq!(told_by(&neighbour, item()).await, Ok(2));
 }
 
-/// A write to a space that is dropped at the same time is refused without an effect, by the group where the node that was
-/// asked has not heard of the drop, and by that node where it has.
+/// A write to a space that is being dropped is rejected without effect, by the receiving node if it knows of the drop and
+/// otherwise by the group.
 #[tokio::test]
 async fn a_dropped_space_is_refused() {
     let bench = Bench::start().await;
@@ -67,8 +67,7 @@ async fn a_dropped_space_is_refused() {
     assert_eq!(bench.log_of(SOURCE), before, "the log learns nothing of it");
 }
 
-/// What a space may not hold is refused item by item, from the very write on that would take it beyond; what adds no key
-/// passes.
+/// A space's limit rejects exactly the writes that would exceed it; writes that add no key pass.
 #[tokio::test]
 async fn a_full_space_takes_no_more() {
     let bench = Bench::start().await;
