@@ -3,16 +3,16 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// See the module. It can change while the node runs.
+/// The spaces named in `audit.writes`. They can change while the node runs.
 #[derive(Debug, Default)]
 pub struct AuditedSpaces {
-    /// Whether there are any names, so that a node without any takes no lock for a write.
+    /// Whether the list is non-empty, so that a node without audited spaces takes no lock for a write.
     is_enabled: AtomicBool,
     names: RwLock<Arc<[String]>>,
 }
 
 impl AuditedSpaces {
-    /// The names; `None` where there are none.
+    /// The names, or `None` if there are none.
     pub fn get(&self) -> Option<Arc<[String]>> {
         let names = || self.names.read().unwrap_or_else(PoisonError::into_inner).clone();
         self.is_enabled.load(Ordering::Acquire).then(names)

@@ -1,4 +1,4 @@
-//! Knows all tokens of the cluster by heart, and from a token who asks.
+//! Holds all of the cluster's tokens in memory, and identifies callers by them.
 
 use crate::NODE_PREFIX;
 use crate::audited_spaces::AuditedSpaces;
@@ -13,58 +13,58 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use tokio::sync::{Notify, mpsc, watch};
 
-/// How many deeds may wait to be written down.
+/// The most audit events that can wait to be stored.
 const DEEDS_WAITING_MAX: usize = 1_024;
 
 /// Whether callers need a token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// Nobody does, and none is looked at.
+    /// No caller needs a token, and tokens are ignored.
     #[default]
     Off,
-    /// Who has one may do what it allows, and who has none everything, but for [tokens](Authenticator::check_maker): while a
-    /// cluster changes over.
+    /// For the migration to tokens. A caller with a token may do what it allows. A caller without one may do everything
+    /// except [manage tokens](Authenticator::check_maker).
     Optional,
-    /// Everybody does.
+    /// Every caller needs a token.
     Required,
 }
 
-/// What an admin has done, for the audit log.
+/// An admin's action, for the audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deed {
     /// The token's name.
     pub who: String,
-    /// What was asked.
+    /// The request.
     pub what: String,
-    /// The status of HTTP that it was answered; [`UNANSWERED`](crate::UNANSWERED) where the caller went away before.
+    /// The HTTP status of the response, or [`UNANSWERED`](crate::UNANSWERED) if the caller disconnected first.
     pub status: u16,
 }
 
-/// See the module.
+/// Identifies callers by their tokens.
 #[derive(Debug)]
 pub struct Authenticator {
     mode: Mode,
-    /// The services that tokens can be for, by their names; any where that is not said.
+    /// The service names that a token may be limited to; `None` allows any.
     services: Option<Box<[String]>>,
-    /// This node's own: it is known here before any other is.
+    /// This node's own token, which is valid before the other tokens are loaded.
     own: Option<(Token, Arc<Holder>)>,
-    /// `None` until they have been read.
+    /// `None` until the tokens have been loaded.
     known: RwLock<Option<Known>>,
-    /// Counts how often they were.
+    /// Counts the updates of the tokens.
     changes: watch::Sender<u64>,
     clock: TokenClock,
-    /// Apart from `changes`, which wakes every open connection.
+    /// Separate from `changes`, which wakes every open connection.
     clock_corrected: Notify,
     deeds: mpsc::Sender<Deed>,
     written: Mutex<Option<mpsc::Receiver<Deed>>>,
     audited_spaces: Arc<AuditedSpaces>,
 }
 
-/// The secrets of all tokens, and the time at which they were last judged.
+/// The secrets of all tokens, and the time at which their expiry was last evaluated.
 #[derive(Debug)]
 struct Known {
-    /// By the tokens' names. Expired ones stay: they are valid again if `now_ms` came from a clock that was ahead.
+    /// By token name. Expired secrets stay: they become valid again if `now_ms` came from a clock that was ahead.
     secrets: HashMap<Box<str>, Vec<Good>>,
     now_ms: u64,
 }
@@ -77,23 +77,23 @@ impl Known {
     }
 }
 
-/// A secret that is good until it expires.
+/// A secret with its expiry.
 #[derive(Debug)]
 struct Good {
     holder: Arc<Holder>,
-    /// Until when, in milliseconds since 1970.
+    /// The expiry, in milliseconds since 1970.
     until_ms: Option<u64>,
 }
 
 impl Default for Authenticator {
-    /// Nobody needs a token.
+    /// Tokens are off.
     fn default() -> Self {
         Self::new(Mode::Off, None)
     }
 }
 
 impl Authenticator {
-    /// For a node whose services have the token `own`, which may write all data.
+    /// Creates the authenticator of a node whose services use the token `own`, which may write all data.
     pub fn new(mode: Mode, own: Option<Token>) -> Self {
         let holder = |own: &Token| {
             let (token, grant) = (own.name().into(), Grant::everything(Role::Write));
@@ -114,27 +114,27 @@ impl Authenticator {
         }
     }
 
-    /// The same on a node that has these services and no others.
+    /// Sets the services that exist on this node.
     #[must_use]
     pub fn with_services(self, services: impl IntoIterator<Item = String>) -> Self {
         Self { services: Some(services.into_iter().collect()), ..self }
     }
 
-    /// The same on a node that records who writes to these spaces.
+    /// Sets the spaces for which this node records who writes.
     #[must_use]
     pub fn with_audited_spaces(self, audited_spaces: Arc<AuditedSpaces>) -> Self {
         Self { audited_spaces, ..self }
     }
 
-    /// The spaces whose writes this node records; `None` where there are none.
+    /// The spaces whose writes this node records, or `None` if there are none.
     pub fn audited_spaces(&self) -> Option<Arc<[String]>> {
         self.audited_spaces.get()
     }
 
-    /// Refuses a grant for a service that there is not: its token would open nothing.
+    /// Rejects a grant for a service that does not exist.
     ///
     /// # Errors
-    /// Which service, and those that there are.
+    /// A message that names the service and lists the existing ones.
     pub fn check_services(&self, grant: &Grant) -> Result<(), String> {
         let Some(known) = &self.services else { return Ok(()) };
         match grant.services.iter().find(|name| *name != CLUSTER && !known.contains(name)) {
@@ -155,10 +155,11 @@ impl Authenticator {
         self.own.as_ref().map(|(own, _)| own)
     }
 
-    /// Who has this token, or none.
+    /// Identifies the caller who presents `token`.
     ///
     /// # Errors
-    /// [`Code::Unauthorized`] where it is unknown, revoked or none; [`Code::Unavailable`] where this node does not know yet.
+    /// [`Code::Unauthorized`] if the token is malformed, unknown or revoked; [`Code::Unavailable`] if this node has not
+    /// loaded the tokens yet.
     pub fn identify(&self, token: Option<&str>) -> Result<Caller, Error> {
         match (self.mode, token) {
             (Mode::Off, _) | (Mode::Optional, None) => Ok(Caller::Anybody),
@@ -182,12 +183,11 @@ impl Authenticator {
         holders.find(|holder| holder.digest.is(&digest)).cloned().ok_or_else(|| unknown(token.name()))
     }
 
-    /// Refuses those without a token who want to decide who has which. While tokens are optional they may do everything else;
-    /// but what they made would be good when they themselves are not let in any more. The first admin's token may come from
-    /// them: there is nobody else to make it.
+    /// Stops callers without a token from managing tokens while tokens are optional: a token that they created would stay
+    /// valid once tokens are required. They may create the first admin token, because no other caller could.
     ///
     /// # Errors
-    /// [`Code::Unauthorized`], or [`Code::Unavailable`] where this node does not know yet whether there is an admin.
+    /// [`Code::Unauthorized`], or [`Code::Unavailable`] if this node has not loaded the tokens yet.
     pub fn check_maker(&self, caller: &Caller) -> Result<(), Error> {
         if self.mode != Mode::Optional || *caller != Caller::Anybody {
             return Ok(());
@@ -198,10 +198,10 @@ impl Authenticator {
         }
     }
 
-    /// Whether some admin has a token.
+    /// Whether a valid admin token exists.
     ///
     /// # Errors
-    /// [`Code::Unavailable`] where this node does not know yet.
+    /// [`Code::Unavailable`] if this node has not loaded the tokens yet.
     pub fn knows_admin(&self) -> Result<bool, Error> {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         let known = known.as_ref().ok_or_else(not_yet)?;
@@ -209,7 +209,7 @@ impl Authenticator {
         Ok(holders.any(|holder| holder.grant.role == Role::Admin))
     }
 
-    /// Takes in all records, by the tokens' names, as they hold at `now_ms`.
+    /// Replaces all token records, keyed by name, and evaluates their expiry at `now_ms`.
     pub fn learn(&self, records: impl IntoIterator<Item = (String, Record)>, now_ms: u64) {
         let entry = |(name, record): (String, Record)| {
             let name: Box<str> = name.into();
@@ -225,8 +225,8 @@ impl Authenticator {
         self.changes.send_modify(|changes| *changes += 1);
     }
 
-    /// Judges all secrets at `now_ms`, which may be earlier than the last time; returns when the next one expires. It needs no
-    /// word from the cluster.
+    /// Evaluates the expiry of all secrets at `now_ms`, which may be earlier than in the last call. Returns the time of the
+    /// next expiry. It needs no message from the cluster.
     pub fn expire(&self, now_ms: u64) -> Option<u64> {
         let mut guard = self.known.write().unwrap_or_else(PoisonError::into_inner);
         let known = guard.as_mut()?;
@@ -248,8 +248,8 @@ impl Authenticator {
         self.clock_corrected.notify_one();
     }
 
-    /// Ends after the next [`correct_clock`](Self::correct_clock), or at once if there was one since it last ended. For the one
-    /// task that calls [`expire`](Self::expire).
+    /// Waits for the next [`correct_clock`](Self::correct_clock), or returns at once if there was one since the last call.
+    /// Only the task that calls [`expire`](Self::expire) may use it.
     pub async fn clock_corrected(&self) {
         self.clock_corrected.notified().await;
     }
@@ -259,29 +259,29 @@ impl Authenticator {
         self.clock.now_ms(local_ms)
     }
 
-    /// Changes whenever what is known of tokens does.
+    /// A receiver that is notified whenever the tokens change.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    /// Whether some secret is good for the token of that name.
+    /// Whether the token of that name has a valid secret.
     pub fn knows(&self, name: &str) -> bool {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         known.as_ref().is_some_and(|known| known.holders(name).next().is_some())
     }
 
-    /// Waits until `holds` does, which is asked again whenever tokens have changed.
+    /// Waits until `holds` returns true, and calls it again whenever the tokens change.
     pub async fn until(&self, holds: impl Fn(&Self) -> bool) {
         let mut changes = self.changes.subscribe();
         while !holds(self) {
-            // The sender is this one's own, and outlasts the wait.
+            // `self` owns the sender, so it outlives the wait.
             if changes.changed().await.is_err() {
                 return;
             }
         }
     }
 
-    /// Whether `caller` would be let in now as they were.
+    /// Whether the token of `caller` is still valid, with the same grant.
     pub fn still_knows(&self, caller: &Caller) -> bool {
         let Caller::Holder(holder) = caller else { return true };
         if self.own.as_ref().is_some_and(|(_, own)| own == holder) {
@@ -291,7 +291,7 @@ impl Authenticator {
         known.as_ref().is_some_and(|known| known.holders(&holder.token).any(|valid| valid == holder))
     }
 
-    /// Ends once what `caller` has was revoked or changed: for what goes on after a caller was let in.
+    /// Completes when the token of `caller` is revoked or changed. Long-lived connections and streams wait on it.
     pub fn revoked(self: &Arc<Self>, caller: Caller) -> impl Future<Output = ()> + Send + use<> {
         let (own, mut changes) = (self.clone(), self.changes.subscribe());
         async move {
@@ -303,7 +303,8 @@ impl Authenticator {
         }
     }
 
-    /// Has what an admin did written down, without any secret in `what`. Where too much waits, the log has it alone.
+    /// Queues an audit entry, with secrets in `what` redacted. If the queue is full, the entry appears only in the node's
+    /// log.
     pub fn note(&self, caller: &Caller, what: String, status: u16) {
         if self.mode == Mode::Off {
             return;
@@ -311,11 +312,13 @@ impl Authenticator {
         let (who, what) = (caller.name().to_owned(), redact_audit_entry(&what).into_owned());
         tracing::info!(who, what, status, "admin");
         if self.deeds.try_send(Deed { who, what, status }).is_err() {
-            tracing::warn!("the audit log lacks what was just logged: too much waits to be written there");
+            tracing::warn!(
+                "the audit queue is full: the previous admin action is missing from the audit log"
+            );
         }
     }
 
-    /// What was done; for the first who asks.
+    /// Takes the queue of audit events. Only the first call gets it.
     pub fn deeds(&self) -> Option<mpsc::Receiver<Deed>> {
         self.written.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
@@ -325,7 +328,7 @@ fn not_yet() -> Error {
     Error::new(Code::Unavailable, "this node has not read the cluster's tokens yet")
 }
 
-/// A node's own token is new at each start: until others have heard of it, the node is to ask again.
+/// A node creates a new token at each start, so it must retry until the other nodes have loaded that token.
 fn unknown(name: &str) -> Error {
     match name.starts_with(NODE_PREFIX) {
         true => Error::new(Code::Unavailable, format!("this token of {name} is not known here yet")),
@@ -364,7 +367,7 @@ mod tests {
         caller.map(|caller| caller.name().to_owned()).map_err(|error| error.code)
     }
 
-    /// A token is for services that there are, and for the cluster itself.
+    /// A token may name existing services and the cluster itself.
     #[test]
     fn unknown_services_are_refused() {
         let known = Authenticator::default().with_services(["chat", "redis"].map(str::to_owned));
@@ -378,7 +381,7 @@ mod tests {
         assert_eq!(check(&Authenticator::default(), &["nosuch"]), Ok(()));
     }
 
-    /// Nobody is let in before the tokens are known, but the node itself; then each whose secret is good, by its name.
+    /// Until the tokens are loaded, only the node itself is accepted; afterwards every valid secret is, under its name.
     #[test]
     fn what_is_not_known_is_refused() {
         let (own, app) = (token("node-1", 1), token("app", 2));
@@ -404,7 +407,7 @@ mod tests {
         assert!(error.code == Code::Unauthorized && !error.message.contains("secret"));
     }
 
-    /// Where tokens are optional a wrong one is refused, so that its holder learns of it in time.
+    /// While tokens are optional, a wrong token is still rejected, so that its holder notices in time.
     #[test]
     fn a_wrong_token_is_never_none() {
         let authenticator = Authenticator::new(Mode::Optional, None);
@@ -414,7 +417,7 @@ mod tests {
         assert_eq!(said(&Authenticator::default(), &token("app", 1)), Ok("anybody".into()));
     }
 
-    /// While tokens are optional, who has none makes the first admin's, and no other after it.
+    /// While tokens are optional, a caller without one may create the first admin token and no other.
     #[test]
     fn strangers_make_the_first_admin_alone() {
         let refused = |mode, role: Option<Role>| {
@@ -435,7 +438,7 @@ mod tests {
         assert_eq!(unread.check_maker(&Caller::Anybody).expect_err("not yet").code, Code::Unavailable);
     }
 
-    /// A secret ends at its time although nothing more is heard of the cluster, and who was let in with it hears so.
+    /// A secret expires on time without any message from the cluster, and its callers are notified.
     #[test]
     fn secrets_end_by_themselves() {
         let (old, new) = (token("app", 1), token("app", 2));
@@ -468,7 +471,7 @@ mod tests {
         assert_eq!((said(&authenticator, &app), authenticator.knows_admin()), (Ok("app".into()), Ok(true)));
     }
 
-    /// A node that has just started is told to ask again, for others are about to hear of its token.
+    /// A node that has just started gets a retryable error, because the others are about to load its token.
     #[test]
     fn nodes_are_known_soon() {
         let authenticator = Authenticator::new(Mode::Required, None);
@@ -477,7 +480,7 @@ mod tests {
         assert_eq!(said(&authenticator, &token("node-2", 2)), Err(Code::Unavailable));
     }
 
-    /// Who was let in hears when that secret is good no more, or allows something else; and not of other tokens.
+    /// A caller is notified when its own secret is revoked or its grant changes, and not for other tokens.
     #[test]
     fn callers_hear_of_their_end() {
         let (app, other) = (token("app", 1), token("other", 2));

@@ -1,4 +1,4 @@
-//! Who asks, and whether they may.
+//! The caller of a request, and its permissions.
 
 use crate::grant::{CLUSTER, Grant, Role};
 use crate::refusal::{display_key, limits};
@@ -8,55 +8,55 @@ use crate::{NODE_PREFIX, SPACE, is_protected_space};
 use proto::{Code, Error, Right};
 use std::sync::Arc;
 
-/// Who asks.
+/// The sender of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Caller {
-    /// Somebody without a token: may do what needs none.
+    /// A caller without a token, while tokens are required.
     #[default]
     Nobody,
-    /// Anybody, where nobody needs a token: may do everything.
+    /// A caller without a token, while tokens are not required. It may do everything.
     Anybody,
-    /// Somebody with a token.
+    /// A caller with a token.
     Holder(Arc<Holder>),
 }
 
-/// Who has a token.
+/// The holder of a token.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Holder {
     /// The token's name.
     pub token: Box<str>,
-    /// What it allows.
+    /// What the token allows.
     pub grant: Grant,
-    /// That of the secret which was said.
+    /// The digest of the secret that the caller presented.
     pub(crate) digest: Digest,
 }
 
-/// What a right is needed for.
+/// The resource that a permission check concerns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum What<'a> {
-    /// What everybody with a token may.
+    /// Anything that every valid token may access.
     Anything,
     /// One key of a space.
     Key(&'a str, &'a [u8]),
-    /// All keys of a space that begin so.
+    /// All keys of a space with this prefix.
     Keys(&'a str, &'a [u8]),
-    /// This key in one space or another.
+    /// This key in any space.
     KeyAnywhere(&'a [u8]),
-    /// Some keys of a space: which, is to be asked later.
+    /// Some keys of a space; a later check covers the actual keys.
     SomeKeys(&'a str),
     /// All keys of all spaces.
     AllKeys,
     /// A service, by its name.
     Service(&'a str),
-    /// The cluster itself: nodes, groups, shards, spaces, figures.
+    /// The cluster itself: nodes, groups, shards, spaces and metrics.
     Cluster,
 }
 
 impl Caller {
-    /// Refuses what the caller may not do.
+    /// Checks that the caller has the right `needs` for a resource.
     ///
     /// # Errors
-    /// [`Code::Unauthorized`] where a token is missing, [`Code::Forbidden`] where it is too narrow.
+    /// [`Code::Unauthorized`] if the token is missing, [`Code::Forbidden`] if it does not allow this.
     pub fn may(&self, needs: Right, what: What<'_>) -> Result<(), Error> {
         match self {
             Self::Anybody => Ok(()),
@@ -94,7 +94,7 @@ impl Caller {
         matches!(self, Self::Holder(holder) if holder.is_node())
     }
 
-    /// What they are called in logs.
+    /// The caller's name in logs.
     pub fn name(&self) -> &str {
         match self {
             Self::Nobody => "nobody",
@@ -150,7 +150,7 @@ impl Holder {
     }
 }
 
-/// What a refused caller tried. A key is named with its space in front, as `--keys` takes it.
+/// Describes the rejected action. A key is prefixed by its space, as in `--keys`.
 fn action(needs: Right, what: What<'_>) -> String {
     let (verb, on_service) = match needs {
         Right::Read => ("read", "read from"),
@@ -189,7 +189,7 @@ mod tests {
         caller.may(needs, what).err().map(|error| error.code)
     }
 
-    /// Nobody may do what needs a right, and a role may do what it says and no more.
+    /// A caller without a token has no rights, and a role has exactly its own.
     #[test]
     fn roles_bound_rights() {
         let every = [What::Anything, What::Key("s", b"k"), What::AllKeys, What::Service("x"), What::Cluster];
@@ -205,7 +205,7 @@ mod tests {
         }
     }
 
-    /// A token that names keys is for those, and for nothing else.
+    /// A token that names keys covers only those.
     #[test]
     fn limits_hold() {
         let caller = holder(Role::Write, &["app", "default/users/"], &["chat"]);
@@ -275,7 +275,7 @@ mod tests {
         assert_eq!(refused(&node, Right::Read, What::SomeKeys(SPACE)), Some(Code::Forbidden));
     }
 
-    /// What decides who may do what is for admins alone, whatever else a token covers.
+    /// Only admins can access the space of tokens, whatever keys a token covers.
     #[test]
     fn the_clusters_own_space_is_for_admins() {
         for what in [What::Key(SPACE, b"{tokens}/x"), What::Keys(SPACE, b""), What::SomeKeys(SPACE)] {

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 /// node that receives no further corrections returns to its wall clock and the last offset.
 const ANCHOR_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// See the module. Without a correction it is the wall clock itself.
+/// The time by which tokens expire. Without a correction it is the wall clock itself.
 #[derive(Debug, Default)]
 pub(crate) struct TokenClock(Mutex<Option<ClockCorrection>>);
 

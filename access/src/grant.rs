@@ -1,43 +1,43 @@
-//! What a token allows: a role, for everything or for what is named alone.
+//! What a token allows: a role, optionally limited to some keys and services.
 
 use proto::{DEFAULT_SPACE, Right, is_space_name};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// The name by which tokens are limited to what the cluster tells of itself.
+/// The pseudo-service that limits a token to the cluster's status and metrics.
 pub(crate) const CLUSTER: &str = "cluster";
 
 /// Stands for all spaces.
 const ALL: &str = "*";
 
-/// See the module. A word that this build does not know makes the record none: it may have been a limit.
+/// A token's permissions. An unknown field makes the record invalid, because it may be a restriction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Grant {
-    /// What it allows to do.
+    /// The role.
     pub role: Role,
-    /// With which keys. Where neither keys nor services are named, everything is meant.
+    /// The allowed keys. If neither keys nor services are listed, everything is allowed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<Keys>,
-    /// With which services, by their names; `cluster` is what the cluster tells of itself.
+    /// The allowed services, by name; `cluster` is the cluster's status and metrics.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<String>,
 }
 
-/// Each allows what those before it do.
+/// A token's role. Each role includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// To read.
+    /// May read.
     Read,
-    /// To change data.
+    /// May change data.
     Write,
-    /// To change the cluster itself, and who may do what.
+    /// May change the cluster and its tokens.
     Admin,
 }
 
-/// Keys that are named together: `space`, `space/prefix`, or `*` for all spaces.
+/// A set of keys: `space`, `space/prefix`, or `*` for all spaces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Keys {
@@ -46,12 +46,12 @@ pub struct Keys {
 }
 
 impl Grant {
-    /// Everything that `role` may do.
+    /// A grant of `role` without limits.
     pub fn everything(role: Role) -> Self {
         Self { role, keys: Vec::new(), services: Vec::new() }
     }
 
-    /// Whether it is limited to what it names.
+    /// Whether the grant is limited to the listed keys and services.
     pub fn is_limited(&self) -> bool {
         !(self.keys.is_empty() && self.services.is_empty())
     }
@@ -72,7 +72,7 @@ impl Grant {
         !self.is_limited() || self.keys.iter().any(|keys| keys.is_of(space))
     }
 
-    /// Whether it covers all keys that there are.
+    /// Whether it covers all keys of all spaces.
     pub(crate) fn covers_all_keys(&self) -> bool {
         !self.is_limited() || self.keys.iter().any(|keys| keys.space == ALL)
     }

@@ -1,8 +1,8 @@
-//! Who asks, and what they may do. This is the one place that decides it, for HTTP and for every door.
+//! Authentication and authorisation, for HTTP and for every other protocol.
 //!
 //! # Vocabulary
-//! A **token** is a name that everybody may know and a secret that only its holder does. The cluster keeps a **record** of
-//! each: what it **grants**, and a digest of its secret. A **caller** is who asks, as their token says.
+//! A **token** has a public name and a secret. The cluster stores a **record** of each token: its **grant** and a digest of
+//! its secret. A **caller** is the sender of a request, identified by its token.
 //!
 //! ```text
 //!   a request with a token ──▶ Authenticator ── by its name, then by its secret's digest ──▶ Caller
@@ -10,11 +10,12 @@
 //!                   records ────────┘ whenever one has changed                                 ▼
 //!                                                                             the handler, or 401, or 403
 //! ```
-//! Whatever is not known is refused: a token without a record, a record with a word that this build does not know, and
-//! everybody for as long as a node has not read the records yet.
+//! Anything unknown is rejected: a token without a record, a record with a field that this build does not know, and every
+//! caller until the node has loaded the records.
 //!
 //! # What this is not
-//! Where records are kept and how nodes hear of them is `kvserver`'s matter; how a protocol says a token, each door's.
+//! `kvserver` stores the records and distributes them to the nodes. Each protocol's listener extracts the token from its
+//! requests.
 
 mod audited_spaces;
 mod authenticator;
@@ -43,11 +44,10 @@ pub use token::{Digest, SECRET_BYTES, Token, is_token_name};
 pub use token_role::TokenRole;
 pub use witness::{UNANSWERED, Witness};
 
-/// The space of the cluster's own in which records are. Whoever writes there decides who may do what, so that it is for
-/// admins alone.
+/// The space that holds the token records. Only admins can access it, because a write there changes permissions.
 pub const SPACE: &str = "access";
 
-/// How the names of nodes' own tokens begin; no other may.
+/// The prefix of the nodes' own token names. No other token may use it.
 pub const NODE_PREFIX: &str = "node-";
 
 /// The spaces whose keys configure the cluster: the load balancer's routes, and the record of the cluster's clock.
@@ -55,8 +55,8 @@ const CONFIGURATION_SPACES: [&str; 2] = ["balancer", "flotilla-clock"];
 
 /// Whether a write to `space` needs an admin and leaves an audit entry: it holds tokens or configures the cluster.
 ///
-/// Nodes write to the configuration spaces with their own tokens. A service that writes where its caller says must therefore
-/// check the caller itself, or refuse these spaces.
+/// Nodes write to the configuration spaces with their own tokens. A service that writes to a space of its caller's choice
+/// must therefore check the caller itself, or reject these spaces.
 pub fn is_protected_space(space: &str) -> bool {
     space == SPACE || CONFIGURATION_SPACES.contains(&space)
 }

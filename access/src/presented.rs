@@ -1,14 +1,13 @@
-//! Where a request by HTTP says its token.
+//! Extracts the token from an HTTP request.
 
-/// The cookie in which the console's pages keep it.
+/// The cookie in which the console stores the token.
 pub const COOKIE: &str = "flotilla_token";
 
-/// The token that a request says, where `header` gives the value of each of its headers by name: after `Bearer`, or in the
-/// [`COOKIE`].
+/// Returns the request's bearer token, or the token in the [`COOKIE`]. `header` looks up a header by name.
 pub fn token_in<'a>(header: impl Fn(&'static str) -> Option<&'a [u8]>) -> Option<&'a str> {
     let text = |name| std::str::from_utf8(header(name)?).ok();
     if let Some(said) = text("authorization") {
-        // Another scheme than ours, or none, is refused as a wrong token.
+        // Another scheme, or none, is rejected as an invalid token.
         let (scheme, token) = said.split_once(' ').unwrap_or(("", said));
         return Some(if scheme.eq_ignore_ascii_case("bearer") { token.trim() } else { "" });
     }
@@ -20,7 +19,7 @@ pub fn token_in<'a>(header: impl Fn(&'static str) -> Option<&'a [u8]>) -> Option
 mod tests {
     use super::*;
 
-    /// A header goes before a cookie, and one that is not understood is never taken for none.
+    /// The header takes precedence over the cookie, and a malformed header never counts as absent.
     #[test]
     fn tokens_are_found() {
         for (authorization, cookie, expected) in [

@@ -28,7 +28,7 @@ enum Identity {
     Address(Option<IpAddr>),
 }
 
-/// See the module.
+/// Shares a node's streams among its callers.
 #[derive(Debug)]
 pub struct StreamQuota {
     streams_max: usize,
@@ -86,7 +86,7 @@ impl StreamQuota {
     /// Takes one stream for `owner`.
     ///
     /// # Errors
-    /// [`Code::Overloaded`] where no stream is free, or `owner` holds its share.
+    /// [`Code::Overloaded`] if no stream is free, or `owner` holds its share.
     pub fn acquire(self: &Arc<Self>, owner: StreamOwner) -> Result<StreamPermit, Error> {
         let mut usage = self.usage();
         let free = self.streams_max - usage.total;

@@ -1,42 +1,42 @@
-//! What the cluster keeps of a token, as JSON: an ordinary value of the space [`SPACE`](crate::SPACE).
+//! The stored form of a token: a JSON value in the space [`SPACE`](crate::SPACE).
 
 use crate::grant::{Grant, Role};
 use crate::token::{Digest, hex, unhex};
 use serde::{Deserialize, Serialize};
 
-/// See the module.
+/// The stored form of a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Record {
-    /// What it allows.
+    /// What the token allows.
     pub grant: Grant,
-    /// Those that are good for it, the latest last: while it is changed, the old one and the new one.
+    /// The token's secrets, oldest first. During a rotation there are two.
     pub secrets: Vec<Secret>,
-    /// When its latest secret was made, in milliseconds since 1970. Earlier builds leave it at the first one's time.
+    /// When the latest secret was created, in milliseconds since 1970. Earlier builds leave it at the time of the first
+    /// secret.
     pub created_ms: u64,
 }
 
 impl Record {
-    /// For how many milliseconds its latest secret was made; `None` for ever. Where an earlier build made that one, the time of those
-    /// before it counts as well: the record says no more.
+    /// The lifetime of the latest secret in milliseconds, or `None` if it never expires. If an earlier build created that
+    /// secret, the result includes the age of the previous ones.
     pub fn lifetime_ms(&self) -> Option<u64> {
         self.secrets.last()?.until_ms.map(|until_ms| until_ms.saturating_sub(self.created_ms))
     }
 }
 
-/// What is kept of a secret.
+/// The stored form of a secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Secret {
     /// Its digest.
     pub sha256: Digest,
-    /// Until when it is good, in milliseconds since 1970; for ever where that is not said.
+    /// The expiry in milliseconds since 1970; absent if the secret never expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until_ms: Option<u64>,
 }
 
-/// Whether nobody could make tokens any more at `now_ms` if the token `name` ended, and somebody can until then. `records` are by the
-/// tokens' names.
+/// Whether `name` is the only admin token that is valid at `now_ms`. `records` pairs each record with its token's name.
 pub fn is_last_admin(name: &str, records: &[(String, Record)], now_ms: u64) -> bool {
     let is_admin = |record: &Record| {
         record.grant.role == Role::Admin && record.secrets.iter().any(|secret| secret.is_good(now_ms))
@@ -46,7 +46,7 @@ pub fn is_last_admin(name: &str, records: &[(String, Record)], now_ms: u64) -> b
 }
 
 impl Secret {
-    /// Whether it is good at `now_ms`.
+    /// Whether the secret is valid at `now_ms`.
     pub fn is_good(&self, now_ms: u64) -> bool {
         self.until_ms.is_none_or(|until| now_ms < until)
     }
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
     use crate::Token;
 
-    /// Records are what they were when clusters wrote them; one with a word more is none, for it may be a limit.
+    /// The stored format is stable, and a record with an unknown field is rejected because the field may be a restriction.
     #[test]
     fn golden_record() {
         let grant =
@@ -88,7 +88,7 @@ mod tests {
         assert!(serde_json::from_str::<Record>(&limited).is_err());
     }
 
-    /// The last admin is the one beside whom there is no other whose secret is good.
+    /// The last admin is the only one with a valid secret.
     #[test]
     fn the_last_admin_is_known() {
         let record = |name: &str, role, until_ms| {
@@ -106,7 +106,7 @@ mod tests {
         assert!(!is_last_admin("app", &records[..1], 0), "there is none");
     }
 
-    /// A record tells for how long its latest secret was made, whatever became of the one before.
+    /// A record reports the lifetime of its latest secret, independently of the previous one.
     #[test]
     fn lifetimes_are_told() {
         let secret = |until_ms| Secret { sha256: Token::new("t", [0; 32]).digest(), until_ms };

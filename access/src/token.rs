@@ -1,62 +1,62 @@
-//! Tokens as their holders have them: `fl_<name>_<secret>`, the secret in hexadecimal digits.
+//! Tokens as their holders see them: `fl_<name>_<secret>`, with the secret in hexadecimal.
 
 use sha2::{Digest as _, Sha256};
 use std::fmt;
 use std::str::FromStr;
 use subtle::ConstantTimeEq;
 
-/// How long a secret is: nobody guesses it, so that its digest needs neither salt nor time.
+/// The length of a secret. It cannot be guessed, so its digest needs neither a salt nor a slow hash.
 pub const SECRET_BYTES: usize = 32;
 
-/// How long a name may be, in bytes.
+/// The longest token name, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 40;
 
 pub(crate) const PREFIX: &str = "fl_";
 
-/// A token. Shown by `{:?}`, in logs say, it keeps its secret.
+/// A token. Its `Debug` output omits the secret.
 #[derive(Clone)]
 pub struct Token {
     name: Box<str>,
     secret: [u8; SECRET_BYTES],
 }
 
-/// What is kept of a secret: its SHA-256.
+/// The SHA-256 digest of a secret.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Digest(pub(crate) [u8; 32]);
 
-/// Whether a token may be called so: lowercase letters, digits and dashes.
+/// Whether `name` is a valid token name: lowercase letters, digits and dashes.
 pub fn is_token_name(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_plain)
 }
 
 impl Token {
-    /// The token of that name, with a secret that came from a source fit for it.
+    /// Creates a token. `secret` must come from a cryptographically secure source.
     ///
     /// # Panics
-    /// If no token may be called so.
+    /// If the name is invalid.
     pub fn new(name: &str, secret: [u8; SECRET_BYTES]) -> Self {
         assert!(is_token_name(name), "a token's name is checked first: {name:?}");
         Self { name: name.into(), secret }
     }
 
-    /// The name, which is no secret.
+    /// The name, which is public.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// What the cluster keeps of the secret.
+    /// The digest that the cluster stores.
     pub fn digest(&self) -> Digest {
         Digest(Sha256::digest(self.secret).into())
     }
 
-    /// The whole token, secret and all: for its holder alone.
+    /// The whole token, including the secret. Give it only to its holder.
     pub fn reveal(&self) -> String {
         format!("{PREFIX}{}_{}", self.name, hex(&self.secret))
     }
 }
 
-/// What is no token says so, and does not repeat it: most of it may be a secret.
+/// The error does not repeat the input, most of which may be a secret.
 impl FromStr for Token {
     type Err = &'static str;
 
@@ -75,7 +75,7 @@ impl fmt::Debug for Token {
 }
 
 impl Digest {
-    /// Whether both are the same, in a time that does not tell where they differ.
+    /// Compares two digests in constant time.
     pub fn is(&self, other: &Self) -> bool {
         self.0.ct_eq(&other.0).into()
     }
@@ -91,7 +91,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The bytes that so many lowercase digits say; one way to write them is enough.
+/// Decodes 64 hexadecimal digits. Only lowercase is accepted, so that a token has one spelling.
 pub(crate) fn unhex(text: &str) -> Option<[u8; 32]> {
     let digits = text.as_bytes();
     let digit = |byte: u8| match byte {
@@ -113,7 +113,7 @@ pub(crate) fn unhex(text: &str) -> Option<[u8; 32]> {
 mod tests {
     use super::*;
 
-    /// A token is read as it was revealed, and shown without its secret.
+    /// A revealed token parses again, and `Debug` hides its secret.
     #[test]
     fn tokens_round_trip() {
         let token = Token::new("ci-2", [0xa7; SECRET_BYTES]);
@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(format!("{read:?} {:?}", read.digest()), "fl_ci-2_… a digest");
     }
 
-    /// What is no token is refused without being repeated.
+    /// Malformed tokens are rejected without being repeated.
     #[test]
     fn others_are_refused() {
         let secret = "a7".repeat(32);

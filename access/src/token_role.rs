@@ -11,7 +11,7 @@ use std::str::FromStr;
 /// The services of a backup token. No real service has a colon in its name.
 const BACKUP_SERVICES: [&str; 2] = [CLUSTER, "role:backup"];
 
-/// See the module.
+/// A role that an operator can give a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -30,7 +30,7 @@ impl Grant {
     /// The grant of a new token, limited to `keys` and `services` unless both are empty.
     ///
     /// # Errors
-    /// The role takes no limits.
+    /// If keys or services are given for a role that cannot be limited.
     pub fn new(role: TokenRole, keys: Vec<Keys>, services: Vec<String>) -> Result<Self, String> {
         let is_limited = !(keys.is_empty() && services.is_empty());
         match role {

@@ -1,17 +1,17 @@
-//! Sees to it that what an admin does is written down, also where they go away before the answer.
+//! Records an admin's action in the audit log, even if the caller disconnects before the response.
 
 use crate::authenticator::Authenticator;
 use crate::caller::Caller;
 use crate::redaction::redact_audit_entry;
 use std::sync::{Mutex, PoisonError};
 
-/// Stands for the status of what was asked by somebody who went away before the answer: it may have been done.
+/// The status that is recorded if the caller disconnected before the response. The action may have taken effect.
 pub const UNANSWERED: u16 = 499;
 
-/// How much is written down of one deed, in characters.
+/// The longest description of an action, in characters.
 const WHAT_LENGTH_MAX: usize = 1_000;
 
-/// See the module. What it has seen is noted when it is dropped.
+/// Writes an audit entry when it is dropped.
 #[derive(Debug)]
 pub struct Witness<'a> {
     authenticator: &'a Authenticator,
@@ -21,17 +21,17 @@ pub struct Witness<'a> {
 }
 
 impl<'a> Witness<'a> {
-    /// Of what `caller` is about to do.
+    /// Starts the entry for what `caller` is about to do.
     pub fn new(authenticator: &'a Authenticator, caller: &Caller, what: String) -> Self {
         Self { authenticator, caller: caller.clone(), what: Mutex::new(what), status: UNANSWERED }
     }
 
-    /// Says more of what is done: names and limits, and never a secret.
+    /// Appends details to the entry, such as names and limits. Never pass a secret.
     pub fn add(&self, more: &str) {
         self.what.lock().unwrap_or_else(PoisonError::into_inner).push_str(more);
     }
 
-    /// Says what it was answered.
+    /// Records the status of the response.
     pub fn saw(mut self, status: u16) {
         self.status = status;
     }
@@ -40,9 +40,9 @@ impl<'a> Witness<'a> {
 impl Drop for Witness<'_> {
     fn drop(&mut self) {
         let what = self.what.get_mut().unwrap_or_else(PoisonError::into_inner);
-        // Terminals do what control characters say.
+        // A terminal would interpret control characters.
         let shown = |character: char| if character.is_control() { '?' } else { character };
-        // Before the cut, which could leave too little of a secret to recognise.
+        // Redact before truncating, which could leave too little of a secret to recognise.
         let what = redact_audit_entry(what).chars().take(WHAT_LENGTH_MAX).map(shown).collect();
         self.authenticator.note(&self.caller, what, self.status);
     }
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
     use crate::authenticator::Mode;
 
-    /// A deed is written down with its outcome, and one whose caller went away as such.
+    /// An action is recorded with its status, and as unanswered if its caller disconnected.
     #[test]
     fn deeds_are_written_down_in_any_case() {
         let authenticator = Authenticator::new(Mode::Required, None);
