@@ -1,11 +1,11 @@
-//! A connection that was accepted. Whether it is encrypted shows at its first byte, which is waited for where the connection is
-//! read, and so holds up no other.
+//! An accepted connection, plain or TLS. The first byte decides which; it is awaited on the connection's first use, so it
+//! delays no other connection.
 //!
-//! In some protocols the server speaks first, and a plain caller waits for that. So where plain connections are taken, a caller
-//! that is silent for a moment is spoken to plainly. One that wants TLS begins it at once. Should it be late all the same, it reads
-//! plain words where it awaits a handshake, and gives up before it has said anything: it has heard what any plain caller is told,
-//! and may come again. A listener that takes encrypted connections alone says nothing before the handshake, however late,
-//! except to tell a client that has sent plain HTTP to use `https`.
+//! In some protocols the server speaks first and a plain client waits. So if plain connections are allowed, a client that
+//! stays silent briefly is treated as plain. A TLS client starts its handshake at once. If it is late anyway, it reads
+//! plaintext instead of a handshake and aborts before sending any data; it has seen only the public greeting and may
+//! reconnect. A listener that requires TLS sends nothing before the handshake, except to direct a plain HTTP client to
+//! `https`.
 
 use crate::keeper::{Audience, Tls};
 use crate::plain_http::Rejection;
@@ -23,11 +23,11 @@ use tokio_rustls::{Accept, TlsAcceptor};
 /// The first byte of a TLS connection: that of a handshake's record (RFC 8446, section 5.1).
 const HANDSHAKE: u8 = 0x16;
 
-/// For how long a caller's first byte is waited for by a server that has something to say. A handshake that was lost on its way
-/// is sent again after 200 ms and some round trips, and is to be in time.
+/// How long a server that speaks first waits for the client's first byte. It allows for a lost handshake, which is
+/// retransmitted after 200 ms and a few round trips.
 const SILENCE_MAX: Duration = Duration::from_millis(300);
 
-/// See the module.
+/// An accepted connection that detects whether its client uses TLS.
 pub struct Accepted<S> {
     way: Way<S>,
 }
@@ -37,7 +37,7 @@ enum Way<S> {
     New {
         stream: Begun<S>,
         config: Arc<ServerConfig>,
-        /// How long the caller may still be silent; `None` where no plain connection is taken.
+        /// The timer for the client's first byte; `None` if plain connections are not allowed.
         silence: Option<Pin<Box<Sleep>>>,
         audience: Audience,
     },
@@ -46,18 +46,18 @@ enum Way<S> {
     Plain(Begun<S>),
     /// A client connected without TLS, which is required.
     Rejecting(Begun<S>, Rejection),
-    /// It failed, or is between two of these.
+    /// The connection failed, or is between two phases.
     Broken,
 }
 
-/// A stream of which the first byte was read, and is to be read again.
+/// A stream that replays its already consumed first byte.
 struct Begun<S> {
     first: Option<u8>,
     stream: S,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Accepted<S> {
-    /// A connection of somebody of that audience.
+    /// Wraps a connection accepted from `audience`.
     pub fn new(stream: S, tls: &Tls, audience: Audience) -> Self {
         let stream = Begun { first: None, stream };
         let way = match tls.server(audience) {
@@ -70,7 +70,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Accepted<S> {
         Self { way }
     }
 
-    /// The stream below; `None` where the handshake failed.
+    /// The underlying stream; `None` if the handshake failed.
     pub fn stream(&self) -> Option<&S> {
         match &self.way {
             Way::New { stream, .. } | Way::Plain(stream) | Way::Rejecting(stream, _) => Some(&stream.stream),
@@ -80,7 +80,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Accepted<S> {
         }
     }
 
-    /// Whether what passes is encrypted.
+    /// Whether the connection is encrypted.
     pub fn is_secure(&self) -> bool {
         matches!(self.way, Way::Secure(_))
     }
@@ -105,7 +105,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Accepted<S> {
                     }
                     let Way::New { stream, config, .. } = std::mem::replace(&mut self.way, Way::Broken)
                     else {
-                        unreachable!("it was just that")
+                        unreachable!("the phase was just matched")
                     };
                     self.way = match is_plain {
                         true if is_refused => Way::Rejecting(stream, Rejection::new()),
@@ -127,7 +127,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Accepted<S> {
         }
     }
 
-    /// The same for a server that has something to say, for which the caller may be waiting.
+    /// Like `poll_ready`, for a server with data to send that the client may be waiting for.
     fn poll_ready_to_speak(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Poll::Ready(is_ready) = self.poll_ready(cx) {
             return Poll::Ready(is_ready);
@@ -142,7 +142,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Accepted<S> {
 }
 
 fn plain_refused() -> io::Error {
-    let why = "a plain connection came where encrypted ones alone are taken";
+    let why = "rejected a plain connection: this listener requires TLS";
     io::Error::new(io::ErrorKind::ConnectionRefused, why)
 }
 
@@ -155,7 +155,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Accepted<S> {
         ready!(self.poll_ready(cx))?;
         match &mut self.way {
             Way::Secure(stream) => match ready!(Pin::new(stream).poll_read(cx, into)) {
-                // Who leaves without a word has left.
+                // Treat a close without `close_notify` as a normal end of stream.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
                 read => Poll::Ready(read),
             },
@@ -165,7 +165,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Accepted<S> {
     }
 }
 
-/// Has `$write` be done to `$stream`, whichever of the two is there.
+/// Runs `$write` on `$stream`, whether plain or encrypted.
 macro_rules! with {
     ($self:ident, $cx:ident, $stream:ident => $write:expr) => {{
         ready!($self.poll_ready_to_speak($cx))?;

@@ -1,22 +1,22 @@
-//! The files of an identity, in PEM.
+//! Loads a TLS identity from PEM files.
 
 use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::path::{Path, PathBuf};
 
-/// Where a node's identity stands.
+/// The paths of a node's TLS identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
-    /// Its certificate, and those between it and the authority.
+    /// Its certificate, followed by any intermediates.
     pub certificate: PathBuf,
     /// The certificate's key.
     pub key: PathBuf,
-    /// Whom to trust: one certificate or, while one takes another's place, several.
+    /// The trusted CA certificates: one, or several during a rotation.
     pub authority: PathBuf,
 }
 
-/// Why files make no identity. Nothing of a key is told.
+/// Why a file could not be loaded. Never contains key material.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {why}", path.display())]
 pub struct Error {
@@ -45,7 +45,7 @@ pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
     PrivateKeyDer::from_pem_file(path).map_err(|error| Error::new(path, unreadable(error, "private key")))
 }
 
-/// Why there is no `what` to be read in a file. Nothing of what stands there is told.
+/// Describes why no `what` could be read from a file, without quoting its contents.
 fn unreadable(error: pem::Error, what: &str) -> String {
     let damaged = |how| format!("it is damaged, copy it again: {how}");
     match error {
@@ -58,7 +58,7 @@ fn unreadable(error: pem::Error, what: &str) -> String {
     }
 }
 
-/// Those whom a file has us trust.
+/// Loads the trusted CA certificates from a file.
 pub(crate) fn trusted(path: &Path) -> Result<RootCertStore, Error> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(path)? {

@@ -1,4 +1,4 @@
-//! What a process encrypts with: read from files, and read again while connections come and go.
+//! A process's TLS configuration, loaded from files and reloadable at run time.
 
 use crate::files::{Error, Files, certificates, key, trusted};
 use crate::mode::Mode;
@@ -18,19 +18,19 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 /// Who connects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Audience {
-    /// Whoever it is: a token says that.
+    /// Clients, which authenticate with a token.
     Clients,
-    /// Other nodes, who show a certificate of the authority.
+    /// Other nodes, which present a certificate signed by the CA.
     Nodes,
 }
 
-/// What a node shows, and whom it takes for another.
+/// A node's identity, and the peers that it accepts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// Where its identity stands.
+    /// The paths of its identity.
     pub files: Files,
-    /// The names and addresses for one of which another node's certificate must be good, as `n1.example.com` or, for any label in
-    /// front, `*.nodes.example.com`. Where there are none, every certificate of the authority is a node's.
+    /// A peer's certificate must be valid for one of these names or addresses, such as `n1.example.com` or the wildcard
+    /// `*.nodes.example.com`. If empty, any certificate signed by the CA is accepted.
     pub peer_hostnames: Vec<String>,
 }
 
@@ -40,16 +40,16 @@ impl From<Files> for Settings {
     }
 }
 
-/// See the module. The default encrypts nothing.
+/// A process's reloadable TLS configuration. The default encrypts nothing.
 #[derive(Default)]
 pub struct Tls(RwLock<State>);
 
-/// What holds for connections that begin now.
+/// The configuration for new connections.
 #[derive(Default)]
 struct State {
     mode: Mode,
     settings: Settings,
-    /// Of the settings and what was read: the same again changes nothing.
+    /// The digest of the settings and files, to detect changes.
     digest: Option<[u8; 32]>,
     identity: Option<Identity>,
 }
@@ -61,15 +61,15 @@ struct Identity {
     to_nodes: Arc<ClientConfig>,
     trusted: Arc<WebPkiServerVerifier>,
     trial: Trial,
-    /// Whether it would take itself for a node.
+    /// Whether the certificate passes this node's own peer hostname check.
     is_peer: bool,
     /// Of the first certificate that expires.
     validity: Option<Validity>,
 }
 
 impl Tls {
-    /// Reads the files, where the mode needs any. A certificate that others refuse is taken all the same, as there is no better one:
-    /// see [`flaw`](Self::flaw).
+    /// Loads the files if the mode needs them. A certificate that peers would reject is still loaded, as there is no better
+    /// one: see [`flaw`](Self::flaw).
     ///
     /// # Errors
     /// Which file is wrong.
@@ -77,8 +77,8 @@ impl Tls {
         Ok(Self(RwLock::new(State::default().next(mode, settings.into())?)))
     }
 
-    /// Takes mode, settings and files as they are now. Says whether anything changed; where something is wrong, all stays as it was. That is so
-    /// as well where others would refuse the new certificate and take the one that goes on.
+    /// Applies the mode, settings and current files; returns whether anything changed. On error nothing changes. It is also
+    /// an error if peers would reject the new certificate but accept the current one.
     ///
     /// # Errors
     /// Which file is wrong.
@@ -105,40 +105,40 @@ impl Tls {
         self.reload(mode, settings)
     }
 
-    /// How far this process has come.
+    /// The current TLS mode.
     pub fn mode(&self) -> Mode {
         self.state().mode
     }
 
-    /// When the first of the certificates that this process shows expires, in seconds since 1970; `None` where it shows none.
+    /// The earliest expiry in this process's certificate chain, in Unix seconds; `None` without a certificate.
     pub fn expires(&self) -> Option<i64> {
         Some(self.state().identity.as_ref()?.validity?.expires)
     }
 
-    /// From when on that certificate is good, in seconds since 1970.
+    /// The start of that certificate's validity, in Unix seconds.
     pub fn not_before(&self) -> Option<i64> {
         Some(self.state().identity.as_ref()?.validity?.not_before)
     }
 
-    /// Whether nodes with the same settings take this one for a node: its certificate has a name that they want.
+    /// Whether nodes with the same settings accept this node's certificate name.
     pub fn is_peer(&self) -> bool {
         self.state().identity.as_ref().is_none_or(|identity| identity.is_peer)
     }
 
-    /// Why whoever trusts the authority of this process refuses the certificate that it shows; `None` where nobody does.
+    /// Why a peer that trusts this process's CA would reject its certificate; `None` if it would not.
     pub fn flaw(&self) -> Option<Error> {
         let state = self.state();
         Some(state.error(state.flaw()?))
     }
 
-    /// Those of `hosts` by which the certificate that this process shows does not call it: who connects to it there refuses it.
+    /// The `hosts` that this process's certificate does not cover. Clients that connect through them reject it.
     pub fn unnamed<'a>(&self, hosts: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
         let state = self.state();
         let Some(identity) = &state.identity else { return Vec::new() };
         hosts.into_iter().filter(|host| !identity.trial.is_for(host)).collect()
     }
 
-    /// By what connections are taken; `None` where all are plain.
+    /// The configuration for accepting connections; `None` if TLS is off.
     pub(crate) fn server(&self, audience: Audience) -> Option<Arc<ServerConfig>> {
         let state = self.state();
         let identity = state.identity.as_ref()?;
@@ -148,14 +148,14 @@ impl Tls {
         })
     }
 
-    /// By what connections to other nodes are made; `None` where they are plain.
+    /// The connector for other nodes; `None` if those connections are plain.
     pub fn connector(&self) -> Option<tokio_rustls::TlsConnector> {
         let state = self.state();
         let identity = state.identity.as_ref().filter(|_| state.mode.connects_securely())?;
         Some(identity.to_nodes.clone().into())
     }
 
-    /// For a client of HTTP that goes on as the files change.
+    /// A configuration for an HTTP client that follows reloads.
     pub fn client_config(self: &Arc<Self>) -> ClientConfig {
         let tls = self.clone();
         verifier::trusting(move || Some(tls.state().identity.as_ref()?.trusted.clone()))
@@ -167,7 +167,7 @@ impl Tls {
 }
 
 impl State {
-    /// What mode, settings and files come to, as they are now.
+    /// Builds the state from the mode, settings and current files.
     fn next(&self, mode: Mode, settings: Settings) -> Result<Self, Error> {
         let (digest, identity) = match mode {
             Mode::Off => (None, None),
@@ -180,7 +180,7 @@ impl State {
         Ok(Self { mode, settings, digest, identity })
     }
 
-    /// Refuses a certificate that more would refuse than do now.
+    /// Rejects a certificate that more peers would reject than the current one.
     fn check_against(&self, before: &Self) -> Result<(), Error> {
         match self.flaw() {
             Some(flaw) if before.flaw().is_none_or(|known| known.by < flaw.by) => Err(self.error(flaw)),
@@ -196,16 +196,16 @@ impl State {
         Error::new(&self.settings.files.certificate, flaw.why)
     }
 
-    /// The identity, where it was made of what has that digest.
+    /// The current identity, if it was loaded from files with this digest.
     fn known(&self, digest: [u8; 32]) -> Option<Identity> {
         self.identity.clone().filter(|_| self.digest == Some(digest))
     }
 }
 
-/// For a client of HTTP that trusts whom a file names.
+/// A configuration for an HTTP client that trusts the CAs in a file.
 ///
 /// # Errors
-/// Where it names nobody.
+/// If the file has no usable certificate.
 pub fn trusting(authority: &Path) -> Result<ClientConfig, Error> {
     Ok(client().with_root_certificates(trusted(authority)?).with_no_client_auth())
 }
@@ -255,7 +255,7 @@ impl Identity {
     }
 }
 
-/// Of the settings and all that the files hold.
+/// The digest of the settings and the files' contents.
 fn digest(Settings { files, peer_hostnames }: &Settings) -> Result<[u8; 32], Error> {
     let mut sum = Sha256::new();
     sum.update(peer_hostnames.join(","));

@@ -1,14 +1,14 @@
-//! TLS for everything that listens and connects: clients, services' doors, and nodes among themselves.
+//! TLS for all listeners and connections: clients, services and traffic between nodes.
 //!
 //! # Vocabulary
-//! An **authority** signs certificates; who trusts it takes them for what they say. A **certificate** says by which names and
-//! addresses its holder is reached, and the holder's **key** proves it. Nodes ask each other for one, and clients for a token.
-//! Whoever has one of the authority is a node, unless it is said which names nodes have.
+//! An **authority** (CA) signs certificates. A **certificate** lists its holder's names and addresses, and the holder's
+//! private **key** proves ownership. Nodes authenticate with certificates, clients with tokens. Any certificate signed by
+//! the CA identifies a node, unless the allowed peer names are configured.
 //!
 //! # Changing over
-//! A listener can take both plain connections and encrypted ones: the first byte of TLS is that of no other protocol that is
-//! spoken here. So a cluster goes from one to the other without anybody being refused, by the steps of [`Mode`]. Files and mode
-//! can be [read anew](Tls::reload) at any time, and hold for the connections that come then.
+//! A listener can accept both plain and encrypted connections, because no other supported protocol starts with TLS's first
+//! byte. A cluster can therefore migrate through the steps of [`Mode`] without rejecting connections. Files and mode can be
+//! [reloaded](Tls::reload) at any time and apply to new connections.
 
 mod accepted;
 mod files;
@@ -35,13 +35,13 @@ use rustls::crypto::CryptoProvider;
 use rustls::{ClientConfig, ConfigBuilder, WantsVerifier};
 use std::sync::{Arc, OnceLock};
 
-/// What all ciphers come from.
+/// The process-wide crypto provider.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     static OWN: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     OWN.get_or_init(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider())).clone()
 }
 
-/// What the settings of each client begin with.
+/// The base of every client configuration.
 pub(crate) fn client() -> ConfigBuilder<ClientConfig, WantsVerifier> {
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     builder.expect("it has the ciphers of all versions")

@@ -1,4 +1,4 @@
-//! What goes wrong between two sides that encrypt, in the words of who set them up: TLS names the message that it did not like.
+//! Translates TLS protocol errors into messages that point operators to the misconfiguration.
 
 use rustls::{AlertDescription as Alert, CertificateError, Error};
 use std::io::{self, IoSlice};
@@ -6,10 +6,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A stream whose reader hears what errors mean.
+/// A stream that translates TLS errors on reads.
 pub struct Explained<S>(pub S);
 
-/// `error`, where TLS has failed by what that means.
+/// Replaces a known TLS error with an explanation; returns other errors unchanged.
 pub fn explained(error: io::Error) -> io::Error {
     let meaning = error.get_ref().and_then(|inner| inner.downcast_ref()).and_then(meaning);
     meaning.map_or_else(|| error, |meaning| io::Error::new(io::ErrorKind::InvalidData, meaning))
@@ -22,7 +22,7 @@ fn meaning(error: &Error) -> Option<&'static str> {
             "the other side does not encrypt, and this one does: see tls.mode on both"
         }
         Error::AlertReceived(Alert::DecryptError | Alert::UnknownCA) => {
-            "the other side refuses this one's certificate: nobody whom its tls.authority names has signed it"
+            "the other side refuses this one's certificate: it is not signed by a CA in the other side's tls.authority"
         }
         Error::AlertReceived(Alert::CertificateExpired) => {
             "the other side refuses this one's certificate: it has expired, or is not valid yet"
@@ -34,7 +34,7 @@ fn meaning(error: &Error) -> Option<&'static str> {
             "a certificate is missing: nodes show one to each other"
         }
         Error::InvalidCertificate(Of::UnknownIssuer | Of::BadSignature) => {
-            "the other side's certificate is refused: nobody whom tls.authority names has signed it"
+            "the other side's certificate is refused: it is not signed by a CA in tls.authority"
         }
         Error::InvalidCertificate(Of::Expired | Of::ExpiredContext { .. }) => {
             "the other side's certificate is refused: it has expired"

@@ -1,24 +1,24 @@
-//! How far a node has come from plain connections to encrypted ones.
+//! The steps from plain to encrypted connections.
 
 use serde::{Deserialize, Serialize};
 
-/// Each step can be taken, and taken back, node by node: a node understands those that are one step away.
+/// Each step can be applied or reverted node by node: adjacent modes interoperate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
     /// Nothing is encrypted.
     #[default]
     Off,
-    /// Takes both, and connects to other nodes without.
+    /// Accepts plain and TLS connections; connects to other nodes without TLS.
     Accept,
-    /// Takes both, and connects to other nodes with it.
+    /// Accepts plain and TLS connections; connects to other nodes with TLS.
     Prefer,
-    /// Takes and makes encrypted connections alone.
+    /// Accepts and makes only TLS connections.
     Required,
 }
 
 impl Mode {
-    /// Whether plain connections are taken.
+    /// Whether plain connections are accepted.
     pub fn takes_plain(self) -> bool {
         self < Self::Required
     }

@@ -1,7 +1,7 @@
-//! Whom a node takes for another: who shows a certificate of the authority and, where it is said which names nodes have, one with
-//! such a name. Both ends of a connection ask that.
+//! Peer authentication: a node must present a certificate signed by the CA and, if peer hostnames are configured, valid for
+//! one of them. Both ends check this.
 //!
-//! Relies on webpki for what the names of a certificate are, and for whom it is good.
+//! Uses webpki to read and match a certificate's names.
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, DnsName, ServerName, UnixTime};
@@ -10,10 +10,10 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use std::sync::Arc;
 use webpki::EndEntityCert;
 
-/// Before the name of a domain: any one label.
+/// The wildcard prefix, which matches one label.
 const ANY_LABEL: &str = "*.";
 
-/// A certificate may have hundreds of names, of which so many are told.
+/// The most certificate names listed in an error; there may be hundreds.
 const TOLD_MAX: usize = 5;
 
 /// Whether a text can be among those that [`Settings::peer_hostnames`](crate::Settings::peer_hostnames) holds.
@@ -24,7 +24,7 @@ pub fn is_peer_hostname(name: &str) -> bool {
     }
 }
 
-/// Holds a certificate against the names of which it must have one, where there are any.
+/// Checks that the certificate has one of `hostnames`, unless the list is empty.
 ///
 /// # Errors
 /// Which names it has instead.

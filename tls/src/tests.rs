@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
-/// The years in which a certificate is good where nothing else is said.
+/// The default validity of a test certificate, in years.
 const GOOD: (i32, i32) = (2000, 3000);
 
 /// Makes an authority of that name, and a node's files signed by it.
@@ -33,7 +33,7 @@ fn found(folder: &Path, authority: &str) -> Issuer<'static, KeyPair> {
     Issuer::new(params, key)
 }
 
-/// The files of who has these names.
+/// Issues a certificate for these names.
 fn signed(
     folder: &Path,
     authority: &Issuer<'static, KeyPair>,
@@ -49,7 +49,7 @@ fn signed(
     Files { certificate: path(".pem"), key: path("-key.pem"), authority: folder.join("authority.pem") }
 }
 
-/// What a server answers that says everything back, to somebody who speaks through `connector` or plainly.
+/// The reply of an echo server to a client that uses `connector`, or plaintext.
 async fn echoed(tls: &Tls, audience: Audience, connector: Option<TlsConnector>) -> std::io::Result<String> {
     let (near, far) = duplex(1 << 16);
     let mut accepted = Accepted::new(far, tls, audience);
@@ -70,7 +70,7 @@ async fn echoed(tls: &Tls, audience: Audience, connector: Option<TlsConnector>) 
         }
         Ok(text)
     };
-    // Who is refused hears of it on one side or on the other.
+    // A rejection may surface on either side.
     let (served, asked) = tokio::join!(serving, asking);
     served.and(asked)
 }
@@ -87,7 +87,7 @@ fn client(files: &Files) -> Option<TlsConnector> {
     Some(TlsConnector::from(Arc::new(trusting(&files.authority).unwrap())))
 }
 
-/// A listener takes both kinds of connections until it is told to take one alone, and each mode understands the next.
+/// A listener accepts plain and TLS connections until TLS is required, and adjacent modes interoperate.
 #[tokio::test]
 async fn modes_change_over_step_by_step() {
     let folder = tempfile::tempdir().unwrap();
@@ -111,7 +111,7 @@ async fn modes_change_over_step_by_step() {
     }
 }
 
-/// Nodes show each other certificates of their authority; who has none, or one of another, is no node.
+/// Nodes authenticate each other by certificate; a missing one, or one from another CA, is rejected.
 #[tokio::test]
 async fn nodes_know_each_other() {
     let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -130,8 +130,7 @@ async fn nodes_know_each_other() {
     );
 }
 
-/// Where it is said which names nodes have, somebody else whom the authority has signed is no node, to neither end of a
-/// connection. What is said later holds for connections that begin then.
+/// With peer hostnames configured, both ends reject other certificates from the same CA. Changes apply to new connections.
 #[tokio::test]
 async fn names_tell_nodes_from_others() {
     let folder = tempfile::tempdir().unwrap();
@@ -164,7 +163,7 @@ async fn names_tell_nodes_from_others() {
     assert!(echoed(&tls, Audience::Nodes, anybody.connector()).await.is_err());
 }
 
-/// Files that have changed hold for new connections; those that make no sense change nothing, and are named.
+/// Changed files apply to new connections; invalid ones change nothing and are named in the error.
 #[tokio::test]
 async fn certificates_change_while_in_use() {
     let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -197,8 +196,8 @@ fn renew(files: &Files, by: &Files) {
     fs::copy(&by.key, &files.key).unwrap();
 }
 
-/// A certificate that others would refuse does not take the place of one that they take: one that has expired, is not valid yet, or
-/// that nobody whom the node trusts has signed. Where there is none before it, it is taken, and what is wrong with it can be told.
+/// A reload does not replace a good certificate with one that is expired, not yet valid or untrusted. At startup such a
+/// certificate is loaded and its problem reported.
 #[tokio::test]
 async fn others_take_what_is_taken() {
     let folders = [(); 4].map(|()| tempfile::tempdir().unwrap());
@@ -235,8 +234,8 @@ async fn others_take_what_is_taken() {
     }
 }
 
-/// Another authority takes the place of the first in the three steps that the manual has: both are trusted, then certificates are
-/// exchanged, then the new one alone is trusted. Whoever forgets the old authority too early is told, and goes on as before.
+/// CA rotation takes the manual's three steps: trust both, replace the certificates, trust only the new one. Dropping the
+/// old CA too early fails and changes nothing.
 #[test]
 fn authorities_change_in_three_steps() {
     let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -253,7 +252,7 @@ fn authorities_change_in_three_steps() {
     assert_eq!((tls.refresh(), tls.flaw()), (Ok(true), None));
 }
 
-/// A certificate is held against the names and addresses by which others look for its holder.
+/// A certificate is checked against the names and addresses that peers connect to.
 #[test]
 fn names_are_compared() {
     let folder = tempfile::tempdir().unwrap();
@@ -263,7 +262,7 @@ fn names_are_compared() {
     assert!(Tls::new(Mode::Off, files).unwrap().unnamed(["other"]).is_empty());
 }
 
-/// A file that is damaged is named, with what is wrong with it, and nothing that stands there is told.
+/// The error for a corrupt file names the file and the problem, without quoting its contents.
 #[test]
 fn damaged_files_are_named() {
     let folder = tempfile::tempdir().unwrap();
@@ -286,14 +285,17 @@ fn damaged_files_are_named() {
     }
 }
 
-/// Where one side encrypts and the other does not, or they trust different authorities, whoever reads the log hears that.
+/// Errors explain a mode mismatch or differing CAs.
 #[tokio::test]
 async fn errors_say_what_they_mean() {
     let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (ours, theirs) = (files(folder.path(), "flotilla"), files(other.path(), "flotilla"));
     let tls = Tls::new(Mode::Required, ours).unwrap();
     let refused = echoed(&tls, Audience::Clients, client(&theirs)).await.map_err(explained).unwrap_err();
-    assert!(refused.to_string().contains("nobody whom its tls.authority names has signed it"), "{refused}");
+    assert!(
+        refused.to_string().contains("it is not signed by a CA in the other side's tls.authority"),
+        "{refused}"
+    );
     let (near, mut far) = duplex(1 << 16);
     far.write_all(b"HTTP/1.1 400 Bad Request").await.unwrap();
     let name = ServerName::try_from("node").unwrap();
@@ -314,7 +316,7 @@ async fn a_broken_handshake_is_an_error() {
     assert!(accepted.read(&mut [0; 8]).await.is_err());
 }
 
-/// What a caller hears of a server that speaks first: plainly, or by TLS that it begins after `late`. `None` where that is nothing.
+/// The greeting that a client reads, in plaintext or with TLS started after `late`; `None` if it reads none.
 async fn greeted(tls: &Tls, connector: Option<(TlsConnector, Duration)>) -> Option<String> {
     let (mut near, far) = duplex(1 << 16);
     let mut accepted = Accepted::new(far, tls, Audience::Clients);
@@ -338,8 +340,8 @@ async fn greeted(tls: &Tls, connector: Option<(TlsConnector, Duration)>) -> Opti
     timeout(Duration::from_secs(60), both).await.ok()?.ok()
 }
 
-/// A server that speaks first is heard by plain callers wherever they are taken, and by those who begin TLS in time. One that is
-/// late with it is told nothing by a listener that it could take for an encrypted one.
+/// A server that speaks first reaches plain clients, if allowed, and clients that start TLS in time. A late TLS client
+/// receives nothing that it could mistake for encrypted data.
 #[tokio::test(start_paused = true)]
 async fn servers_may_speak_first() {
     let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! A certificate on trial: what others will say of it is found out before they do, by the authority that its own node trusts.
+//! Verifies a node's own certificate against its own CA, to find problems before peers do.
 
 use crate::provider;
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -9,12 +9,12 @@ use rustls::{CertificateError, Error, RootCertStore};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Who refuses a certificate, the worse last.
+/// Which peers reject a certificate, in order of severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RefusedBy {
     /// The nodes that its holder connects to.
     Nodes,
-    /// Everybody, those who connect to its holder among them.
+    /// All peers, including clients that connect to its holder.
     Everybody,
 }
 
@@ -25,18 +25,18 @@ pub(crate) struct Flaw {
     pub(crate) why: String,
 }
 
-/// What a node shows, and whom it trusts.
+/// A node's certificate chain and trusted CAs.
 #[derive(Clone, Debug)]
 pub(crate) struct Trial {
     /// Its certificate, and those between it and the authority.
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) roots: Arc<RootCertStore>,
-    /// What it holds other nodes' certificates against.
+    /// The verifier for other nodes' certificates.
     pub(crate) nodes: Arc<dyn ClientCertVerifier>,
 }
 
 impl Trial {
-    /// What is wrong with the certificate at this moment, where `authority` is the file of those who are trusted.
+    /// The certificate's current problem, if any. `authority` is the path of the CA file.
     pub(crate) fn flaw(&self, authority: &Path) -> Option<Flaw> {
         let (own, between) = self.chain.split_first()?;
         let now = UnixTime::now();
@@ -66,7 +66,7 @@ fn reason(error: &Error, authority: &Path) -> String {
     let Error::InvalidCertificate(why) = error else { return error.to_string() };
     match why {
         Of::Expired | Of::ExpiredContext { .. } => {
-            "it has expired: put a new one in its place, as flotilla cert makes them".to_owned()
+            "it has expired: replace it, for example with one from flotilla cert".to_owned()
         }
         Of::NotValidYet | Of::NotValidYetContext { .. } => {
             "it is not valid yet: see whether this machine's clock is right".to_owned()

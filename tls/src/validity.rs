@@ -1,17 +1,17 @@
-//! From when on and until when a certificate is good, as it says itself (RFC 5280, section 4.1).
+//! Parses a certificate's validity period (RFC 5280, section 4.1).
 
 use rustls::pki_types::CertificateDer;
 use yasna::tags::TAG_UTCTIME;
 use yasna::{ASN1Result, BERReader, Tag};
 
-/// The first and the last second at which a certificate is good, from 1970 on.
+/// The first and last second of validity, in Unix time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Validity {
     pub(crate) not_before: i64,
     pub(crate) expires: i64,
 }
 
-/// What the certificate says; `None` where it does not say so as it must.
+/// The certificate's validity period; `None` if it is malformed.
 pub(crate) fn validity(certificate: &CertificateDer<'_>) -> Option<Validity> {
     let read = yasna::parse_der(certificate, |certificate| {
         certificate.read_sequence(|certificate| {
@@ -34,7 +34,7 @@ pub(crate) fn validity(certificate: &CertificateDer<'_>) -> Option<Validity> {
     read.ok()
 }
 
-/// Years up to 2049 are written in another way than those behind them.
+/// Years up to 2049 are encoded as `UTCTime`, later ones as `GeneralizedTime`.
 fn time(reader: BERReader<'_, '_>) -> ASN1Result<i64> {
     Ok(match reader.lookahead_tag()? {
         TAG_UTCTIME => reader.read_utctime()?.datetime().unix_timestamp(),

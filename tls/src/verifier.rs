@@ -25,12 +25,12 @@ pub(crate) fn trusting(authorities: impl Fn() -> Authorities + Send + Sync + 'st
     client().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()
 }
 
-/// For a client of HTTP that encrypts nothing.
+/// A configuration for an HTTP client that does not use TLS.
 pub fn plain() -> ClientConfig {
     trusting(|| None)
 }
 
-/// For a client of HTTP that asks programs of others, and encrypts where a URL says so.
+/// A configuration for an HTTP client of external servers, which trusts the system's CAs.
 pub fn of_this_machine() -> ClientConfig {
     static LOADED: OnceLock<Authorities> = OnceLock::new();
     trusting(|| LOADED.get_or_init(system_authorities).clone())
@@ -58,7 +58,7 @@ impl<F: Fn() -> Authorities + Send + Sync> ServerCertVerifier for ServerVerifier
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let untrusted = || Error::General("no authority is known here that could be trusted".to_owned());
+        let untrusted = || Error::General("no trusted certificate authority is configured".to_owned());
         let authorities = (self.authorities)().ok_or_else(untrusted)?;
         let verified = authorities.verify_server_cert(certificate, between, name, ocsp, now)?;
         peers::check(certificate, &self.hostnames).map(|()| verified)
