@@ -1,4 +1,4 @@
-//! The context of what a task works on, so that what it asks of others is in the same trace without being handed anything.
+//! The task-local trace context, which lets outgoing requests join the trace implicitly.
 
 use proto::trace::Context;
 
@@ -6,7 +6,7 @@ tokio::task_local! {
     static CURRENT: Context;
 }
 
-/// Does `work`, for whose length [`current`] is `context`.
+/// Runs `work` with `context` as the [`current`] context.
 pub async fn within<T>(context: Context, work: impl Future<Output = T>) -> T {
     CURRENT.scope(context, work).await
 }

@@ -1,7 +1,7 @@
-//! From spans that have ended to a collector: OTLP over HTTP, in protobuf.
+//! Exports finished spans to a collector: OTLP over HTTP, in protobuf.
 //!
-//! One task gathers spans, sends them, and sends them again where the collector asks for that or is not there. Meanwhile
-//! others wait in the tracer's queue, and in the end are lost: a collector that is slow or gone costs requests nothing.
+//! One task batches and sends spans, and retries if the collector is unreachable or asks for it. New spans wait in the
+//! tracer's queue and are dropped when it fills, so a slow collector never delays requests.
 
 mod collector;
 mod otlp;
@@ -17,24 +17,24 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// What the spans are spans of: the names and values of OpenTelemetry's resources, `service.name` above all.
+/// The OpenTelemetry resource attributes of the spans, chiefly `service.name`.
 pub type Resource = Vec<(&'static str, String)>;
 
-/// The task that sends. It ends when this is dropped; [`stop`](Self::stop) is the gentle way.
+/// The export task. Dropping this aborts it; [`stop`](Self::stop) flushes first.
 pub struct Exporter {
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
 
 impl Exporter {
-    /// Sends to `collector` what has ended, from now on.
+    /// Starts exporting finished spans to `collector`.
     pub fn start(ended: Ended, resource: Resource, collector: Arc<dyn Collector>) -> Self {
         let (stop, stopped) = watch::channel(false);
         let sender = Sender::new(ended, resource, collector, stopped);
         Self { stop, task: tokio::spawn(sender.run()) }
     }
 
-    /// Sends what is left, for at most as long as `within`, and ends. Nothing is waited for where nothing is left.
+    /// Flushes the remaining spans for at most `within`, then stops. Returns at once if there are none.
     pub async fn stop(mut self, within: Duration) {
         self.stop.send_replace(true);
         match timeout(within, &mut self.task).await {

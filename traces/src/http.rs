@@ -1,4 +1,4 @@
-//! Requests by HTTP, under the names that OpenTelemetry's conventions have for them.
+//! Spans for HTTP requests, named by OpenTelemetry's conventions.
 
 use crate::record::Kind;
 use crate::span::Span;
@@ -10,10 +10,11 @@ use tokio::time::Instant;
 /// The methods that are told apart.
 const METHODS: [&str; 9] = ["GET", "HEAD", "PUT", "POST", "DELETE", "PATCH", "OPTIONS", "CONNECT", "TRACE"];
 
-/// What begins the statuses that are the server's fault.
+/// The lowest server error status.
 const SERVER_FAULTS: u16 = 500;
 
-/// How callers are answered who may not ask. They are not to fill a collector either, whatever their headers say.
+/// The statuses of unauthorized requests. These are never exported, whatever their headers say, so they cannot flood a
+/// collector.
 const NOT_LET_IN: [u16; 2] = [401, 403];
 
 impl Tracer {
@@ -39,8 +40,8 @@ impl Tracer {
 }
 
 impl Span {
-    /// Says how a request by HTTP was answered, and by which route, as in `/v1/kv/{key}`, where one serves its path. Where the
-    /// caller was not let in, the span is given up.
+    /// Records the response status and the matched route, such as `/v1/kv/{key}`. Discards the span if the request was
+    /// unauthorized.
     pub fn answered(&mut self, route: Option<impl Into<Cow<'static, str>>>, status: u16) {
         if NOT_LET_IN.contains(&status) {
             return self.give_up();

@@ -1,14 +1,13 @@
-//! What became of a request on its way through programs and nodes.
+//! Distributed tracing of requests across programs and nodes.
 //!
 //! # The problem
-//! A slow request has been in a program, a proxy, one node and then another. Each of them knows its own part. W3C's trace
-//! context lets them say of which request they speak, and a collector puts the parts together.
+//! A slow request may pass through a program, a proxy and several nodes, each of which sees only its part. W3C trace context
+//! identifies the request, and a collector joins the parts.
 //!
 //! # Vocabulary
-//! A **trace** is all that was done for one request, wherever that was. It consists of **spans**: something with a beginning
-//! and an end, done for the sake of another span, its **parent**. A **context** names a trace and the span that asks; it
-//! travels in two headers. Who begins a trace decides whether it is **sampled**, which means told to a collector; all others
-//! keep to that.
+//! A **trace** is all the work for one request. It consists of **spans**: timed operations, each done for a **parent** span.
+//! A **context** identifies a trace and the calling span, and travels in two headers. The start of a trace decides whether
+//! it is **sampled**, that is, exported to a collector; later spans follow that decision.
 //!
 //! # How spans flow
 //! ```text
@@ -18,7 +17,7 @@
 //!            no allocation,          queue, bounded ──▶ Exporter ── OTLP ──▶ collector
 //!            no clock                    │ full: counted and lost
 //! ```
-//! Nothing here waits for a collector but the exporter. Clocks and randomness are handed in.
+//! Only the exporter waits for a collector. Clocks and randomness are injected.
 //!
 //! # Example
 //! ```

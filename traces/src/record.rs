@@ -1,12 +1,12 @@
-//! What is told of a span once it has ended.
+//! The data of a finished span.
 
 use proto::trace::{SpanId, State, TraceId};
 use std::borrow::Cow;
 
-/// What a span is to those on its other end.
+/// A span's role in a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Nobody else takes part.
+    /// It involves no other program.
     Internal,
     /// It answers another program.
     Server,
@@ -14,10 +14,10 @@ pub enum Kind {
     Client,
 }
 
-/// What stands under a name.
+/// The value of a span attribute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// Words.
+    /// A string.
     Text(Cow<'static, str>),
     /// A whole number.
     Number(i64),
@@ -47,7 +47,7 @@ impl From<u64> for Value {
     }
 }
 
-/// For whose sake a span was.
+/// A span's parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Parent {
     /// Its number.
@@ -56,26 +56,26 @@ pub struct Parent {
     pub is_remote: bool,
 }
 
-/// See the module. Times are nanoseconds since 1970.
+/// A finished span. Times are Unix nanoseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// The trace.
     pub trace: TraceId,
-    /// What systems on the way keep with the trace.
+    /// The trace's `tracestate`.
     pub state: State,
     /// Its own number.
     pub span: SpanId,
     /// `None` for the first of a trace.
     pub parent: Option<Parent>,
-    /// What was done: one of a few, without what differs from request to request.
+    /// The operation's name, without per-request detail.
     pub name: Cow<'static, str>,
-    /// See there.
+    /// The span's role.
     pub kind: Kind,
     /// When it began.
     pub began_ns: u64,
     /// When it ended.
     pub ended_ns: u64,
-    /// What else there is to say.
+    /// The span's attributes.
     pub attributes: Vec<(&'static str, Value)>,
     /// Why it failed; `None` where it did not.
     pub failure: Option<String>,

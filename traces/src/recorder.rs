@@ -1,4 +1,4 @@
-//! From spans that end to whoever takes them away: a queue that never makes anybody wait, and what became of them all.
+//! A non-blocking queue of finished spans, with counters of their outcomes.
 
 use crate::record::Record;
 use proto::trace::{SpanId, TraceId};
@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::mpsc;
 
-/// So many spans wait to be taken away; what ends beyond that is lost. About 1 MiB.
+/// The queue's capacity, about 1 MiB. Further spans are dropped.
 const QUEUE_MAX: usize = 4_096;
 
-/// Gives numbers: the time of day, or chance.
+/// A clock or a random number generator.
 pub(crate) type Source = Box<dyn Fn() -> u64 + Send + Sync>;
 
 /// What became of the spans that have ended.
@@ -18,13 +18,13 @@ pub(crate) type Source = Box<dyn Fn() -> u64 + Send + Sync>;
 pub struct Counts {
     /// A collector has taken them.
     pub sent: u64,
-    /// Too many waited.
+    /// Dropped because the queue was full.
     pub dropped: u64,
     /// A collector refused them, or was not reached for too long.
     pub failed: u64,
 }
 
-/// What both ends have in common.
+/// The state that both ends of the queue share.
 pub(crate) struct Shared {
     clock: Source,
     random: Source,
@@ -33,7 +33,7 @@ pub(crate) struct Shared {
     failed: AtomicU64,
 }
 
-/// The end where spans come from.
+/// The sending end of the queue.
 pub(crate) struct Recorder {
     queue: mpsc::Sender<Record>,
     shared: Arc<Shared>,
@@ -53,7 +53,7 @@ impl Recorder {
         (Self { queue: sender, shared: shared.clone() }, Ended { queue, shared })
     }
 
-    /// Takes a span in that has ended, or counts it as lost.
+    /// Enqueues a finished span, or counts it as dropped.
     pub(crate) fn take(&self, record: Record) {
         if self.queue.try_send(record).is_err() {
             self.shared.dropped.fetch_add(1, Ordering::Relaxed);
@@ -69,7 +69,7 @@ impl Recorder {
         (self.shared.random)()
     }
 
-    /// A new trace. Nobody sees the difference where chance gave 0.
+    /// A random trace id; zero is mapped to 1.
     pub(crate) fn trace(&self) -> TraceId {
         let drawn = u128::from(self.draw()) << 64 | u128::from(self.draw());
         TraceId(NonZeroU128::new(drawn).unwrap_or(NonZeroU128::MIN))
@@ -88,8 +88,8 @@ impl Recorder {
 }
 
 impl Ended {
-    /// Waits for spans and puts up to `max` of them behind those in `into`; how many, which is none once there is no tracer
-    /// any more. Dropping the future loses nothing.
+    /// Waits for spans and appends up to `max` to `into`. Returns their number, which is 0 once all tracers are dropped.
+    /// Cancel safe.
     pub async fn take(&mut self, into: &mut Vec<Record>, max: usize) -> usize {
         self.queue.recv_many(into, max).await
     }

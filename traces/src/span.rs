@@ -1,4 +1,4 @@
-//! Something that is done for a request that is traced. It ends when it is dropped, also where its request was given up.
+//! Spans. A span ends when it is dropped, even if its request was cancelled.
 
 use crate::record::{Kind, Parent, Record, Value};
 use crate::recorder::Recorder;
@@ -8,18 +8,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// See the module.
+/// One timed operation of a traced request.
 pub struct Span {
     recorder: Arc<Recorder>,
     anchor: Anchor,
     /// `None` only while this is dropped.
     record: Option<Record>,
-    /// Neither this nor what is told below it from now on is recorded.
+    /// If set, neither this span nor its later children are recorded.
     is_given_up: bool,
 }
 
-/// One moment by both clocks. All spans that a trace has here hang on the same, so that a time of day that jumps tears none
-/// apart.
+/// One instant on both the monotonic and the wall clock. All local spans of a trace share it, so a wall clock jump cannot
+/// skew them.
 #[derive(Clone, Copy)]
 struct Anchor {
     moment: Instant,
@@ -37,7 +37,7 @@ impl Anchor {
 }
 
 impl Span {
-    /// The first span that a trace has here. It goes on with what `came`, or begins a trace.
+    /// The first local span of a trace. It continues the context `came`, or starts a trace.
     pub(crate) fn first(
         recorder: Arc<Recorder>,
         came: Option<Context>,
@@ -93,18 +93,18 @@ impl Span {
         self.record().span
     }
 
-    /// What goes to the next program, so that what it does is for this span's sake.
+    /// The context to propagate, with this span as the parent.
     pub fn context(&self) -> Context {
         let Record { trace, span, state, .. } = self.record();
         Context { trace: *trace, span: *span, is_sampled: true, state: state.clone() }
     }
 
-    /// Begins what is done for this span's sake.
+    /// Starts a child span.
     pub fn child(&self, name: impl Into<Cow<'static, str>>, kind: Kind) -> Self {
         self.child_since(name.into(), kind, Instant::now())
     }
 
-    /// Tells of something that was done for this span's sake and has ended.
+    /// Records a child span that has already finished.
     pub fn tell(&self, name: &'static str, began: Instant, ended: Instant) {
         let mut child = self.child_since(name.into(), Kind::Internal, began);
         if let Some(mut record) = child.record.take().filter(|_| !self.is_given_up) {
@@ -127,22 +127,22 @@ impl Span {
         &self.record().name
     }
 
-    /// Calls it otherwise.
+    /// Changes the span's name.
     pub fn rename(&mut self, name: impl Into<Cow<'static, str>>) {
         self.record_mut().name = name.into();
     }
 
-    /// Says something of it, each name once.
+    /// Adds an attribute. Set each name only once.
     pub fn set(&mut self, name: &'static str, value: impl Into<Value>) {
         self.record_mut().attributes.push((name, value.into()));
     }
 
-    /// Says that it failed, and why.
+    /// Marks the span as failed, with a reason.
     pub fn fail(&mut self, why: impl Into<String>) {
         self.record_mut().failure = Some(why.into());
     }
 
-    /// Has it end without being recorded, and so whatever is begun or told below it from now on.
+    /// Discards this span and all children created from now on.
     pub fn give_up(&mut self) {
         self.is_given_up = true;
     }

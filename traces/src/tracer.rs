@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// See the module. Clones are the same. The default traces nothing, and costs nothing.
+/// Samples requests and starts their spans. Clones share state. The default traces nothing and costs nothing.
 #[derive(Clone, Default)]
 pub struct Tracer(Option<Tracing>);
 
@@ -50,8 +50,7 @@ impl Tracer {
         self.first(|| Some(context), name, kind, Instant::now)
     }
 
-    /// Begins a span for a request, in the trace that `came` with it where there is one. Neither that nor when it `began` is
-    /// looked at where that is of no use.
+    /// Starts a request's span, in the trace that `came` returns, if any. `came` and `began` are called only if needed.
     pub(crate) fn first(
         &self,
         came: impl FnOnce() -> Option<Context>,
@@ -107,7 +106,7 @@ mod tests {
         }
     }
 
-    /// A caller's word goes before the share, whichever it is; a tracer that is off takes nothing.
+    /// The caller's sampled flag overrides the share; a disabled tracer records nothing.
     #[tokio::test]
     async fn the_caller_decides() {
         let sampled: Context = SAMPLED.parse().unwrap();
@@ -158,7 +157,7 @@ mod tests {
         assert_eq!(next, Context { span: hop.span, ..came });
     }
 
-    /// Where nobody takes spans away, those beyond the queue are counted, and nobody waits.
+    /// Without a consumer, spans beyond the queue's capacity are counted and dropped without blocking.
     #[tokio::test]
     async fn a_full_queue_loses_and_counts() {
         let (tracer, mut ended) = tracer(1.0, 1 << 40);

@@ -1,4 +1,4 @@
-//! The way to a collector: one body out, one answer back.
+//! The transport to a collector.
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
@@ -9,12 +9,12 @@ use std::time::Duration;
 /// How long a collector may take to answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// So much of an answer is read, in bytes: it says little.
+/// The most bytes read of a response.
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 
-/// Takes spans: HTTP in the world, something in memory for tests.
+/// Receives spans: over HTTP in production, in memory in tests.
 pub trait Collector: Send + Sync + 'static {
-    /// Hands over an `ExportTraceServiceRequest`, or says why nothing was answered.
+    /// Sends an `ExportTraceServiceRequest`; the error says why no response came.
     fn take(&self, body: Bytes) -> BoxFuture<'_, Result<Answer, String>>;
 }
 
@@ -55,7 +55,7 @@ impl HttpCollector {
                     body.extend_from_slice(&piece[..piece.len().min(ANSWER_BYTES_MAX - body.len())]);
                 }
                 Ok(None) => break,
-                // The status has said what became of the spans: they must not be sent twice for want of the rest.
+                // The status already gives the outcome; a truncated body must not cause a resend.
                 Err(_) => {
                     body.clear();
                     break;

@@ -1,4 +1,4 @@
-//! Spans as OTLP has them, and what a collector answers.
+//! OTLP encoding of spans and decoding of responses.
 
 use crate::record::{Kind, Record, Value};
 use opentelemetry_proto::tonic::collector::trace::v1::{
@@ -9,7 +9,7 @@ use opentelemetry_proto::tonic::resource::v1::Resource as OtlpResource;
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span, status};
 use prost::Message;
 
-/// Who measured.
+/// The instrumentation scope's name.
 const SCOPE: &str = "flotilla";
 
 /// In a span's flags, beside those of its trace: whether it is known where its parent was, and that it was elsewhere.
@@ -17,7 +17,7 @@ const PARENT_IS_KNOWN: u32 = 0x100;
 const PARENT_IS_REMOTE: u32 = 0x200;
 const SAMPLED: u32 = 1;
 
-/// The body that hands these spans over.
+/// Encodes the request body for these spans.
 pub(super) fn request(resource: &[(&'static str, String)], spans: Vec<Record>) -> Vec<u8> {
     let attributes = resource.iter().map(|(name, value)| pair(name, value.clone().into())).collect();
     let scope = InstrumentationScope {
@@ -32,7 +32,7 @@ pub(super) fn request(resource: &[(&'static str, String)], spans: Vec<Record>) -
     ExportTraceServiceRequest { resource_spans }.encode_to_vec()
 }
 
-/// How many spans a collector says that it has refused, in an answer that is good otherwise.
+/// The number of spans that a successful response reports as rejected.
 pub(super) fn refused(answer: &[u8]) -> u64 {
     // What it says beside its status is optional, and may be JSON.
     let answer = ExportTraceServiceResponse::decode(answer).unwrap_or_default();

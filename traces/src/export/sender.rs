@@ -1,5 +1,5 @@
-//! The task that sends spans. A batch that cannot be delivered is tried again, as OTLP says: where nobody answered, and after
-//! the statuses 429, 502, 503 and 504, when the collector says or after growing pauses. All others are final.
+//! The task that sends spans. As OTLP specifies, a batch is retried after no response or status 429, 502, 503 or 504,
+//! following `Retry-After` or exponential backoff. Other failures are final.
 
 use super::collector::{Answer, Collector};
 use super::{Resource, otlp};
@@ -21,36 +21,36 @@ const GATHERING_TIME: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// A batch that was not delivered for so long is given up.
+/// How long a batch is retried before it is dropped.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A collector that asks for more time than this is asked again all the same.
+/// The longest `Retry-After` that is honoured.
 const TOLD_PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// The statuses after which a collector is asked again.
+/// The retryable statuses.
 const LATER: [u16; 4] = [429, 502, 503, 504];
 
-/// See the module.
+/// Batches spans and sends them to the collector.
 pub(super) struct Sender {
     ended: Ended,
     resource: Resource,
     collector: Arc<dyn Collector>,
     /// Set once what is left is to be sent without delay.
     stop: watch::Receiver<bool>,
-    /// The collector is not asked before, for whichever batch.
+    /// The earliest time of the next request, for any batch.
     not_before: Option<Instant>,
-    /// Whether the log has been told that spans do not arrive.
+    /// Whether the current export failure has been logged.
     has_complained: bool,
 }
 
 /// What an answer means for a batch.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
-    /// It was taken, but for so many spans.
+    /// Accepted, except for this many spans.
     Taken(u64),
-    /// The same may be taken later, after this time where one was said.
+    /// Retryable, after the given delay if there is one.
     Later(String, Option<Duration>),
-    /// It never will.
+    /// Permanently rejected.
     Refused(String),
 }
 
@@ -64,7 +64,7 @@ impl Sender {
         Self { ended, resource, collector, stop, not_before: None, has_complained: false }
     }
 
-    /// Sends until there is no tracer any more, or what was there when it was told to stop is sent.
+    /// Sends until all tracers are dropped, or until the queue is flushed after a stop.
     pub(super) async fn run(mut self) {
         loop {
             let spans = self.gather().await;
@@ -132,7 +132,7 @@ impl Sender {
         }
     }
 
-    /// Waits until the collector may be asked, or it is time to stop: then a batch has one more attempt, the last.
+    /// Waits for the backoff to end, or for a stop, after which a batch gets one last attempt.
     async fn pause(&mut self) {
         let Some(again) = self.not_before.take() else { return };
         tokio::select! {
@@ -152,14 +152,16 @@ impl Sender {
         }
     }
 
-    /// Said once, until it is well again.
+    /// Logs a warning once per outage.
     fn complain(&mut self, why: &str) {
         if !std::mem::replace(&mut self.has_complained, true) {
-            tracing::warn!("traces do not reach their collector, and are lost where that lasts: {why}");
+            tracing::warn!(
+                "traces do not reach their collector and will be dropped if this continues: {why}"
+            );
         }
     }
 
-    /// Between half of `pause` and all of it: nodes that failed together do not come back together.
+    /// Between half of `pause` and all of it, so that nodes do not retry in lockstep.
     fn jittered(&self, pause: Duration) -> Duration {
         let part = (self.ended.draw() >> 32) as f64 / 2_f64.powi(32);
         pause.mul_f64(0.5 + part / 2.0)
@@ -168,7 +170,7 @@ impl Sender {
 
 /// Ends once it is time to stop.
 async fn told(stop: &mut watch::Receiver<bool>) {
-    // Who has dropped the other end has also ended this task.
+    // If the sender is dropped, this task has been aborted too.
     drop(stop.wait_for(|stop| *stop).await);
 }
 
@@ -204,7 +206,7 @@ mod tests {
     use std::sync::Mutex;
     use tokio::time::{advance, sleep};
 
-    /// Answers as it was told to, the last answer for ever; notes when it was asked.
+    /// Returns scripted responses, repeating the last, and records the request times.
     struct Told {
         answers: Mutex<VecDeque<Result<Answer, String>>>,
         asked: Mutex<Vec<Instant>>,
@@ -263,7 +265,7 @@ mod tests {
         assert_eq!((stand.asked(began), stand.tracer.counts().sent), (vec![1.0, 1.1], 514));
     }
 
-    /// A collector that asks for time gets it, as long as it says, or ever more; then nothing is lost.
+    /// Retries follow `Retry-After` or exponential backoff, and lose nothing.
     #[tokio::test(start_paused = true)]
     async fn failures_are_tried_again() {
         let after =
@@ -284,7 +286,7 @@ mod tests {
         assert_eq!(stand.tracer.counts(), Counts { sent: 1, ..Counts::default() });
     }
 
-    /// A collector that asks for more time than a batch has gets it from the batches after it, up to a bound.
+    /// A `Retry-After` longer than a batch's retry timeout delays later batches, up to a bound.
     #[tokio::test(start_paused = true)]
     async fn long_pauses_hold_for_later_batches() {
         for (told, again) in [("90", 91.0), ("18446744073709551615", 601.0)] {
@@ -299,7 +301,7 @@ mod tests {
         }
     }
 
-    /// What a collector refuses for good is not sent again, and what it never takes is given up after a while.
+    /// A permanently rejected batch is not resent, and an undeliverable one is dropped after the timeout.
     #[tokio::test(start_paused = true)]
     async fn some_failures_are_final() {
         for (answer, attempts) in [(status(400), 1), (status(500), 1), (status(301), 1), (status(504), 10)] {
@@ -311,7 +313,7 @@ mod tests {
         }
     }
 
-    /// Whoever stops has what is there sent at once, and waits no longer than it said, whatever the collector does.
+    /// Stopping flushes at once and keeps to its timeout, whatever the collector does.
     #[tokio::test(start_paused = true)]
     async fn stopping_sends_the_rest_in_time() {
         let (stand, began) = (Stand::new([status(200)]), Instant::now());
