@@ -11,12 +11,12 @@ use serde_json::{Map, Value, json};
 const DESCRIPTION: &str = "A replicated key/value store. Besides what is listed for each operation: a path that is not \
     served is 404 `unknown_path`, a method that a path does not have is 405 with `Allow`, both as problem documents; a head \
     that is no HTTP is a bare 400, one whose target is too long may be a bare 414, one that does not arrive in time 408, and a \
-    connection that finds no place 503; the connection closes after those. An operation without a request body rejects any but \
+    connection over the limit 503; the connection closes after those. An operation without a request body rejects any but \
     an empty one or `{}` with 400.";
 
 const REQUEST_ID_PARAMETER: Parameter = Parameter::header(
     "Flotilla-Request-Id",
-    "32 hexadecimal digits; any other form is replaced. Goes through answers, logs and traces. X-Request-Id is taken, too.",
+    "32 hexadecimal digits; any other form is replaced. Appears in responses, logs and traces. X-Request-Id is also accepted.",
     || json!({"type": "string"}),
 )
 .shared("RequestId");
@@ -29,9 +29,11 @@ const REQUEST_ID_HEADER: Header = Header::new(
 );
 
 /// The server sends this before it looks for a route.
-const HEAD_TOO_LARGE: ResponseDoc =
-    ResponseDoc::new(431, "The path, the query and the headers together are too large. No document says so.")
-        .shared("HeadTooLarge");
+const HEAD_TOO_LARGE: ResponseDoc = ResponseDoc::new(
+    431,
+    "The path, the query and the headers together are too large. The response has no problem document.",
+)
+.shared("HeadTooLarge");
 
 /// Any other response of a service, which may pass on every error of the store.
 const SERVICE_ERROR: ResponseDoc = ResponseDoc::problem(500, "The request failed.").shared("ServiceError");

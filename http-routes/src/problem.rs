@@ -194,7 +194,7 @@ impl Problem {
     /// The body is compressed, and later readers of the value would not know.
     pub fn unsupported_encoding(given: &str) -> Self {
         let detail = format!(
-            "bodies are taken as they are and values handed out without a content-encoding, which {given} would be \
+            "bodies are stored unchanged and values are returned without a content-encoding, which {given} would be \
              lost: send the body decoded, or leave the header out if readers know what they get"
         );
         Self::unsupported_media_type(detail).hint(ACCEPT_ENCODING, "identity")

@@ -14,7 +14,7 @@ pub(crate) const PATH: &str = "/components/schemas";
 /// Rust types for the wire have this suffix; their schemas do not.
 const TYPE_SUFFIX: &str = "Json";
 
-/// Who writes the JSON that a schema describes.
+/// Whether a schema describes a request or a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SchemaDirection {
     Request,
