@@ -14,8 +14,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// Collects settings, then connects. The order of the calls does not matter: each method overrides its own part of the
-/// [`config`](Self::config), and [`connect`](Self::connect) reports what is wrong.
+/// Builds a client. The order of calls does not matter: each method overrides its own part of the [`config`](Self::config),
+/// and [`connect`](Self::connect) reports invalid settings.
 #[derive(Debug, Default)]
 pub struct Builder {
     config: Config,
@@ -39,7 +39,8 @@ impl fmt::Debug for Secret {
 }
 
 impl Client {
-    /// Connects with the defaults to one address or a list of them, see [`IntoSeeds`]. The client learns of the other nodes.
+    /// Connects to one address or a list of them with the default settings; see [`IntoSeeds`]. The client discovers the
+    /// other nodes.
     ///
     /// # Errors
     /// As [`Builder::connect`].
@@ -60,7 +61,7 @@ impl Builder {
         Self { config, ..self }
     }
 
-    /// Adds one node or a list of nodes to ask first, see [`IntoSeeds`].
+    /// Adds one or more seed nodes, which the client contacts first; see [`IntoSeeds`].
     #[must_use]
     pub fn seeds<S>(mut self, seeds: impl IntoSeeds<S>) -> Self {
         self.seeds.extend(seeds.into_seeds());
@@ -79,8 +80,8 @@ impl Builder {
         Self { consistency: Some(consistency), ..self }
     }
 
-    /// Sends this token, as `flotilla token create` printed it. White space and a byte order mark around it are ignored, so the
-    /// content of a token file will do.
+    /// Sets the access token, as printed by `flotilla token create`. Surrounding white space and a byte order mark are
+    /// ignored, so a token file's content can be passed as is.
     #[must_use]
     pub fn token(self, token: impl AsRef<str>) -> Self {
         let token = token.as_ref().trim_start_matches('\u{feff}').trim();
@@ -99,35 +100,35 @@ impl Builder {
         Self { credentials: Some(credentials), ..self }
     }
 
-    /// Replaces HTTP by another way to reach nodes: a simulated network, say.
+    /// Replaces HTTP with another transport, such as a simulated network.
     #[must_use]
     pub fn transport(self, transport: Arc<dyn Transport>) -> Self {
         Self { transport: Some(transport), ..self }
     }
 
-    /// Makes the client a part of a node, which it reaches through `local`.
+    /// Embeds the client in a node, which it reaches through `local`.
     #[must_use]
     pub fn local_transport(self, local: Arc<dyn LocalTransport>) -> Self {
         Self { local: Some(local), ..self }
     }
 
-    /// Connects: asks the seeds for the cluster until one answers, within the deadline of one call; once, where all
-    /// refuse the connection and [`Config::awaits_seeds`] is false.
+    /// Connects by requesting the cluster view from the seeds until one replies or the call deadline passes. If all seeds
+    /// refuse the connection and [`Config::awaits_seeds`] is false, it tries only once.
     ///
     /// # Errors
-    /// [`Error::Config`] where a setting is wrong, [`Error::Rejected`] where the cluster refuses the token,
-    /// [`Error::Unavailable`] where no seed answered.
+    /// [`Error::Config`] if a setting is invalid, [`Error::Rejected`] if the cluster rejects the token,
+    /// [`Error::Unavailable`] if no seed replied.
     pub async fn connect(self) -> Result<Client, Error> {
         let shared = self.shared()?;
         let directory = Directory::connect(shared.clone()).await?;
         Ok(Client::new(shared, directory))
     }
 
-    /// Makes a client at once, which takes `cluster` for its first view and asks nodes for later ones only: for a program
-    /// that knows a node well, such as the node's own.
+    /// Creates a client without contacting a node, using `cluster` as its initial view. Meant for programs that already have
+    /// the view, such as a node itself.
     ///
     /// # Errors
-    /// [`Error::Config`] where a setting is wrong, or `cluster` is none that a node would describe.
+    /// [`Error::Config`] if a setting is invalid or `cluster` is incomplete.
     pub fn start(self, cluster: Cluster) -> Result<Client, Error> {
         let shared = self.shared()?;
         let directory = Directory::start(shared.clone(), cluster)?;

@@ -1,14 +1,12 @@
-//! One call, from its first attempt to its answer: which node, when again, and what may be said about it in the
-//! end.
+//! Drives one call from its first attempt to its result: node selection, retries and the reported outcome.
 //!
-//! The caller's own future drives the call, so dropping it ends the call: the lane withdraws an attempt that
-//! still waits, and the session closes the write's sequence, because the client never sends it again. A copy
-//! that is still on the network may then take effect once, or be refused as out of the window by later
-//! writes; never twice.
+//! The caller's future drives the call, so dropping it cancels the call: a queued attempt is withdrawn, and the session
+//! closes the write's sequence number. An attempt still on the network may then take effect once, or be rejected as outside
+//! the window; it never takes effect twice.
 //!
-//! What a failed write is reported as follows from one bit, `unsettled`: whether some attempt of it may have
-//! taken effect without our knowing. A later answer of the replicated machine under the same stamp settles it.
-//! A write that is unsettled is never sent under another stamp.
+//! The flag `unsettled` decides how a failed write is reported: it is set if any attempt may have taken effect unnoticed. A
+//! later reply from the state machine under the same stamp settles the write. An unsettled write is never sent under another
+//! stamp.
 
 use crate::directory::{Aim, Directory, Tried};
 use crate::fault::{Cause, Fault};
@@ -28,7 +26,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use traces::Context as TraceContext;
 
-/// How often one call begins anew under a fresh session before it gives up.
+/// How often a call restarts under a new session before it fails.
 const RESTAMPS_MAX: u32 = 3;
 
 /// What all calls of a client share.
@@ -37,38 +35,38 @@ pub(crate) struct Core {
     pub(crate) shared: Arc<Shared>,
     pub(crate) directory: Arc<Directory>,
     sessions: SessionTable,
-    /// One permit for each call on its way.
+    /// One permit per call in flight.
     calls: Semaphore,
-    /// One permit for each byte of the calls on their way.
+    /// One permit per byte in flight.
     bytes: Semaphore,
-    /// One of each shard.
+    /// One key for each shard.
     keys: OnceLock<Vec<Bytes>>,
 }
 
-/// What holds for a call, beside its operation.
+/// Per-call settings.
 #[derive(Clone, Debug)]
 pub(crate) struct CallOptions {
-    /// Where its keys are.
+    /// The space of the call's keys.
     pub(crate) space: Space,
     /// For reads.
     pub(crate) consistency: Consistency,
-    /// What reads of one key must see, where any replica may answer them.
+    /// The writes that a single-key read from any replica must observe.
     pub(crate) following: Option<Arc<Following>>,
-    /// The time that it may take.
+    /// The time limit of the call.
     pub(crate) deadline: Duration,
-    /// The trace that it is a part of, where the program has said one.
+    /// The trace context that the program set, if any.
     pub(crate) trace: Option<TraceContext>,
     /// Where the cluster time comes from, if not from a request to a node.
     pub(crate) time_source: Option<Arc<dyn TimeSource>>,
 }
 
 impl CallOptions {
-    /// When a call that begins now must have ended.
+    /// The deadline of a call that starts now.
     pub(crate) fn until(&self) -> Instant {
         Instant::now() + self.deadline
     }
 
-    /// The trace that a call is a part of: the client's, or else that of the calling task.
+    /// The call's trace: the client's, or else the calling task's.
     pub(crate) fn trace(&self) -> Option<TraceContext> {
         self.trace.clone().or_else(traces::current)
     }
@@ -86,13 +84,13 @@ impl Core {
         }
     }
 
-    /// A key of `shard`, whether or not it exists; `None` where there is no such shard.
+    /// A key in `shard`, which need not exist; `None` if the shard does not exist.
     pub(crate) fn key_of(&self, shard: ShardId) -> Option<Bytes> {
         let all = || keys_of_shards(self.directory.cluster().shards).into_iter().map(Bytes::from).collect();
         self.keys.get_or_init(all).get(shard.0 as usize).cloned()
     }
 
-    /// Carries `operation` out, whatever it takes within the time that it has.
+    /// Executes `operation`, retrying until the deadline.
     pub(crate) async fn call(&self, operation: Operation, options: &CallOptions) -> Result<Answered, Error> {
         let deadline = options.until();
         options.space.checked_name()?;
@@ -117,7 +115,7 @@ impl Core {
         shard_of(key, self.directory.cluster().shards)
     }
 
-    /// How fresh the answer to a read must be, and what it must have seen.
+    /// The consistency of a read, and the write that it must observe.
     fn freshness(&self, operation: &Operation, options: &CallOptions) -> (Consistency, Option<WriteToken>) {
         let Some(following) = &options.following else { return (options.consistency, None) };
         let proto::Operation::Get { key } = operation.wire() else {
@@ -131,8 +129,8 @@ impl Core {
         }
     }
 
-    /// Refuses what is too large for the cluster. An operator may have raised the limits since the client
-    /// heard of them: what seems too large is measured once more by fresh ones, where a node answers in time.
+    /// Rejects an operation that exceeds the cluster's limits. An operator may have raised them, so the client refreshes its
+    /// view and checks again if a node replies in time.
     async fn check(&self, operation: &Operation, deadline: Instant) -> Result<(), Error> {
         let Err(refused) = self.shared.check(operation) else { return Ok(()) };
         match tokio::time::timeout_at(deadline, self.directory.freshen()).await {
@@ -147,15 +145,15 @@ struct Call<'c> {
     operation: Operation,
     options: &'c CallOptions,
     deadline: Instant,
-    /// How fresh the answer to a read must be, and what it must have seen.
+    /// The consistency of a read, and the write that it must observe.
     freshness: (Consistency, Option<WriteToken>),
-    /// Where this call's choices among equals begin.
+    /// Random offset that breaks ties between nodes.
     spin: usize,
     tried: Tried,
     attempts: u32,
     /// Some attempt may have taken effect without our knowing. Never cleared.
     unsettled: bool,
-    /// The attempt that is queued or on its way.
+    /// The attempt that is queued or in flight.
     current: Option<Arc<Attempt>>,
     last: Option<Fault>,
 }
@@ -181,8 +179,8 @@ impl<'c> Call<'c> {
         !self.operation.wire().is_read()
     }
 
-    /// Tickets come before permits, and both are given back before a new stamp is drawn: the holder of a
-    /// permit therefore waits for no ticket, and the call cannot deadlock with its like.
+    /// Acquires the ticket before the permits and releases both before taking a new stamp. A permit holder thus never waits
+    /// for a ticket, so calls cannot deadlock.
     async fn run(&mut self) -> Result<Answered, Error> {
         let core = self.core;
         for _ in 0..=RESTAMPS_MAX {
@@ -200,7 +198,7 @@ impl<'c> Call<'c> {
         Err(self.failure())
     }
 
-    /// The write's place in its session; `None` for reads.
+    /// Opens the write in its session; `None` for reads.
     async fn ticket(&self) -> Option<Ticket> {
         let wire = self.operation.wire();
         let key = wire.key().filter(|_| !wire.is_read())?;
@@ -208,8 +206,8 @@ impl<'c> Call<'c> {
         Some(self.core.sessions.open(shard, &self.core.shared.random).await)
     }
 
-    /// Attempt after attempt under one stamp. `None` if the session is gone and the write certainly took no effect under it: a fresh
-    /// stamp is safe.
+    /// Retries under one stamp. `None` if the session is lost and the write certainly had no effect, so that a new stamp is
+    /// safe.
     async fn turn(&mut self, ticket: Option<&Ticket>) -> Result<Option<Answered>, Error> {
         loop {
             if ticket.is_some_and(Ticket::is_lost) {
@@ -229,8 +227,8 @@ impl<'c> Call<'c> {
                 }
                 Err(fault) => fault,
             };
-            // The machine refused this attempt by its stamp, so this one was certainly not carried out. Where it
-            // says "unknown" it speaks of the stamp: only an earlier attempt can have been, and `unsettled` knows.
+            // The state machine rejected the stamp, so this attempt had no effect. Its "unknown" refers to earlier attempts,
+            // which `unsettled` tracks.
             if let (Code::SessionExpired | Code::SequenceOutOfWindow, Some(ticket)) = (&fault.code, ticket) {
                 tracing::warn!(code = %fault.code, "session is lost");
                 ticket.lose();
@@ -258,8 +256,8 @@ impl<'c> Call<'c> {
                 self.last = Some(fault);
                 return Err(self.failure());
             }
-            // A leader that is merely busy stays the right one to ask, as others would only ask it too, and
-            // any node follows a shard between two groups.
+            // Keep using a leader that is only busy, since other nodes would forward to it. Any node can follow a shard
+            // move.
             let directory = &self.core.directory;
             let others_may_help = match fault.code {
                 Code::Overloaded => !directory.leads(aim, &lane),
@@ -290,8 +288,8 @@ impl<'c> Call<'c> {
         if leader { Aim::Leader(group) } else { Aim::Replica(group) }
     }
 
-    /// How fresh the answer to a read must be, and what it must have seen. Once a replica was too far behind, the leader's own word is
-    /// asked for.
+    /// The consistency of a read, and the write that it must observe. Falls back to a linearizable read if a replica was too
+    /// stale.
     fn freshness(&self) -> (Consistency, Option<WriteToken>) {
         let too_stale = self.last.as_ref().is_some_and(|fault| fault.code == Code::TooStale);
         if too_stale { (Consistency::Linearizable, None) } else { self.freshness }
@@ -342,7 +340,7 @@ impl<'c> Call<'c> {
     }
 }
 
-/// A caller that goes away withdraws what still waits.
+/// Dropping a call withdraws its queued attempt.
 impl Drop for Call<'_> {
     fn drop(&mut self) {
         if let Some(attempt) = self.current.take() {

@@ -1,5 +1,5 @@
-//! The handle that applications hold. It owns nothing but a share of the core: clones are cheap, share sessions,
-//! lanes and view, and may be used from any task.
+//! The handle that applications hold. Clones are cheap, share sessions, connections and the cluster view, and may be used
+//! from any task.
 
 use crate::call::{CallOptions, Core};
 use crate::directory::Directory;
@@ -14,15 +14,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use traces::Context as TraceContext;
 
-/// A connection to a cluster; see the [crate's chapter](crate).
+/// A connection to a cluster; see the [crate documentation](crate).
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) core: Arc<Core>,
     pub(crate) options: CallOptions,
 }
 
-/// Dropping the future of any call ends the call. A write that was sent by then may take effect once all the
-/// same.
+/// Dropping a call's future cancels the call. A write that was already sent may still take effect, at most once.
 impl Client {
     pub(crate) fn new(shared: Arc<Shared>, directory: Directory) -> Self {
         let (consistency, deadline) = (shared.config.consistency, shared.config.deadline);
@@ -32,9 +31,8 @@ impl Client {
         Self { core: Arc::new(Core::new(shared, directory)), options }
     }
 
-    /// This client with its keys in the space of that name; `default` is where they are unless told otherwise. It asks
-    /// no node yet: where there is no such space, calls fail with [`Error::Rejected`] and
-    /// [`Code::UnknownSpace`](crate::Code::UnknownSpace).
+    /// Returns a client for the keys in the named space; a new client uses `default`. This contacts no node: if the space
+    /// does not exist, later calls fail with [`Error::Rejected`] and [`Code::UnknownSpace`](crate::Code::UnknownSpace).
     ///
     /// ```no_run
     /// # async fn example(client: flotilla_client::Client) -> Result<(), flotilla_client::Error> {
@@ -50,16 +48,17 @@ impl Client {
         Self { core: self.core.clone(), options }
     }
 
-    /// This client with another freshness for its reads.
+    /// Returns a client that reads with the given consistency.
     #[must_use]
     pub fn with_consistency(&self, consistency: Consistency) -> Self {
         let options = CallOptions { consistency, following: None, ..self.options.clone() };
         Self { core: self.core.clone(), options }
     }
 
-    /// This client, with [`get`](Self::get) answered by any replica that has what this one and its clones write from now on,
-    /// and the writes of `tokens`, which may be empty: those of another program's [`token`](Self::token), or of the header
-    /// `Flotilla-Token`, with commas between them. What others write may be seen later. Lists stay linearizable.
+    /// Returns a read-your-writes client. Any replica may serve its [`get`](Self::get) once it has applied the later writes
+    /// of this client and its clones, and the writes named by `tokens`. `tokens` is a comma-separated list, possibly empty,
+    /// from another program's [`token`](Self::token) or the `Flotilla-Token` header. Other clients' writes may appear late.
+    /// Scans stay linearizable.
     ///
     /// ```no_run
     /// # async fn example(client: flotilla_client::Client) -> Result<(), flotilla_client::Error> {
@@ -71,23 +70,23 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Rejected`] where `tokens` are none.
+    /// [`Error::Rejected`] if `tokens` is malformed.
     pub fn following(&self, tokens: impl AsRef<str>) -> Result<Self, Error> {
         let following = Some(Arc::new(Following::new(tokens.as_ref())?));
         Ok(Self { core: self.core.clone(), options: CallOptions { following, ..self.options.clone() } })
     }
 
-    /// What another program's reads need to see all that a [following](Self::following) client has written and was told of.
-    /// `None` where the client follows nothing, and after a transaction, until a later write in each of its shards: then
-    /// others see it by linearizable reads alone.
+    /// A token with which another program's reads observe every write that this [following](Self::following) client has made
+    /// or was given. `None` if the client is not following. Also `None` after a transaction until each of its shards is
+    /// written again; until then only linearizable reads are sure to observe it.
     pub fn token(&self) -> Option<String> {
         self.options.following.as_ref()?.tokens()
     }
 
-    /// This client with another deadline for its calls.
+    /// Returns a client whose calls have the given deadline.
     ///
     /// # Errors
-    /// [`Error::Config`] where it is zero or beyond [`DEADLINE_MAX`].
+    /// [`Error::Config`] if `deadline` is zero or exceeds [`DEADLINE_MAX`].
     pub fn with_deadline(&self, deadline: Duration) -> Result<Self, Error> {
         if deadline.is_zero() || deadline > DEADLINE_MAX {
             let reason = format!("must be above 0 and at most 300 s: {deadline:?}");
@@ -96,8 +95,8 @@ impl Client {
         Ok(Self { core: self.core.clone(), options: CallOptions { deadline, ..self.options.clone() } })
     }
 
-    /// This client with its requests as a part of a trace: what the nodes do for them is shown with it. Calls that leave for
-    /// a node in one message are in the trace of the first of them. Of a lease, the trace has how it was granted or resumed.
+    /// Returns a client whose requests belong to `trace`, so that the nodes' spans appear in it. Calls batched into one
+    /// message use the trace of the first. For a lease, the trace covers only the grant or resumption.
     ///
     /// ```no_run
     /// # async fn example(client: flotilla_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -112,7 +111,7 @@ impl Client {
         Self { core: self.core.clone(), options: CallOptions { trace: Some(trace), ..self.options.clone() } }
     }
 
-    /// This client with `source` answering [`time`](Self::time).
+    /// Returns a client that reads [`time`](Self::time) from `source`.
     #[must_use]
     pub fn with_time_source(&self, source: Arc<dyn TimeSource>) -> Self {
         Self {
@@ -126,7 +125,7 @@ impl Client {
         &self.core.shared.config.credentials
     }
 
-    /// The value of `key`; `None` where it does not exist.
+    /// Reads the value of `key`; `None` if the key does not exist.
     ///
     /// # Errors
     /// [`Error::Unavailable`] or [`Error::Rejected`].
@@ -137,19 +136,19 @@ impl Client {
         }
     }
 
-    /// Sets `key` to `value`, whatever it was.
+    /// Sets `key` to `value` unconditionally.
     ///
     /// # Errors
-    /// [`Error::Indeterminate`] where it may have happened, [`Error::Unavailable`] or [`Error::Rejected`] where
-    /// it did not.
+    /// [`Error::Indeterminate`] if the write may have taken effect; [`Error::Unavailable`] or [`Error::Rejected`] if it did
+    /// not.
     pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Written, Error> {
         self.put_if(key, value, Expect::Any).await
     }
 
-    /// Sets `key` to `value` where `expect` holds.
+    /// Sets `key` to `value` if `expect` holds.
     ///
     /// # Errors
-    /// As [`put`](Self::put), and [`Error::VersionMismatch`] where the condition did not hold.
+    /// As [`put`](Self::put), and [`Error::VersionMismatch`] if the condition did not hold.
     pub async fn put_if(
         &self,
         key: impl AsRef<[u8]>,
@@ -159,7 +158,7 @@ impl Client {
         self.written(Operation::put(key, value, expect)).await
     }
 
-    /// Sets `key` to `value` if it is at version `current`; `Version(0)` says that it must not exist.
+    /// Sets `key` to `value` if its version is `current`; `Version(0)` means that the key must not exist.
     ///
     /// # Errors
     /// As [`put_if`](Self::put_if).
@@ -173,7 +172,7 @@ impl Client {
         self.put_if(key, value, expect).await
     }
 
-    /// Adds `value` to the end of the value of `key`; an absent key counts as empty.
+    /// Appends `value` to the value of `key`; an absent key counts as empty.
     ///
     /// # Errors
     /// As [`put`](Self::put).
@@ -181,7 +180,7 @@ impl Client {
         self.append_if(key, value, Expect::Any).await
     }
 
-    /// Adds `value` to the end of the value of `key` where `expect` holds.
+    /// Appends `value` to the value of `key` if `expect` holds.
     ///
     /// # Errors
     /// As [`put_if`](Self::put_if).
@@ -197,15 +196,15 @@ impl Client {
     /// Removes `key`.
     ///
     /// # Errors
-    /// As [`put`](Self::put), and [`Error::NotFound`] where it does not exist.
+    /// As [`put`](Self::put), and [`Error::NotFound`] if the key does not exist.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Deleted, Error> {
         self.delete_if(key, Expect::Any).await
     }
 
-    /// Removes `key` where `expect` holds.
+    /// Removes `key` if `expect` holds.
     ///
     /// # Errors
-    /// As [`delete`](Self::delete), and [`Error::VersionMismatch`] where the condition did not hold.
+    /// As [`delete`](Self::delete), and [`Error::VersionMismatch`] if the condition did not hold.
     pub async fn delete_if(&self, key: impl AsRef<[u8]>, expect: Expect) -> Result<Deleted, Error> {
         match self.one(Operation::delete(key, expect)).await? {
             Reply::Deleted(deleted) => Ok(deleted),
@@ -213,16 +212,16 @@ impl Client {
         }
     }
 
-    /// Carries out independent operations, each answered on its own and in its place, each exactly once. Those
-    /// for one node travel together. They are at work at the same time: no order among them is promised.
+    /// Executes independent operations, each exactly once, and returns their results in input order. Operations for the same
+    /// node are sent together. They run concurrently, in no guaranteed order.
     pub async fn batch(&self, operations: impl IntoIterator<Item = Operation>) -> Vec<Result<Reply, Error>> {
         join_all(operations.into_iter().map(|operation| self.one(operation))).await
     }
 
-    /// The cluster as a node describes it now.
+    /// Fetches the current cluster view from a node.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] where no node answered.
+    /// [`Error::Unavailable`] if no node replied.
     pub async fn cluster(&self) -> Result<Cluster, Error> {
         self.within_deadline(self.core.directory.refresh()).await.map(Arc::unwrap_or_clone)
     }

@@ -11,17 +11,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// Where a node tells the cluster time.
+/// The route that returns the cluster time.
 const TIME_PATH: &str = "/v1/services/time";
 
-/// Where a node of a build without cluster time tells its wall clock, which its services go by.
+/// Fallback for builds without cluster time: reports the wall clock that their services use.
 const STATUS_PATH: &str = "/v1/status";
 
 impl Client {
-    /// The cluster's time, whatever this machine's clock says. It costs one request; services within a node read a cache.
+    /// Reads the cluster time, which is independent of this machine's clock. It costs one request; services within a node
+    /// read a cache.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] where no node reaches a quorum in time, [`Error::Rejected`] where the token is refused.
+    /// [`Error::Unavailable`] if no node reaches a quorum in time, [`Error::Rejected`] if the token is rejected.
     pub async fn time(&self) -> Result<ClusterTime, Error> {
         match self.options.time_source.as_ref().and_then(|source| source.cached()) {
             Some(time) => Ok(time),
@@ -29,8 +30,8 @@ impl Client {
         }
     }
 
-    /// The same without a cache, for the start of a deadline. A cache lags after a suspension that none of its machine's clocks
-    /// shows: that only delays what is judged by it, but would shorten what is stamped with it.
+    /// Reads the cluster time without the cache; use it to start a deadline. The cache lags after a suspension that the
+    /// machine's clocks miss. That only delays an expiry check, but would shorten a new deadline.
     ///
     /// # Errors
     /// As [`time`](Self::time).

@@ -1,57 +1,55 @@
-//! Every bound and wait of the client in one struct: this owns the defaults and their validation. It reads no
-//! file and no environment; the program that builds a client hands the values in.
+//! The client's limits and timeouts, with defaults and validation. The program supplies the values; no file or environment
+//! variable is read.
 
 use crate::{Credentials, Error};
 use proto::Consistency;
 use std::time::Duration;
 
-/// No call may wait longer than this. Under pressure a server forgets a session after ten idle minutes, and a
-/// session's first writes, sent again after that, would take effect twice. Five minutes leaves as much again for
-/// copies that are late and for clocks that differ.
+/// The longest allowed call deadline. Under pressure a server evicts a session after ten idle minutes, and retrying the
+/// session's first writes after that would apply them twice. Five minutes leaves an equal margin for delayed requests and
+/// clock drift.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(300);
 
-/// The longest time that one node may be given to answer in.
+/// The longest allowed timeout for one attempt.
 pub const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// How a [`Client`](crate::Client) behaves. `Config::default()` with seeds suits a cluster in one place.
+/// Settings of a [`Client`](crate::Client). `Config::default()` plus seeds suits a cluster at a single site.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where to ask first, as `host:port` or `http://host:port`; at least one. More are learned from the
-    /// cluster. Default: none.
+    /// The nodes to contact first, as `host:port` or `http://host:port`; at least one. The client discovers the rest.
+    /// Default: none.
     pub seeds: Vec<String>,
-    /// Whether connecting goes on up to the deadline although every seed refuses the connection: a program
-    /// may start before its cluster. Default true. Say false for a command line, whose user would rather hear
-    /// of it at once.
+    /// Whether to keep trying until the deadline when every seed refuses the connection, so that a program can start before
+    /// its cluster. Default true. Set it to false to fail fast, as in a command-line tool.
     pub awaits_seeds: bool,
-    /// The time that a call may take in all, retries included. Default 10 s, at most [`DEADLINE_MAX`]. Shorten
-    /// it where a late answer is worthless, lengthen it to sit out longer faults.
+    /// Total time limit of a call, including retries. Default 10 s, at most [`DEADLINE_MAX`]. Lower it if late replies are
+    /// useless; raise it to ride out longer outages.
     pub deadline: Duration,
-    /// The time for one batch to be answered by one node before another node is tried, and a second more for each
-    /// 256 KiB of keys and values in it. Default 2 s, at most [`ATTEMPT_TIMEOUT_MAX`]. Lengthen it over slow links.
+    /// How long to wait for a node's reply to a batch before trying another node, plus one second per 256 KiB of keys and
+    /// values. Default 2 s, at most [`ATTEMPT_TIMEOUT_MAX`]. Raise it for slow links.
     pub attempt_timeout: Duration,
-    /// The time to open a connection, and for a node to show that it does not hang (1 s at least). Default 1 s, at most
-    /// `attempt_timeout`. Lengthen it where a round trip takes a good part of it.
+    /// Timeout for opening a connection, and for detecting a hung node (at least 1 s). Default 1 s, at most
+    /// `attempt_timeout`. Raise it if the round-trip time comes close to it.
     pub connect_timeout: Duration,
-    /// The first wait between two attempts of one call; it doubles from there. Default 20 ms.
+    /// The initial backoff between attempts of a call; it doubles with each attempt. Default 20 ms.
     pub backoff_min: Duration,
-    /// The longest wait between two attempts of one call. Default 200 ms.
+    /// The maximum backoff between attempts of a call. Default 200 ms.
     pub backoff_max: Duration,
-    /// How old the view of the cluster (groups and their leaders) may become before it is fetched again
-    /// beside the next call. Default 5 s.
+    /// Maximum age of the cluster view (groups and their leaders); after that the next call refreshes it in the background.
+    /// Default 5 s.
     pub map_age_max: Duration,
-    /// Calls on their way at once, over all nodes; further callers wait their turn. Default 4096.
+    /// Maximum calls in flight across all nodes; further callers wait. Default 4096.
     pub in_flight_max: usize,
-    /// Bytes of keys and values on their way at once; further callers wait their turn, and a single call of more
-    /// goes alone. Default 64 MiB.
+    /// Maximum bytes of keys and values in flight; further callers wait, and a larger call is sent alone. Default 64 MiB.
     pub in_flight_bytes_max: usize,
-    /// Batches on their way at once to each node, at most: one leaves beside another once as much waits as that one
-    /// carries, or once that one has taken long. Default 2.
+    /// Maximum batches in flight per node. Another batch is sent once as many operations are queued as are in flight, or
+    /// when the earlier batch is slow. Default 2.
     pub batches_per_node: usize,
-    /// Operations in one batch. Default 1024.
+    /// Maximum operations per batch. Default 1024.
     pub batch_items_max: usize,
-    /// How fresh reads are. Default [`Consistency::Linearizable`].
+    /// The consistency of reads. Default [`Consistency::Linearizable`].
     pub consistency: Consistency,
-    /// What nodes are shown. Default: nothing, which is enough where they ask for no token.
+    /// The token and TLS settings presented to nodes. Default: none, which suffices if the cluster requires no token.
     pub credentials: Credentials,
     /// Makes client ids, request ids and jitter repeatable. For simulations only: two clients of one seed would
     /// share their sessions, and writes would be lost. Default: the operating system's randomness.

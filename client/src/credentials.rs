@@ -1,4 +1,4 @@
-//! By what nodes know a client.
+//! The client's access token and TLS settings.
 
 use crate::Error;
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
@@ -11,10 +11,10 @@ use {rustls::ClientConfig, std::sync::Arc, tls::Tls};
 pub(crate) const NO_TLS: &str =
     "flotilla-client was built without its feature \"tls\": enable it in Cargo.toml";
 
-/// What a client shows to every node that it asks. By default nothing.
+/// The access token and TLS settings that a client uses with every node. Empty by default.
 #[derive(Clone, Default)]
 pub struct Credentials {
-    /// What the header says that carries the token.
+    /// The value of the `Authorization` header.
     token: Option<HeaderValue>,
     encryption: Encryption,
     /// Whether the client belongs to a node's services.
@@ -26,19 +26,19 @@ pub struct Credentials {
 enum Encryption {
     #[default]
     Off,
-    /// Whom to trust is said once.
+    /// A fixed set of trusted authorities.
     #[cfg(feature = "tls")]
     Trusting(Arc<ClientConfig>),
-    /// As the node does that this client is part of, from one moment to the next.
+    /// The current TLS settings of the node that embeds this client.
     #[cfg(feature = "tls")]
     OfNode(Arc<Tls>),
 }
 
 impl Credentials {
-    /// With a token as `flotilla token create` tells it.
+    /// Sets the access token, as printed by `flotilla token create`.
     ///
     /// # Errors
-    /// [`Error::Config`] where no token looks like that. The text is not repeated.
+    /// [`Error::Config`] if the token is malformed. The error does not include the token.
     pub fn with_token(self, token: &str) -> Result<Self, Error> {
         let is_plain = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
         let said = HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| is_plain);
@@ -51,10 +51,10 @@ impl Credentials {
         Ok(Self { token: Some(said), ..self })
     }
 
-    /// Encrypts, and trusts nodes whose certificates come from an authority in this file.
+    /// Enables TLS and trusts node certificates signed by an authority in this file.
     ///
     /// # Errors
-    /// [`Error::Config`] where the file names none.
+    /// [`Error::Config`] if the file contains no authority.
     #[cfg(feature = "tls")]
     pub fn with_authority(self, file: &Path) -> Result<Self, Error> {
         let refused = |error: tls::Error| Error::Config { field: "authority", reason: error.to_string() };
@@ -62,7 +62,7 @@ impl Credentials {
         Ok(Self { encryption: Encryption::Trusting(Arc::new(config)), ..self })
     }
 
-    /// Would encrypt, with the feature `tls`.
+    /// Enables TLS in builds with the feature `tls`.
     ///
     /// # Errors
     /// Always [`Error::Config`] in this build.
@@ -71,7 +71,7 @@ impl Credentials {
         Err(Error::Config { field: "authority", reason: NO_TLS.to_owned() })
     }
 
-    /// Encrypts as a node does.
+    /// Uses a node's TLS settings.
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn with_tls(self, tls: Arc<Tls>) -> Self {
@@ -96,8 +96,8 @@ impl Credentials {
         headers
     }
 
-    /// Makes clients of HTTP that show them with each request, and so are for nodes alone: they follow nobody elsewhere and
-    /// use no proxy.
+    /// Returns a builder for HTTP clients that send these credentials with every request. Use them only for nodes; they
+    /// follow no redirects and use no proxy.
     #[cfg(feature = "tls")]
     pub fn http(&self) -> reqwest::ClientBuilder {
         let builder = reqwest::Client::builder()
@@ -111,7 +111,7 @@ impl Credentials {
         }
     }
 
-    /// Where the node at `address` serves `path`, which begins with a slash.
+    /// The URL of `path`, which starts with a slash, on the node at `address`.
     pub fn url(&self, address: &str, path: &str) -> String {
         format!("{}://{address}{path}", if self.encrypts() { "https" } else { "http" })
     }

@@ -1,10 +1,8 @@
-//! Which node to ask: the client's view of the cluster, the leaders it has heard of, and the lanes to all
-//! nodes.
+//! Routing: the client's cluster view, the known leaders and the lanes to all nodes.
 //!
-//! The view is a guess that may be old: nodes forward what they are not the right ones for, and a wrong guess
-//! costs a hop or an attempt, never correctness. It is fetched again beside a call when it is old, when a
-//! node knows a later map, or when it was found wrong, by one task at a time: seldom where that brings
-//! nothing new, and not by all clients of a cluster at once.
+//! The view may be stale. Nodes forward misrouted requests, so staleness costs a hop or an attempt, never correctness. One
+//! background task at a time refreshes the view when it is old, outdated or found wrong, with backoff if nothing changed and
+//! jitter across clients.
 
 use crate::Error;
 use crate::credentials::NO_TLS;
@@ -24,23 +22,20 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// How long the client asks one node alone before it asks the next beside it: a node that swallows everything
-/// costs no more than this, and one that is merely far away is not passed over.
+/// Delay before the client also asks the next node. A hung node costs at most this, and a distant node can still reply.
 const NODE_PACE: Duration = Duration::from_millis(100);
 
-/// After how long without an answer from any seed it is said in the log what is waited for.
+/// How long to wait for a seed before logging a warning.
 const NOTICE: Duration = Duration::from_secs(1);
 
-/// Views are not fetched more often than this beside calls. Twice as long after each view that brought
-/// nothing new, up to the age at which a view is fetched in any case.
+/// Minimum interval between background refreshes. It doubles after each unchanged view, up to the view's maximum age.
 const REFRESH_PAUSE: Duration = Duration::from_millis(200);
 
-/// A view that only cost a hop may be fetched up to so much later: a move of a shard is found out by all
-/// clients at once.
+/// Jitter for a refresh after forwarding, because all clients notice a shard move at once.
 const REFRESH_SPREAD: Duration = Duration::from_millis(100);
 
-/// A view that is older than the map some node knows is fetched again once it is of this age: what changed
-/// may be nothing that this client's calls meet, and maps change often while shards are balanced.
+/// Minimum age for refreshing a view when a node reports a later epoch. The change may not affect this client, and maps
+/// change often during rebalancing.
 const LATER_MAP_AGE: Duration = Duration::from_secs(1);
 
 /// What kind of node a call wants.
@@ -70,7 +65,7 @@ impl Tried {
         }
     }
 
-    /// Has the call try silent nodes, too: one of them may be the only node that serves the request.
+    /// Lets the call try silent nodes too: one of them may be the only node that serves the request.
     pub(crate) fn include_silent(&mut self) {
         self.includes_silent = true;
     }
@@ -102,7 +97,7 @@ struct View {
     /// When fetching the view last ended, with or without success; paces those who wait for it.
     tried_at: Instant,
     fetched_at: Instant,
-    /// Whether it led a call astray since it was fetched.
+    /// Whether the view has misrouted a call since it was fetched.
     doubt: Doubt,
     /// The pause before it is fetched again, in multiples of [`REFRESH_PAUSE`]: 1 after one that brought
     /// something new, twice as much after each that brought nothing.
@@ -114,9 +109,9 @@ struct View {
 enum Doubt {
     #[default]
     None,
-    /// A call went to a node that sent it on to another; it knows the way better.
+    /// This node forwarded a call, so its view is better.
     Detour(Arc<Lane>),
-    /// A call failed to find its node.
+    /// A call did not reach the right node.
     Astray,
 }
 
@@ -129,12 +124,12 @@ struct Peer {
 #[derive(Clone, Copy, Debug, Default)]
 struct Leader {
     node: Option<NodeId>,
-    /// Of the view that named it; views of lower terms are not believed. Hints carry no term and leave it.
+    /// The term of the view that named the leader; views with lower terms are ignored. Hints leave it unchanged.
     term: u64,
 }
 
 impl Directory {
-    /// Asks the seeds until one describes the cluster. Where none does, the error has each one's last word.
+    /// Queries the seeds until one returns the cluster view. Otherwise the error lists each seed's last failure.
     pub(crate) async fn connect(shared: Arc<Shared>) -> Result<Self, Error> {
         let seeds = seeds(&shared)?;
         let began = Instant::now();
@@ -206,8 +201,8 @@ impl Directory {
         lock(&self.view).cluster.clone()
     }
 
-    /// The node to try next: not silent, least tried by this call, not suspect, best fitting the aim, in this order;
-    /// among equals the one that `spin` points at.
+    /// Picks the next node by these criteria, in order: not silent, least tried by this call, not suspect, best match for
+    /// `aim`. `spin` breaks ties.
     pub(crate) fn pick(self: &Arc<Self>, aim: Aim, tried: &Tried, spin: usize) -> Arc<Lane> {
         let mut view = lock(&self.view);
         let lane = view.pick(aim, tried, spin);
@@ -234,8 +229,8 @@ impl Directory {
         lock(&self.view).avoids(lane, &Tried::default())
     }
 
-    /// Learns from a failed attempt: a hint names the leader, and a node that cannot serve is not it. Returns
-    /// whether a leader was named.
+    /// Updates the view after a failed attempt, from a leader hint or a node's failure to serve. Returns whether a leader
+    /// was named.
     pub(crate) fn learn(&self, aim: Aim, lane: &Arc<Lane>, fault: &Fault) -> bool {
         let mut view = lock(&self.view);
         if let Code::NotLeader { group, leader: Some(leader) } = fault.code {
@@ -268,8 +263,7 @@ impl Directory {
         }
     }
 
-    /// Learns from an attempt that was answered by a detour: where its node was thought to lead, the view is
-    /// wrong.
+    /// Marks the view stale if the presumed leader forwarded the attempt.
     pub(crate) fn learn_detour(&self, aim: Aim, lane: &Arc<Lane>) {
         let Aim::Leader(group) = aim else { return };
         let mut view = lock(&self.view);
@@ -285,12 +279,12 @@ impl Directory {
         lock(&self.view).leader_lane(group).is_some_and(|leader| Arc::ptr_eq(leader, lane))
     }
 
-    /// The lane to the node that the client is a part of.
+    /// The lane to the node that embeds this client.
     pub(crate) fn local_lane(&self) -> Option<&Arc<Lane>> {
         self.seeds.iter().find(|seed| seed.is_local())
     }
 
-    /// The lane to the node at `address`, which must be one of the cluster's: the caller may have the address from a stranger.
+    /// The lane to the node at `address`. The address may be untrusted, so it must belong to the cluster.
     pub(crate) async fn lane_at(self: &Arc<Self>, address: &str) -> Result<Arc<Lane>, Error> {
         let known = || {
             lock(&self.view)
@@ -317,8 +311,8 @@ impl Directory {
         result
     }
 
-    /// Fetches the view unless that was tried of late, with or without success: many callers at once cost one
-    /// fetch, also where no node answers. The fetch goes on where its caller gives up, for those behind it.
+    /// Fetches the view unless a fetch was attempted recently, so concurrent callers share one fetch even if no node
+    /// replies. The fetch continues if its caller is cancelled.
     pub(crate) async fn freshen(self: &Arc<Self>) {
         let guard = self.fetching.clone().lock_owned().await;
         let is_due = lock(&self.view).tried_at.elapsed() >= REFRESH_PAUSE;
@@ -327,8 +321,8 @@ impl Directory {
         }
     }
 
-    /// Starts fetching the view unless that is under way: a little later, and from the node that knew better
-    /// first, where a detour is all that the view costs.
+    /// Starts a refresh unless one is in flight. After forwarding, the refresh is jittered and asks the forwarding node
+    /// first.
     fn refresh_beside(self: &Arc<Self>, detour: Option<Arc<Lane>>) {
         if let Ok(guard) = self.fetching.clone().try_lock_owned() {
             drop(self.fetch_beside(guard, detour));
@@ -359,8 +353,8 @@ impl Directory {
         result
     }
 
-    /// Asks node after node, up to one whose map is no older than the one that is known. Where all who answer
-    /// know only older ones, the cluster was set back, and the latest of those is taken.
+    /// Tries nodes until one returns a map at least as new as the known one. If all replies are older, the cluster was
+    /// rolled back, and the newest reply is used.
     async fn try_all(&self, mut first: Option<Arc<Lane>>) -> Result<Arc<Cluster>, Error> {
         let spin = self.shared.random.spin();
         let (mut tried, mut attempts, mut last) = (Tried::default(), 0, String::new());
@@ -397,7 +391,7 @@ impl Directory {
         Ok(cluster)
     }
 
-    /// Takes a fetched view over.
+    /// Installs a fetched view.
     fn adopt(&self, cluster: Cluster) -> Arc<Cluster> {
         let cluster = Arc::new(cluster);
         lock(&self.view).adopt(cluster.clone(), &self.seeds, &self.shared);
@@ -438,7 +432,7 @@ impl View {
         self.doubt = Doubt::None;
     }
 
-    /// Whether `cluster` tells of another map, or of leaders that were not known.
+    /// Whether `cluster` has a different map or new leaders.
     fn brings_news(&self, cluster: &Cluster) -> bool {
         let is_new = |group: &Group| {
             let known = self.leaders.get(&group.id).copied().unwrap_or_default();
@@ -447,7 +441,7 @@ impl View {
         cluster.epoch != self.cluster.epoch || cluster.groups.iter().any(is_new)
     }
 
-    /// Takes a hint that `leader` leads `group`, unless it names a stranger or the very node that declined.
+    /// Accepts a hint that `leader` leads `group`, unless it names an unknown node or the node that rejected the request.
     fn believe(&mut self, group: GroupId, leader: NodeId, declined: &Arc<Lane>) -> bool {
         let useful = self.lane_of(leader).is_some_and(|lane| !Arc::ptr_eq(lane, declined));
         match self.leaders.get_mut(&group) {
@@ -474,7 +468,7 @@ impl View {
         self.leaders.get(&group).and_then(|leader| leader.node).and_then(|node| self.lane_of(node))
     }
 
-    /// A silent node is passed over as long as another one responds.
+    /// A silent node is skipped while another one responds.
     fn avoids(&self, lane: &Lane, tried: &Tried) -> bool {
         let has_substitute = || self.peers.iter().any(|peer| peer.lane.health.is_responsive());
         lane.health.is_silent() && !tried.includes_silent && has_substitute()
@@ -538,7 +532,7 @@ fn denial(faults: &SeedFaults<'_>) -> Option<Error> {
     Some(Error::rejected(fault.code.clone(), &fault.message))
 }
 
-/// Whether the seeds will hardly answer in a moment.
+/// Whether an immediate retry of the seeds is unlikely to help.
 fn is_permanent(faults: &SeedFaults<'_>) -> bool {
     known_faults(faults).all(|fault| fault.cause == Cause::ConnectionRefused)
         || wrong_setting(faults).is_some()
@@ -571,7 +565,7 @@ fn by_reason(faults: &SeedFaults<'_>) -> String {
     parts.collect::<Vec<_>>().join("; ")
 }
 
-/// A fault for people, with its code only if a node has sent that.
+/// Describes a fault, with its code only if a node sent one.
 fn reason(fault: &Fault) -> String {
     if fault.is_answer() && fault.cause != Cause::Malformed {
         fault.describe()

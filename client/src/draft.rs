@@ -30,16 +30,16 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// The same draft with its keys in the space of that name.
+    /// Returns the same draft, addressing keys in the named space.
     #[must_use]
     pub fn space(&self, name: impl AsRef<str>) -> Self {
         Self { client: self.client.space(name), state: self.state.clone() }
     }
 
-    /// The value of `key` as this transaction sees it: what it has written itself, or what is there; always the same.
+    /// Reads `key` as this transaction sees it: its own write, or else the stored value. Reads are repeatable.
     ///
     /// # Errors
-    /// As [`Client::get`](crate::Client::get): return them from the closure.
+    /// As [`Client::get`](crate::Client::get). Propagate the error from the closure.
     pub fn get(&self, key: impl AsRef<[u8]>) -> BoxFuture<'static, Result<Option<Bytes>, Error>> {
         let (draft, key) = (self.clone(), self.key(key));
         Box::pin(async move {
@@ -74,13 +74,13 @@ impl Draft {
         lock(&self.state).append(self.key(key), value.as_ref());
     }
 
-    /// Removes `key` at the commit, where it exists.
+    /// Removes `key` at the commit, if it exists.
     pub fn delete(&self, key: impl AsRef<[u8]>) {
         self.write(key, BufferedWrite::Delete);
     }
 
-    /// Commits only if `expect` holds of the stored `key`. Otherwise the transaction fails with [`Error::VersionMismatch`] and does
-    /// not run again.
+    /// Commits only if `expect` holds for the stored `key`. Otherwise the transaction fails with [`Error::VersionMismatch`]
+    /// and is not retried.
     pub fn when(&self, key: impl AsRef<[u8]>, expect: Expect) {
         lock(&self.state).preconditions.push(Precondition::Key(self.key(key), expect));
     }

@@ -1,59 +1,59 @@
-//! How a call can fail, split by what the caller does next: take it as the answer, mend the request, try again
-//! later, or find out what happened first.
+//! The errors of a call, grouped by what the caller does next: accept the result, fix the request, retry, or check the
+//! outcome first.
 
 use proto::{Code, Outcome, Version};
 
-/// Why a call did not do what was asked.
+/// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// An answer: the key does not exist.
+    /// The key does not exist.
     #[error("key does not exist")]
     NotFound,
-    /// An answer: the condition did not hold. Read again, decide anew.
+    /// The condition did not hold. Read the key again before retrying.
     #[error("key is at another version: {current}")]
     VersionMismatch {
-        /// The version that the key is at; 0 where it is absent.
+        /// The key's current version; 0 if it is absent.
         current: Version,
     },
-    /// Mend the request: sent again as it is, it fails again. It had no effect.
+    /// The request was rejected and had no effect. It will fail again unless it is changed.
     #[error("{code}: {message}")]
     Rejected {
-        /// What is wrong with it.
+        /// The reason for the rejection.
         code: Code,
-        /// For people.
+        /// A human-readable explanation.
         message: String,
     },
-    /// Try again, now or later: no node carried the request out, and none will, as long as nothing on the way
-    /// delivers a request once more after its answer. TCP does not, and a proxy must not.
+    /// The request had no effect and is safe to retry. This assumes that the network never redelivers a request after its
+    /// reply; TCP does not, and a proxy must not.
     #[error("not carried out after {attempts} attempts, last: {last}")]
     Unavailable {
-        /// How often it was sent.
+        /// The number of attempts.
         attempts: u32,
-        /// The last failure, for people; ends with the request id under which nodes logged it.
+        /// A description of the last failure, ending with the request id that appears in node logs.
         last: String,
     },
-    /// Find out first: the write may have taken effect, or may still. Sending it again would be another write.
+    /// The write may have taken effect, or still may. Check before retrying: a new call is a separate write.
     #[error("may or may not have been carried out after {attempts} attempts, last: {last}")]
     Indeterminate {
-        /// How often it was sent, always under one stamp.
+        /// The number of attempts, all under the same stamp.
         attempts: u32,
-        /// The last failure, for people; ends with the request id under which nodes logged it.
+        /// A description of the last failure, ending with the request id that appears in node logs.
         last: String,
     },
-    /// Mend the configuration.
+    /// The configuration is invalid.
     #[error("setting {field} is wrong: {reason}")]
     Config {
-        /// The field of [`Config`](crate::Config), or what is wrong with how client and node encrypt, see
+        /// The field of [`Config`](crate::Config), or the mismatched TLS setting; see
         /// [`Misfit::setting`](crate::Misfit::setting).
         field: &'static str,
-        /// What it must be.
+        /// The requirement that the setting violates.
         reason: String,
     },
 }
 
 impl Error {
-    /// Whether the request may have taken effect all the same.
+    /// Whether the request may have taken effect despite the error.
     pub fn outcome(&self) -> Outcome {
         match self {
             Self::Indeterminate { .. } => Outcome::Unknown,
@@ -65,7 +65,7 @@ impl Error {
         }
     }
 
-    /// Whether the same call, made again, may succeed without any risk of taking effect twice.
+    /// Whether a retry may succeed with no risk of taking effect twice.
     pub fn retryable(&self) -> bool {
         matches!(self, Self::Unavailable { .. })
     }

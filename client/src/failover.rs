@@ -32,7 +32,7 @@ pub(crate) enum Retry {
     EachNodeOnce,
     /// A read that a node may hold for this long. The call's deadline counts from the moment that all nodes have failed.
     LongPoll(Duration),
-    /// An unanswered attempt leaves nothing that the caller must know of.
+    /// Safe to retry: an unanswered attempt has no effect that matters to the caller.
     Harmless,
     /// As `Harmless`, with this attempt timeout in place of the configured one.
     HarmlessWithin(Duration),

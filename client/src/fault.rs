@@ -1,6 +1,5 @@
-//! Why one attempt failed. Everything that can go wrong between a request and its reply becomes a [`Fault`]
-//! here, and each fault says whether the operation may have taken effect. Where no answer rules it out, it
-//! may.
+//! Classifies failed attempts. Each [`Fault`] states whether the operation may have taken effect, which is assumed unless a
+//! reply rules it out.
 
 use crate::transport::{Response, TransportError};
 use crate::{Error, Misfit};
@@ -9,10 +8,10 @@ use serde::Deserialize;
 use std::num::NonZeroU128;
 use std::time::Duration;
 
-/// No wait that a node asks for is honoured beyond this.
+/// Upper bound on a node's `Retry-After`.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(5);
 
-/// What a node answers that serves nothing under a path.
+/// The error code for a path that the node does not serve.
 const UNKNOWN_PATH: &str = "unknown_path";
 
 /// The failure of one attempt.
@@ -26,7 +25,7 @@ pub(crate) struct Fault {
     /// The wait that the node asked for.
     pub(crate) retry_after: Option<Duration>,
     pub(crate) message: String,
-    /// Nothing came back, or nothing that a healthy node would say: other nodes are better asked first.
+    /// The node sent no response, or an unhealthy one, so other nodes are preferred.
     pub(crate) node_failed: bool,
     pub(crate) cause: Cause,
     /// Known once a batch carried the attempt.
@@ -78,7 +77,7 @@ impl Fault {
         Self::transport(Outcome::None, message.into())
     }
 
-    /// The attempt may have reached a node, and no answer that makes sense came back.
+    /// The attempt may have reached a node, and no valid reply came back.
     pub(crate) fn no_answer(message: impl Into<String>) -> Self {
         Self::transport(Outcome::Unknown, message.into())
     }
@@ -107,8 +106,8 @@ impl Fault {
         Self { retryable, code: error.code, node_failed: false, cause: Cause::Refusal, ..fault }
     }
 
-    /// The node refused a whole request. A refusal that does not explain itself (a proxy's, say) is taken to have
-    /// had no effect only where its status says that the request was not even looked at.
+    /// The node rejected a whole request. A rejection without details, such as a proxy's, counts as having no effect only if
+    /// its status shows that the request was not processed.
     pub(crate) fn of_refusal(response: &Response) -> Self {
         let fault = match serde_json::from_slice::<Problem>(&response.body) {
             Ok(problem) => Self::of_problem(response.status, problem),
@@ -156,13 +155,12 @@ impl Fault {
         !matches!(self.cause, Cause::NoResponse | Cause::ConnectionRefused | Cause::Tls(_))
     }
 
-    /// Whether the answer can only be the replicated machine's own word on this very write, so that it holds
-    /// whatever became of earlier attempts.
+    /// Whether this is the state machine's own result for this write, which holds regardless of earlier attempts.
     pub(crate) fn is_final_answer(&self) -> bool {
         matches!(self.code, Code::NotFound | Code::VersionMismatch { .. }) && self.outcome == Outcome::None
     }
 
-    /// What a caller hears of the only attempt.
+    /// The error that the caller gets if this was the only attempt.
     pub(crate) fn into_error(self) -> Error {
         match self.retryable {
             true => Error::unavailable(self.describe()),
@@ -173,7 +171,7 @@ impl Fault {
         }
     }
 
-    /// For people, in an error that ends a call.
+    /// A description for the error that ends a call.
     pub(crate) fn describe(&self) -> String {
         match self.request_id {
             Some(id) => format!("{}: {} (request {id:032x})", self.code, self.message),
@@ -199,8 +197,8 @@ impl From<TransportError> for Fault {
     }
 }
 
-/// The code that a refusal names; all others by what they ask of the caller: unknown ones, those that carry data,
-/// and those about a session, because a refused batch never reached the machine that alone knows sessions.
+/// Parses a rejection's code. Unknown codes, codes with data and session codes map to a fallback by retryability; a rejected
+/// batch never reached the state machine, which alone tracks sessions.
 fn code_named(name: &str, retryable: bool) -> Code {
     let plain = [
         Code::BadRequest,

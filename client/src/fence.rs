@@ -6,8 +6,9 @@ use crate::space::Space;
 use proto::request::KeyPlace;
 use proto::{Code, Expect, Revision, Version};
 
-/// One holder's turn at a lock, from [`Held::fence`](crate::Held::fence) or [`Lock::fence`](crate::Lock::fence). A transaction that is
-/// conditional on it ([`Draft::when_held`](crate::Draft::when_held)) commits only while that holder has the lock.
+/// Identifies one acquisition of a lock; obtained from [`Held::fence`](crate::Held::fence) or
+/// [`Lock::fence`](crate::Lock::fence). A transaction that is conditional on it
+/// ([`Draft::when_held`](crate::Draft::when_held)) commits only while that holder has the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
     pub(crate) space: Space,

@@ -1,8 +1,7 @@
-//! What a client has written, so that any replica may answer its reads once it has come that far.
+//! Read-your-writes: tracks a client's writes so that any replica that has applied them may serve its reads.
 //!
-//! A node tells a write's revision, which is its place among the changes of its shard: a replica that has come to it has
-//! the write. It does not tell that of a transaction, nor of a write under the next number; then only the leader is sure to
-//! have it, until a later write of the same shard.
+//! A write's reply carries its shard revision, and a replica at that revision has the write. Transactions and sequence
+//! writes are tracked without a revision, so only the leader is sure to have them until a later write to the same shard.
 
 use crate::Error;
 use crate::sync::lock;
@@ -12,16 +11,16 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-/// What a replica must have, to answer.
+/// What a replica must have applied to serve a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mark {
     /// This revision of the shard.
     Revision(Revision),
-    /// A transaction, the so-manieth of this client.
+    /// This client's nth transaction.
     Transaction(u64),
 }
 
-/// See the [module](self).
+/// The latest write of a client in each shard.
 #[derive(Debug, Default)]
 pub(crate) struct Following(Mutex<State>);
 
@@ -47,8 +46,8 @@ impl Following {
         lock(&self.0).marks.get(&shard).copied()
     }
 
-    /// A write has come to `revision`; `before` was the shard's mark when it began. It may be older than a transaction that
-    /// ended since.
+    /// Records a write at `revision`. `before` is the shard's mark when the write began, since the write may precede a
+    /// transaction that finished meanwhile.
     pub(crate) fn wrote(&self, shard: ShardId, revision: Revision, before: Option<Mark>) {
         let marks = &mut lock(&self.0).marks;
         match marks.get(&shard) {
@@ -65,7 +64,7 @@ impl Following {
         marks.extend(shards.into_iter().map(|shard| (shard, Mark::Transaction(*transactions))));
     }
 
-    /// The tokens of all writes; `None` where there is none for one of them.
+    /// The tokens of all writes; `None` if a write has no token.
     pub(crate) fn tokens(&self) -> Option<String> {
         let token = |(&shard, &mark): (&ShardId, &Mark)| match mark {
             Mark::Revision(revision) => Some(WriteToken { shard, revision }),

@@ -1,8 +1,8 @@
 //! The failure detector: finds the node that hangs, so that requests leave it and later ones avoid it.
 //!
-//! A request that waits without a sign of life has its node probed. The node counts as *silent* only if it ignores the probe
-//! while another node answers one: a slow request, a loaded cluster and a paused client therefore silence no node. Only a
-//! request whose deadline is too short for that verdict marks its node at once. A silent node is avoided until a probe finds it ready.
+//! When a request gets no response, the detector probes its node. The node counts as *silent* only if it ignores the probe
+//! while another node answers one, so a slow request, a loaded cluster or a paused client silences no node. Only a request
+//! whose deadline is too short for that check marks its node at once. A silent node is avoided until a probe finds it ready.
 //!
 //! ```text
 //!   request ── no sign of life ──▶ probe ── 1 step ──▶ probe other nodes ── 2 steps ──▶ silent
@@ -25,7 +25,7 @@ const PROBE_PATH: &str = "/readyz";
 const STEP_MIN: Duration = Duration::from_millis(250);
 const STEPS_PER_CONNECT: u32 = 4;
 
-/// After how many steps a request without any sign of life is given up for good.
+/// The steps after which a request without any response is abandoned.
 const GIVE_UP_STEPS: u32 = 8;
 
 /// For how many steps a node may ignore a probe.
@@ -69,7 +69,7 @@ struct State {
     is_unreachable: bool,
 }
 
-/// What a request waits for, which decides what counts as a sign of life.
+/// What a request waits for, which decides what counts as a heartbeat.
 #[derive(Clone, Debug)]
 pub(crate) enum Wait {
     /// A reply that is due at once. Any response of the node counts; the request is not abandoned before `at_least`.
@@ -166,7 +166,7 @@ impl NodeHealth {
         }
     }
 
-    /// Resolves once the node has turned out to be silent; a request that has waited since `began` runs beside this.
+    /// Resolves once the node is found silent; races a request that started at `began`.
     pub(crate) async fn silence(self: &Arc<Self>, began: Instant, wait: &Wait) -> TransportError {
         let (quiet_max, at_least) = match wait {
             Wait::Reply { at_least } => (self.detector.step, *at_least),
@@ -186,7 +186,7 @@ impl NodeHealth {
         }
     }
 
-    /// Probes until the node gives a sign after `since` (false), or has given none by `earliest` while another node has (true).
+    /// Probes until the node responds after `since` (false), or has not by `earliest` while another node has (true).
     async fn stays_quiet(self: &Arc<Self>, wait: &Wait, since: Instant, earliest: Instant) -> bool {
         let (probed_at, step) = (Instant::now(), self.detector.step);
         let mut verdict_at = None;

@@ -1,11 +1,9 @@
-//! The way to one node, and the gathering on it.
+//! A lane: the send queue of one node, which groups attempts into batches.
 //!
-//! What is handed in while a batch is on its way waits, and leaves as the next when that one comes back: what a
-//! batch costs is divided by all that it carries. It leaves earlier, beside that one, once as much waits as is on
-//! its way, or once that one has been gone for [`HOLDS_UP_MAX`]; with `batches_per_node` on their way it waits in
-//! any case. A lone attempt leaves at once. Every attempt handed in is answered, or its receiver sees the sender
-//! dropped. When a batch gets no answer, what waits behind it is handed back unsent, so that it can go to another
-//! node.
+//! Attempts submitted while a batch is in flight are queued and form the next batch, which amortises its cost. That batch is
+//! sent early once the queue is as long as what is in flight, or after [`HOLDS_UP_MAX`], but never beyond
+//! `batches_per_node`. A lone attempt is sent at once. Every attempt gets a result, or its sender is dropped. If a batch
+//! gets no reply, the queued attempts are returned unsent so that they can go to another node.
 //!
 //! The queue is bounded by `in_flight_max`: a call has at most one live attempt and holds a permit for it;
 //! withdrawn ones are swept out before the queue would grow beyond that.
@@ -37,31 +35,30 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 use traces::Context as TraceContext;
 
-/// A node is told a deadline and given this much longer to say that it passed: its own word is worth more than
-/// silence.
+/// Extra wait beyond the deadline, so that the node can report the timeout itself; its reply says more than silence.
 pub(crate) const ANSWER_GRACE: Duration = Duration::from_millis(250);
 
-/// No link that a client is used over is slower for long, in bytes a second: what a batch carries has as much more time
-/// to arrive. Cut short and sent again, a large value would never get there.
+/// The slowest assumed link, in bytes per second. A batch's timeout grows by its transfer time; otherwise a large value
+/// would time out on every retry.
 const LINK_BYTES_PER_SECOND_MIN: u64 = 256 << 10;
 
-/// The most that this comes to: more than the largest batch takes.
+/// Upper bound on the transfer time, more than the largest batch needs.
 pub(crate) const ON_THE_WAY_MAX: Duration = Duration::from_secs(30);
 
 /// Room for what an operation takes in a batch beside its key and value.
 const ITEM_ROOM: usize = 48;
 
-/// A batch holds up what is less than itself for so long: some exchanges with a node in the same place. After that,
-/// others need not wait for whichever operation in it takes so long.
+/// How long a batch in flight delays a smaller one: a few local round trips. After that, others need not wait for a slow
+/// operation.
 const HOLDS_UP_MAX: Duration = Duration::from_millis(20);
 
-/// So many operations say at most in one batch what a replica must have seen: that is a part of its path.
+/// Maximum operations with write tokens per batch, because the tokens go into the URL.
 const SEEN_MAX: usize = 128;
 
-/// How often others go first at most, before a batch leaves: while callers keep coming, more may come each time.
+/// Maximum yields before a batch is sent, since new callers may keep arriving.
 const TURNS_MAX: usize = 8;
 
-/// The client asks a node that failed once last for this long; twice as long for each failure in a row.
+/// How long a failed node is tried last; doubles with each consecutive failure.
 const SUSPECT_MIN: Duration = Duration::from_millis(250);
 const SUSPECT_MAX: Duration = Duration::from_secs(5);
 
@@ -69,18 +66,18 @@ const SUSPECT_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) config: Config,
-    /// What the cluster was last heard to accept.
+    /// The cluster's last known limits.
     pub(crate) limits: Mutex<Limits>,
-    /// The latest version of the map that a node was heard to know.
+    /// The latest map epoch that any node reported.
     pub(crate) epoch: AtomicU64,
     pub(crate) transport: Arc<dyn Transport>,
-    /// The way to the node that the client is a part of.
+    /// The transport to the node that embeds this client.
     pub(crate) local: Option<Arc<dyn LocalTransport>>,
     pub(crate) random: Random,
     pub(crate) detector: Arc<FailureDetector>,
 }
 
-/// One copy of a call on its way to one node.
+/// One attempt of a call, addressed to one node.
 #[derive(Debug)]
 pub(crate) struct Attempt {
     pub(crate) operation: Operation,
@@ -90,9 +87,9 @@ pub(crate) struct Attempt {
     pub(crate) stamp: Option<Stamp>,
     /// For reads.
     pub(crate) consistency: Option<Consistency>,
-    /// What a replica must have come to, to answer.
+    /// The write that a replica must have applied to serve the read.
     pub(crate) seen: Option<WriteToken>,
-    /// What it is a part of.
+    /// The call's trace context.
     pub(crate) trace: Option<TraceContext>,
     /// For writes to an audited space. A batch has one for all its attempts.
     pub(crate) principal: Option<Principal>,
@@ -111,7 +108,7 @@ impl Attempt {
         self.state.compare_exchange(WAITING, TAKEN, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
-    /// Sees to it that it is not sent; false where a batch has taken it already, so that it may have been sent.
+    /// Cancels the attempt; false if a batch has already taken it, so that it may have been sent.
     pub(crate) fn withdraw(&self) -> bool {
         self.state.compare_exchange(WAITING, WITHDRAWN, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
@@ -121,14 +118,14 @@ impl Attempt {
     }
 }
 
-/// What became of an attempt.
+/// The result of an attempt.
 type Verdict = Result<Carried, Fault>;
 
-/// An answer, and by what way.
+/// A reply, and whether it was forwarded.
 #[derive(Debug)]
 pub(crate) struct Carried {
     pub(crate) answered: Answered,
-    /// The node sent something of the batch on to another.
+    /// The node forwarded part of the batch.
     pub(crate) forwarded: bool,
 }
 
@@ -145,7 +142,7 @@ impl Waiting {
     }
 }
 
-/// See the module.
+/// The send queue of one node.
 #[derive(Debug)]
 pub(crate) struct Lane {
     address: String,
@@ -162,7 +159,7 @@ struct State {
     drivers: usize,
     /// Those of them that are about to take a batch.
     gathering: usize,
-    /// Operations in those batches on their way that hold others up.
+    /// Operations in the in-flight batches that still delay the next batch.
     ahead: usize,
     /// How many operations the node took at once lately, `1..=batch_items_max`: halved when it finds a batch too
     /// large, grown by one with each answer.
@@ -195,12 +192,12 @@ impl Lane {
         self.shared.local.as_ref().is_some_and(|local| local.address() == self.address)
     }
 
-    /// Whether the node failed so lately that others are better asked first.
+    /// Whether the node failed recently, so that others are preferred.
     pub(crate) fn is_suspect(&self) -> bool {
         lock(&self.state).suspect_until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Hands an attempt in; what becomes of it comes through the receiver.
+    /// Queues an attempt; the receiver yields its result.
     pub(crate) fn submit(self: &Arc<Self>, attempt: Arc<Attempt>) -> oneshot::Receiver<Verdict> {
         let (verdict, receiver) = oneshot::channel();
         let mut state = lock(&self.state);
@@ -214,7 +211,7 @@ impl Lane {
         receiver
     }
 
-    /// A driver, where another batch may leave and none is about to. It counts as one from now on.
+    /// Reserves a driver if another batch may be sent and no driver is about to send one.
     #[must_use = "start it once the lane's lock is released"]
     fn next_driver(self: &Arc<Self>, state: &mut State) -> Option<Driver> {
         if !state.may_leave() || state.gathering > 0 || state.drivers >= self.shared.config.batches_per_node {
@@ -225,8 +222,8 @@ impl Lane {
         Some(Driver { lane: self.clone(), stage: Stage::Gathering })
     }
 
-    /// Remembers whether the node is one to turn to; where it is not, others are asked first for a while. Once for
-    /// each message, however many calls it carried: a batch is one failure.
+    /// Records whether the node is serving; if not, other nodes are preferred for a while. Called once per message, so a
+    /// batch counts as one failure.
     fn note(&self, serves: bool) {
         let mut state = lock(&self.state);
         if serves {
@@ -238,11 +235,10 @@ impl Lane {
         }
     }
 
-    /// What leaves next: the oldest that wait, as many as fit one batch; empty where nothing may leave.
+    /// Takes the oldest queued attempts that fit one batch; empty if no batch may be sent.
     ///
-    /// An attempt whose call is past its deadline never leaves, even where no task has polled that call
-    /// since: a server remembers a write only for a time, and deadlines are what keeps retries well within
-    /// it.
+    /// An attempt past its deadline is never sent, even if its call has not been polled since: a server remembers a write
+    /// for a limited time, and deadlines keep retries within it.
     fn next_batch(&self, state: &mut State) -> Vec<Waiting> {
         let now = Instant::now();
         let mut batch = Batch::new(self.shared.limits().batch_bytes_max, state.items_max);
@@ -281,13 +277,13 @@ impl Lane {
         }
     }
 
-    /// As long as any of the batch has time left, but no longer than an attempt may take with so much to carry.
+    /// The longest remaining deadline in the batch, capped at the attempt timeout plus transfer time.
     fn time_for(&self, batch: &[Waiting]) -> Duration {
         let now = Instant::now();
         let left = batch.iter().map(|waiting| waiting.attempt.deadline.saturating_duration_since(now)).max();
         let bytes: usize = batch.iter().map(|waiting| waiting.attempt.operation.weight()).sum();
         let max = self.shared.config.attempt_timeout + transfer_time(bytes);
-        // Nodes are told milliseconds, though an attempt may have been given less than one.
+        // Nodes receive whole milliseconds, though an attempt may have less than one left.
         left.unwrap_or_default().min(max).max(Duration::from_millis(1))
     }
 
@@ -338,7 +334,7 @@ impl Lane {
         }
     }
 
-    /// Gives back, unsent, what waits behind a batch that the node failed to answer.
+    /// Returns the queued attempts unsent after the node failed a batch.
     fn hand_back(&self, fault: &Fault) {
         let waiting = std::mem::take(&mut lock(&self.state).waiting);
         for waiting in waiting {
@@ -348,22 +344,22 @@ impl Lane {
 }
 
 impl State {
-    /// Whether what waits need not wait for a batch that is on its way.
+    /// Whether the queued attempts can be sent without waiting for a batch in flight.
     fn may_leave(&self) -> bool {
         !self.waiting.is_empty() && self.waiting.len() >= self.ahead
     }
 }
 
-/// Sends batch after batch until nothing may leave.
+/// Sends batches until none may be sent.
 struct Driver {
     lane: Arc<Lane>,
     stage: Stage,
 }
 
-/// What a driver does, and counts as.
+/// A driver's phase, which the lane's counters track.
 enum Stage {
     Gathering,
-    /// With so many operations that hold others up.
+    /// Sending; `ahead` operations delay the next batch.
     Carrying {
         ahead: usize,
     },
@@ -381,9 +377,8 @@ impl Driver {
         }
     }
 
-    /// Lets others go first, once and then for as long as more waits after each turn, as a group's gathering does. The
-    /// scheduler has run this task before others that are ready to hand something in, because one has just woken it;
-    /// and callers who are answered together come again one by one.
+    /// Yields once, and again while the queue keeps growing. The scheduler runs this newly woken task before other ready
+    /// submitters, and callers that were answered together return one by one.
     async fn let_others_come(&self) {
         let waiting = || lock(&self.lane.state).waiting.len();
         let mut before = waiting();
@@ -415,7 +410,7 @@ impl Driver {
         start(next);
     }
 
-    /// Goes on to `stage`; the driver that may take what is not held up there.
+    /// Moves to `stage` and returns a new driver if another batch may now be sent.
     #[must_use = "start it once the lane's lock is released"]
     fn move_on(&mut self, state: &mut State, stage: Stage) -> Option<Driver> {
         std::mem::replace(&mut self.stage, stage).leave(state);
@@ -445,7 +440,7 @@ impl Stage {
     }
 }
 
-/// A driver whose runtime goes away in the middle must not leave its place taken.
+/// Releases the driver's slot even if its runtime shuts down.
 impl Drop for Driver {
     fn drop(&mut self) {
         let mut state = lock(&self.lane.state);
@@ -478,7 +473,7 @@ impl Batch {
         let mixed = matches!((self.consistency, attempt.consistency), (Some(ours), Some(its)) if ours != its);
         let crowded = attempt.seen.is_some() && self.items.len() >= SEEN_MAX;
         let full = self.items_left == 0 || attempt.operation.weight() > self.bytes_left || crowded;
-        // A replica may have to come to what some have seen first: nothing else waits for that.
+        // Reads with write tokens may wait for a replica to catch up, so they get their own batch.
         let elsewhere = |first: &Waiting| {
             (&first.attempt.space, first.attempt.seen.is_some()) != (&attempt.space, attempt.seen.is_some())
                 || first.attempt.principal != attempt.principal
@@ -499,7 +494,7 @@ fn transfer_time(bytes: usize) -> Duration {
     Duration::from_millis(bytes as u64 * 1_000 / LINK_BYTES_PER_SECOND_MIN).min(ON_THE_WAY_MAX)
 }
 
-/// What a batch is a part of: the first trace in it that is told to anybody, or else the first.
+/// A batch's trace: the first sampled one, or else the first.
 fn trace_of(batch: &[Waiting]) -> Option<TraceContext> {
     let mut traces = batch.iter().filter_map(|waiting| waiting.attempt.trace.as_ref());
     let first = traces.next()?;
@@ -539,8 +534,8 @@ impl Shared {
         *lock(&self.limits)
     }
 
-    /// Refuses what the cluster would not take, as far as is known. Limits bind what adds: they may have been
-    /// higher once, and what was written then is still read, deleted and listed past.
+    /// Rejects a write that exceeds the known limits. Limits apply only to new data: data written under higher limits can
+    /// still be read, deleted and scanned.
     pub(crate) fn check(&self, operation: &Operation) -> Result<(), Error> {
         let (proto::Operation::Put { key, value, .. } | proto::Operation::Append { key, value, .. }) =
             operation.wire()

@@ -6,7 +6,7 @@ use crate::{Client, Error};
 use proto::request::{LastChange, Operation};
 
 impl Client {
-    /// Who changed `key` last, and when. Nodes record that only for the spaces in their setting `audit.writes`.
+    /// Returns who last changed `key`, and when. Nodes record this only for the spaces in their `audit.writes` setting.
     ///
     /// # Errors
     /// [`Error::Rejected`] with the reason if the change was not recorded; [`Error::Unavailable`].

@@ -1,4 +1,4 @@
-//! Leases: claims that end by themselves unless they are kept alive, and take the keys with them that are attached to them.
+//! Leases: claims that expire unless they are renewed, together with their attached keys.
 
 use crate::failover::Retry;
 use crate::fault::Cause;
@@ -12,7 +12,7 @@ use proto::{DEFAULT_SPACE, LeaseId, LeaseWord};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Of the time that a lease has left, the part that one node is given to keep it alive: others are there for the rest.
+/// One attempt at renewal gets this fraction of the remaining TTL, leaving time for other nodes.
 const ATTEMPT: u32 = 4;
 const ATTEMPT_MIN: Duration = Duration::from_millis(50);
 
@@ -26,19 +26,19 @@ pub struct Lease {
     until: Instant,
 }
 
-/// How long a lease lasts, by replicated time.
+/// A lease's TTL and remaining time, measured in cluster time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaseTtl {
-    /// Each time that it is kept alive, in milliseconds.
+    /// The TTL that each renewal grants, in milliseconds.
     pub ttl_ms: u64,
-    /// From the moment at which its shard answered, in milliseconds.
+    /// The time remaining when its shard replied, in milliseconds.
     pub left_ms: u64,
 }
 
 impl Client {
-    /// A lease that ends after `ttl` unless it is kept alive. Keys can be attached to it, see
-    /// [`Transaction::put_leased`], and writes can demand it.
+    /// Grants a lease that expires after `ttl` unless it is renewed. Keys can be attached to it (see
+    /// [`Transaction::put_leased`]), and writes can be conditional on it.
     ///
     /// # Errors
     /// [`Error::Unavailable`] or [`Error::Rejected`].
@@ -46,7 +46,7 @@ impl Client {
         self.grant_lease(None, ttl).await
     }
 
-    /// The same in the shard of `key`: writes of it that have to do with the lease cost no more than others.
+    /// Grants a lease in the shard of `key`, so that writes of that key with the lease cost no more than plain writes.
     ///
     /// # Errors
     /// As [`lease`](Self::lease).
@@ -54,10 +54,10 @@ impl Client {
         self.grant_lease(Some(owned(key)), ttl).await
     }
 
-    /// The lease of that number, which another program may have been granted. It is kept alive with this.
+    /// Takes a handle to an existing lease, possibly granted to another program, and renews it.
     ///
     /// # Errors
-    /// [`Error::NotFound`] where it has ended; [`Error::Unavailable`] or [`Error::Rejected`].
+    /// [`Error::NotFound`] if the lease has expired or was revoked; [`Error::Unavailable`] or [`Error::Rejected`].
     pub async fn resume_lease(&self, lease: LeaseId) -> Result<Lease, Error> {
         let client = self.linearizable_in(Space::default());
         let mut lease = Lease { client, id: lease, ttl: Duration::ZERO, until: self.options.until() };
@@ -66,7 +66,7 @@ impl Client {
         Ok(lease)
     }
 
-    /// How long a lease still lasts, by way of the node at `address`; `None` where it has ended or never was.
+    /// Reads a lease's remaining time through the node at `address`; `None` if the lease no longer exists or never did.
     ///
     /// # Errors
     /// As [`look`](Self::look).
@@ -91,7 +91,7 @@ impl Client {
     async fn grant_lease(&self, near: Option<Bytes>, ttl: Duration) -> Result<Lease, Error> {
         let (mut client, began) = (self.linearizable_in(Space::default()), Instant::now());
         let grant = LeaseAsk::Grant { ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX), near };
-        // A lease whose grant is never answered ends by itself.
+        // If the grant's reply is lost, the lease simply expires.
         let LeaseView { lease, ttl_ms, .. } = client.send(Operation::Lease(grant), Retry::Harmless).await?;
         let ttl = Duration::from_millis(ttl_ms);
         client.options.trace = None;
@@ -100,30 +100,31 @@ impl Client {
 }
 
 impl Lease {
-    /// Its number, which is never given again. Of two leases near one key, the later has the higher number.
+    /// The lease's id, which is never reused. Of two leases near one key, the later has the higher id.
     pub fn id(&self) -> LeaseId {
         self.id
     }
 
-    /// How long it lasts each time that it is kept alive.
+    /// The TTL that each renewal grants.
     pub fn ttl(&self) -> Duration {
         self.ttl
     }
 
-    /// Until when it lasts at least, as long as it is not revoked.
+    /// The earliest instant at which the lease can expire, unless it is revoked.
     pub fn until(&self) -> Instant {
         self.until
     }
 
-    /// Has it last its whole time again.
+    /// Renews the lease for its full TTL.
     ///
     /// # Errors
-    /// [`Error::NotFound`] where it has ended; any other says that it goes on until [`until`](Self::until).
+    /// [`Error::NotFound`] if the lease no longer exists. After any other error it remains valid until
+    /// [`until`](Self::until).
     pub async fn keep_alive(&mut self) -> Result<(), Error> {
         let (client, began) = (&self.client, Instant::now());
         let deadline = client.options.until().min(self.until);
         let left = self.until.saturating_duration_since(began);
-        // An attempt may have been given less than the least.
+        // The configured attempt timeout may be below the minimum.
         let timeout = (left / ATTEMPT).max(ATTEMPT_MIN).min(client.core.shared.config.attempt_timeout);
         self.ttl = match self.renew_in_batch(timeout).await {
             Ok(ttl) => ttl,
@@ -151,11 +152,11 @@ impl Lease {
         }
     }
 
-    /// Ends it. The keys that are attached to it are removed at once, or in a moment.
+    /// Revokes the lease. Its attached keys are removed immediately or shortly afterwards.
     ///
     /// # Errors
-    /// [`Error::Indeterminate`] where a node may have ended it, [`Error::Unavailable`] where none has heard:
-    /// it ends by itself. One that has ended already is no error.
+    /// [`Error::Indeterminate`] if the lease may have been revoked; [`Error::Unavailable`] if no node received the request,
+    /// in which case it expires by itself. Revoking an expired lease succeeds.
     pub async fn revoke(self) -> Result<(), Error> {
         match self.client.send(Operation::Lease(LeaseAsk::Revoke(self.id)), Retry::Idempotent).await {
             Ok(LeaseView { .. }) | Err(Error::NotFound) => Ok(()),

@@ -2,10 +2,9 @@
 #![cfg_attr(doc, doc = include_str!("../../docs/rust-client.md"))]
 //!
 //! # How the client works
-//! A cluster of many Raft groups loses messages, changes leaders and restarts nodes, and an application wants
-//! to say `put` and hear the truth: done, not done, or, rarely and honestly, *unknown*. This crate turns a
-//! call into as many attempts as it takes within a deadline, such that the write takes effect **once**
-//! however many of them arrive.
+//! A cluster loses messages, changes leaders and restarts nodes, yet an application needs an accurate result for each `put`:
+//! done, not done or, rarely, *unknown*. This crate retries a call until its deadline, and the write takes effect **once**
+//! however many attempts arrive.
 //!
 //! ## Vocabulary
 //! A **call** is what the application waits for; an **attempt** is one copy of it sent to one node. Attempts
@@ -25,9 +24,9 @@
 //!             └─────────────────┴──────────────── call ◀───────────────┘
 //!                                   settled? again, elsewhere, or the end
 //! ```
-//! While a batch to a node is on its way, further calls gather and leave as the next one, or beside it once they
-//! are as many or it takes long: a lone call leaves at once, and a crowd shares few messages. Whatever waits
-//! behind a batch that gets no answer is handed back unsent and goes to another node.
+//! While a batch to a node is in flight, further calls queue up as the next batch. That batch is sent early if it grows as
+//! large or the first is slow. A lone call is thus sent at once, and concurrent calls share few messages. If a batch gets no
+//! reply, the calls queued behind it go to another node.
 //!
 //! ## One request path
 //! Every method builds a [`proto::request::Request`] and reads its reply. A lane sends it: as it is to the [`LocalTransport`] of a
@@ -35,45 +34,45 @@
 //! their stamps (`call.rs`), everything else by its retry policy (`failover.rs`). A new operation needs its method and its form.
 //!
 //! ## Nodes that hang
-//! A request that waits for 250 ms without a sign of life from its node has the node probed. If the node ignores the probe for
-//! 750 ms while another node answers, the request moves on, and all calls avoid that node until a probe finds it ready. Watches
-//! and subscriptions leave after 2 s. A write that cannot be repeated, such as a transaction, goes only to a node that has just
-//! answered, and ends as [`Outcome::Unknown`] after 2 s of silence. These times grow with [`Config::connect_timeout`].
+//! If a request gets no response for 250 ms, the client probes its node. If the node ignores the probe for 750 ms while
+//! another node responds, the request fails over, and all calls avoid that node until a probe finds it ready. Watches and
+//! subscriptions fail over after 2 s. A write that cannot be retried, such as a transaction, goes only to a node that has
+//! just responded, and ends as [`Outcome::Unknown`] after 2 s of silence. These times grow with [`Config::connect_timeout`].
 //!
 //! ## Spaces
-//! Keys live in spaces, each with limits and permissions of its own; those of a client as it connects are in
-//! `default`. [`Client::space`] gives a client for another, which `flotilla space add` or `POST /v1/spaces` has
-//! created. The same key in two spaces is two keys.
+//! Keys live in spaces, each with its own limits and permissions. A new client uses `default`. [`Client::space`] returns a
+//! client for another space, created with `flotilla space add` or `POST /v1/spaces`. Keys in different spaces are
+//! independent.
 //!
 //! ## Changes
-//! [`Client::watch`] tells of keys as they change, in order, without a gap and none twice, across nodes that die and shards
-//! that move. Its token lets another program go on from there.
+//! [`Client::watch`] delivers changes to keys in order, without gaps or duplicates, across node failures and shard moves.
+//! Another program can resume from its token.
 //!
 //! ## Reads from any replica
-//! [`Client::following`] gives a client whose reads any replica answers, once it has what this client has written. Its
-//! [token](Client::token) lets another program see the same.
+//! [`Client::following`] returns a client whose reads any replica can serve once it has applied this client's writes. Its
+//! [token](Client::token) gives another program the same guarantee.
 //!
 //! ## Traces
 //! [`Client::with_trace`] gives a client whose requests are a part of the program's own trace.
 //!
 //! ## Leases
-//! [`Client::lease`] grants a claim that ends by itself unless it is kept alive. Keys that are attached to it go with it, and a
-//! write that demands it takes effect only while it is alive.
+//! [`Client::lease`] grants a lease, which expires unless it is renewed. Attached keys expire with it, and a write that is
+//! conditional on it takes effect only while it is alive.
 //!
 //! ## Time
 //! [`Client::time`] reads the cluster's clock, which is the same for all nodes and clients whatever their wall clocks say.
 //!
 //! ## What exactly once rests on
-//! - The server keeps a session's answers while it lives. A session lives an hour beyond its last write, but only
-//!   ten minutes where the server must make room for others: calls end within [`DEADLINE_MAX`], and a session
-//!   unused for [`IDLE_MAX`] is not continued.
-//! - Those ten minutes pass by replicated time, which runs as the leaders' monotonic clocks do and never ahead of
-//!   them. This process's clock must run no slower than half of theirs.
-//! - A session that the server lost all the same is replaced. The machine's refusal says that this attempt was not
-//!   carried out: a write of which no earlier attempt can have been is sent under the new session, any other ends
-//!   as [`Outcome::Unknown`].
+//! - The server keeps a session's replies while the session lives: an hour after its last write, or ten minutes if the
+//!   server must evict sessions. Calls therefore end within [`DEADLINE_MAX`], and a session unused for [`IDLE_MAX`] is
+//!   replaced.
+//! - Those ten minutes are replicated time, which follows the leaders' monotonic clocks and never runs ahead of them. This
+//!   process's clock must run at least half as fast.
+//! - If the server loses a session anyway, the client replaces it. The rejection proves that this attempt had no effect. The
+//!   write is resent under the new session if no earlier attempt can have taken effect, and otherwise ends as
+//!   [`Outcome::Unknown`].
 //! - A sequence is closed when its call has ended or was dropped, because no attempt follows.
-//! - A node that answers "no effect" for a write keeps its word.
+//! - A node that reports "no effect" for a write never applies that attempt.
 //!
 //! ## What is missing
 //! - A machine that sleeps for minutes in the middle of a call stops the clock that deadlines follow, so the first

@@ -1,18 +1,18 @@
 //! The ways in which a client and a node can disagree about TLS.
 
-/// What keeps a client and a node apart until somebody changes how one of them connects.
+/// A TLS mismatch between client and node, which lasts until one of them is reconfigured.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Misfit {
-    /// The client does not encrypt.
+    /// The node requires TLS, but the client does not use it.
     #[error("it takes encrypted connections alone (https)")]
     Encrypted,
-    /// The client does.
+    /// The client uses TLS, but the node does not.
     #[error("it does not encrypt")]
     Plain,
-    /// The client trusts nobody who has signed the node's certificate.
+    /// The node's certificate is not signed by an authority that the client trusts.
     #[error("its certificate was signed by no authority that is trusted here")]
     Untrusted,
-    /// The node's certificate is good for nobody, or not at this address.
+    /// The node's certificate is invalid, or not valid for this address.
     #[error("its certificate is not good: {0}")]
     Certificate(String),
 }
@@ -27,7 +27,7 @@ impl Misfit {
         (problem["code"] == "https_required").then_some(Self::Encrypted)
     }
 
-    /// What is to be changed: the `authority` that the client trusts, its `encryption`, or the node's `certificate`.
+    /// The setting to change: the client's `authority` or `encryption`, or the node's `certificate`.
     pub fn setting(&self) -> &'static str {
         match self {
             Self::Encrypted | Self::Untrusted => "authority",

@@ -1,8 +1,8 @@
-//! Names of nodes into addresses, for the HTTP transport.
+//! Resolves node host names for the HTTP transport.
 //!
-//! The system's resolver blocks its thread, for half a minute where no name server answers. So each name is looked up by
-//! one thread at a time, however many attempts need it, and what was found before is used where the answer is slow or there
-//! is none: a dead name server costs the nodes that were never reached, and no others.
+//! The system resolver blocks its thread, for half a minute if no name server responds. So only one thread at a time
+//! resolves each name, and cached addresses are used if the lookup is slow or fails. A dead name server thus affects only
+//! nodes that were never resolved.
 
 use crate::sync::lock;
 use std::collections::BTreeMap;
@@ -13,10 +13,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long a name that was found before is waited for again.
+/// How long to wait for a fresh lookup before using cached addresses.
 const FRESH_TIME: Duration = Duration::from_millis(250);
 
-/// What a name comes to, or why it comes to nothing.
+/// A name's addresses, or the lookup error.
 type Found = Result<Vec<SocketAddr>, String>;
 
 type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
@@ -29,7 +29,7 @@ struct Known {
     under_way: Option<watch::Receiver<Option<Found>>>,
 }
 
-/// See the [module](self). Clones share what they know: as many names as the cluster has had nodes.
+/// A DNS cache shared by its clones, with one entry per node name ever seen.
 #[derive(Clone)]
 pub(crate) struct Names {
     known: Arc<Mutex<BTreeMap<String, Known>>>,
@@ -62,7 +62,7 @@ impl Names {
         Ok(timeout(FRESH_TIME, found).await.ok().and_then(Result::ok).unwrap_or(before))
     }
 
-    /// Sees to it that the name is being looked up; what was found before.
+    /// Starts a lookup unless one is in flight; also returns the cached addresses.
     fn begin(&self, name: &str) -> (Vec<SocketAddr>, watch::Receiver<Option<Found>>) {
         let mut names = lock(&self.known);
         let known = names.entry(name.to_owned()).or_default();

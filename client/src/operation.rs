@@ -1,4 +1,4 @@
-//! What can be asked through [`Client::batch`](crate::Client::batch), and every call's answer, as owned values.
+//! The operations of [`Client::batch`](crate::Client::batch) and the replies of all calls, as owned values.
 
 use bytes::Bytes;
 use proto::request::item::{Operation as Item, Record};
@@ -25,17 +25,17 @@ impl Operation {
         Self(Kind::Item(Item::Get { key: owned(key) }))
     }
 
-    /// Replaces a value, or creates it, where `expect` holds.
+    /// Creates or replaces a value if `expect` holds.
     pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, expect: Expect) -> Self {
         Self(Kind::Item(Item::Put { key: owned(key), value: owned(value), expect }))
     }
 
-    /// Adds to the end of a value where `expect` holds; an absent key counts as empty.
+    /// Appends to a value if `expect` holds; an absent key counts as empty.
     pub fn append(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, expect: Expect) -> Self {
         Self(Kind::Item(Item::Append { key: owned(key), value: owned(value), expect }))
     }
 
-    /// Removes a key where `expect` holds.
+    /// Removes a key if `expect` holds.
     pub fn delete(key: impl AsRef<[u8]>, expect: Expect) -> Self {
         Self(Kind::Item(Item::Delete { key: owned(key), expect }))
     }
@@ -52,8 +52,8 @@ impl Operation {
         }
     }
 
-    /// What it takes of a batch's bytes. A scan counts with the page that it asks for, so that a few large pages
-    /// fill a batch.
+    /// The operation's share of a batch's byte limit. A scan includes its requested page size, so a few large pages fill a
+    /// batch.
     pub(crate) fn weight(&self) -> usize {
         let page = match self.0 {
             Kind::Item(Item::Scan { bytes_max, .. }) | Kind::Last { bytes_max, .. } => bytes_max as usize,
@@ -67,7 +67,7 @@ pub(crate) fn owned(bytes: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(bytes.as_ref())
 }
 
-/// A value as it stands.
+/// A stored value with its version and revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value {
     /// The bytes.
@@ -79,7 +79,7 @@ pub struct Value {
 }
 
 impl Value {
-    /// The condition that nobody has written a key since it was `found` like this, or was not there.
+    /// The condition that a key is unchanged since it was read as `found`, or is still absent if `found` is `None`.
     pub fn unchanged(found: Option<&Self>) -> Expect {
         found.map_or(Expect::Absent, |Self { version, revision, .. }| Expect::Exactly {
             version: *version,
@@ -91,22 +91,22 @@ impl Value {
 /// A write that took effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// The key's version after it; 1 where it created the key.
+    /// The key's version after the write; 1 if the write created the key.
     pub version: Version,
-    /// The shard's revision after it.
+    /// The shard's revision after the removal.
     pub revision: Revision,
-    /// The value's length after it, in bytes.
+    /// The value's length after the write, in bytes.
     pub length: u64,
 }
 
 /// A removal that took effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deleted {
-    /// The shard's revision after it.
+    /// The shard's revision after the removal.
     pub revision: Revision,
 }
 
-/// What an operation of a batch answers.
+/// The reply to one operation of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// [`Operation::get`]: the value, `None` where the key does not exist.
@@ -117,7 +117,7 @@ pub enum Reply {
     Deleted(Deleted),
 }
 
-/// Every reply that may come back, also of what is not offered in batches. `Kept` says how long a lease lasts from then on.
+/// Any reply, including those that public batches cannot request. `Kept` holds a renewed lease's TTL.
 #[derive(Debug)]
 pub(crate) enum Answered {
     Item(Reply),

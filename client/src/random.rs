@@ -27,7 +27,7 @@ impl Random {
         lock(&self.0).random()
     }
 
-    /// A starting place for a round over equals.
+    /// A random offset for breaking ties.
     pub(crate) fn spin(&self) -> usize {
         usize::from(lock(&self.0).random::<u16>())
     }
@@ -37,8 +37,8 @@ impl Random {
         whole.mul_f64(lock(&self.0).random_range(0.0..=1.0))
     }
 
-    /// The wait before attempt number `attempt` (from 1): doubles from `min` to `max`, then a random half off,
-    /// so that callers that failed together do not return together.
+    /// The delay before attempt `attempt` (from 1): doubles from `min` to `max`, minus up to half as jitter, so that callers
+    /// do not retry in step.
     pub(crate) fn backoff(&self, attempt: u32, min: Duration, max: Duration) -> Duration {
         let full = min.saturating_mul(1 << attempt.saturating_sub(1).min(16)).min(max);
         full.mul_f64(lock(&self.0).random_range(0.5..=1.0))

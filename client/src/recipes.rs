@@ -10,9 +10,9 @@
 //! | [`Queue`] | items come out in FIFO order: each at least once, or each at most once |
 //!
 //! # Losing a lock
-//! A background task renews the holder's lease. If it cannot, [`Held::lost`] resolves before the lease ends. A process that is
-//! paused may wake up later and continue all the same. Its writes to the cluster then have no effect if they are conditional on its
-//! [fence](Held::fence); other systems must refuse a lower [token](Held::token) than they have seen.
+//! A background task renews the holder's lease. If renewal fails, [`Held::lost`] resolves before the lease expires. A paused
+//! process may still resume later and continue. Its writes to the cluster then have no effect if they are conditional on its
+//! [fence](Held::fence); other systems must reject a [token](Held::token) lower than one they have seen.
 //!
 //! # Names
 //! A name is any text. Its keys start with the recipe and the name in braces, as in `locks/{deploy}/holder`, so they share a

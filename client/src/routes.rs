@@ -9,10 +9,12 @@ use proto::Code;
 use std::time::Duration;
 
 impl Client {
-    /// What the node at `address` answers to a `GET` of `path`, as in `/v1/status`. Only nodes of the cluster are asked.
+    /// Sends a `GET` of `path`, such as `/v1/status`, to the node at `address` and returns the body. The address must belong
+    /// to the cluster.
     ///
     /// # Errors
-    /// [`Error::Rejected`] where no node is at `address` or it refuses, [`Error::Unavailable`] where it does not answer.
+    /// [`Error::Rejected`] if no node has that address or the node rejects the request; [`Error::Unavailable`] if it does
+    /// not respond.
     pub async fn look(&self, address: &str, path: &str) -> Result<Bytes, Error> {
         check_path(path)?;
         self.within_deadline(async {
@@ -23,22 +25,21 @@ impl Client {
         .await
     }
 
-    /// What any node answers to a `GET` of `path`. A node that hangs, fails or does not serve the path is passed over.
+    /// Sends a `GET` of `path` to any node and returns the body. Skips nodes that hang, fail or do not serve the path.
     ///
     /// # Errors
-    /// [`Error::Rejected`] where a node refuses or none serves the path, [`Error::Unavailable`] where none answers.
+    /// [`Error::Rejected`] if a node rejects the request or none serves the path; [`Error::Unavailable`] if none responds.
     pub async fn look_anywhere(&self, path: &str) -> Result<Bytes, Error> {
         check_path(path)?;
         self.within_deadline(self.send_http(path, None, Retry::EachNodeOnce)).await
     }
 
-    /// Posts a message of flotilla's own programs to `path` of any node, and to another where one does not answer: it must do
-    /// no harm to say it twice.
+    /// Posts an internal flotilla message to `path` on any node, failing over if the node does not respond. The message must
+    /// be idempotent.
     ///
     /// # Errors
-    /// [`Error::Rejected`] where a node refuses it for good, [`Error::NotFound`] where nodes do not know the
-    /// path, [`Error::Indeterminate`] where none has answered in time, and [`Error::Unavailable`] where none
-    /// has even got it.
+    /// [`Error::Rejected`] if a node rejects it permanently, [`Error::NotFound`] if no node serves the path,
+    /// [`Error::Indeterminate`] if none responded in time, [`Error::Unavailable`] if none received it.
     pub async fn post(&self, path: &'static str, message: Bytes) -> Result<Bytes, Error> {
         match self.send_http(path, Some(message), Retry::Idempotent).await {
             Err(Error::Rejected { code: Code::NotFound, .. }) => Err(Error::NotFound),

@@ -1,5 +1,5 @@
-//! Listing keys in order, page by page. Each page is a read of its own: keys that others change between two
-//! pages may be seen in either state, but no key is seen twice and none that stays is missed.
+//! Scans keys in order, page by page. Each page is a separate read: a key changed between pages may appear in either state,
+//! but no key appears twice and no key that exists throughout is missed.
 
 use crate::operation::{Answered, Kind, Operation, owned};
 use crate::{Client, Error};
@@ -9,24 +9,24 @@ use futures_util::stream::try_unfold;
 use proto::Code;
 use proto::request::item::{self, Record};
 
-/// The most records of a page unless told otherwise.
+/// The default maximum number of records per page.
 pub const PAGE_RECORDS: u32 = 1000;
 
-/// The most bytes of a page unless told otherwise.
+/// The default maximum size of a page, in bytes.
 pub const PAGE_BYTES: u32 = 256 << 10;
 
-/// Which keys to list, and in what pieces.
+/// The keys to scan, and the page size.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Range {
-    /// Only keys that start so. Default: empty, all.
+    /// Only keys with this prefix. Default: empty, all keys.
     pub prefix: Bytes,
     /// Only keys at or after this one. Default: empty, all.
     pub start: Bytes,
     /// Only keys strictly after this one: the cursor of an earlier [`Page`]. Default: none.
     pub after: Option<Bytes>,
-    /// The most records of a page, at least 1. Default [`PAGE_RECORDS`].
+    /// Maximum records per page, at least 1. Default [`PAGE_RECORDS`].
     pub page_records: u32,
-    /// The most bytes of keys and values of a page; a single larger record still comes. Default [`PAGE_BYTES`].
+    /// Maximum bytes of keys and values per page; a single larger record is still returned. Default [`PAGE_BYTES`].
     pub page_bytes: u32,
 }
 
@@ -49,12 +49,13 @@ impl Range {
     }
 }
 
-/// A piece of a listing.
+/// One page of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
-    /// In byte order of their keys; the other way round where the last were asked for.
+    /// The records in byte order of their keys; reversed for `Client::last`.
     pub records: Vec<Record>,
-    /// Where the next page goes on ([`Range::after`], or `before` of [`Client::last`](crate::Client::last)); `None` after the last one.
+    /// Where the next page starts ([`Range::after`], or `before` of [`Client::last`](crate::Client::last)); `None` on the
+    /// last page.
     pub cursor: Option<Bytes>,
 }
 
@@ -64,8 +65,8 @@ impl Client {
         Scan { client: self.clone(), range, ended: false }
     }
 
-    /// The last keys that start with `prefix`, before `before` where that is given, the very last first; at most `limit` of them.
-    /// All of them must be in one shard: its name in braces stands in the prefix, as in `{room}/`.
+    /// Reads the last `limit` keys with `prefix` in descending order, only those below `before` if it is given. The keys
+    /// must share a shard, so the prefix needs a tag in braces, as in `{room}/`.
     ///
     /// # Errors
     /// As any read.
@@ -94,7 +95,7 @@ impl Client {
     }
 }
 
-/// A listing under way: made by [`Client::scan`](crate::Client::scan). A failed page can be asked for again.
+/// A scan in progress, created by [`Client::scan`](crate::Client::scan). A failed page can be retried.
 #[derive(Debug)]
 pub struct Scan {
     client: Client,
@@ -106,7 +107,7 @@ impl Scan {
     /// The next page; `None` after the last one.
     ///
     /// # Errors
-    /// As any read; the scan stays where it was.
+    /// As any read; the scan keeps its position.
     pub async fn next_page(&mut self) -> Result<Option<Page>, Error> {
         if self.ended {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! Values under the next number of a sequence, and which number that is at least.
+//! Sequences: writes under the next number, and raising the counter.
 
 use crate::failover::Retry;
 use crate::operation::owned;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use proto::Revision;
 use proto::request::{KeyNumbered, LeaseTerms, Operation};
 
-/// What was written under a number.
+/// The result of a write under a sequence number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Numbered {
     /// The whole key.
@@ -19,8 +19,8 @@ pub struct Numbered {
 }
 
 impl Client {
-    /// Writes `value` under `prefix` and the next number, as `jobs/0000000042`. Numbers come in the order of the writes,
-    /// without a gap.
+    /// Writes `value` under `prefix` plus the next sequence number, such as `jobs/0000000042`. Numbers follow the order of
+    /// the writes, without gaps.
     ///
     /// # Errors
     /// As [`put`](Self::put).
@@ -38,12 +38,12 @@ impl Client {
         Ok(Numbered { key, number, revision })
     }
 
-    /// Has the next number under `prefix` be above `last`, from 1 to 9,999,999,999, unless it is so already; the last number from
-    /// then on.
+    /// Raises the sequence under `prefix` so that its next number exceeds `last` (1 to 9,999,999,999); it never lowers it.
+    /// Returns the sequence's last number afterwards.
     ///
     /// # Errors
-    /// [`Error::Rejected`], with the code `not_found` where no node's build knows of this;
-    /// [`Error::Indeterminate`] where it may have happened; [`Error::Unavailable`].
+    /// [`Error::Rejected`] with the code `not_found` if no node's build supports this; [`Error::Indeterminate`] if it may
+    /// have taken effect; [`Error::Unavailable`].
     pub async fn raise_sequence(&self, prefix: impl AsRef<[u8]>, last: u64) -> Result<u64, Error> {
         self.send(Operation::RaiseSequence { prefix: owned(prefix), last }, Retry::Idempotent).await
     }

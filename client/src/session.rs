@@ -1,4 +1,4 @@
-//! Exactly once, the client's half: hands out stamps and knows which writes are still open.
+//! The client's half of exactly-once writes: issues stamps and tracks open writes.
 //!
 //! For each shard there is one [`Session`], named by a client id of its own. It relies on the server's rules: a
 //! stamp whose lowest open sequence is 1 creates the session there, any other stamp of an unknown session is
@@ -24,9 +24,8 @@ use tokio::time::Instant;
 /// twice as much.
 pub const WINDOW: u32 = 512;
 
-/// A session that was not confirmed for so long is superseded. The last write under it ends within
-/// [`DEADLINE_MAX`], and a server goes on with it for one attempt at most: before a server, even under pressure,
-/// forgets what it knows of the session.
+/// A session left unconfirmed for this long is replaced. Its last write ends within [`DEADLINE_MAX`] plus one attempt, which
+/// is before a server can evict the session, even under pressure.
 pub const IDLE_MAX: Duration = Duration::from_secs(3 * 60);
 
 /// No server forgets a session that was idle for less than this, whatever the pressure: a part of the machine's
@@ -92,11 +91,9 @@ struct State {
     lowest_open: u64,
     /// Closed sequences above `lowest_open`; at most [`WINDOW`].
     closed: BTreeSet<u64>,
-    /// The latest opening of a write that the replicated machine answered: the server has heard of the session
-    /// at that time or later.
+    /// When the latest write that the state machine answered was opened; the server knew the session then or later.
     confirmed: Option<Instant>,
-    /// The server has said that it does not know the session any more. What was sent under it must not be sent
-    /// again: its record of what took effect is gone.
+    /// The server no longer knows the session. Its writes must not be resent, because the record of their effects is gone.
     lost: bool,
 }
 

@@ -1,4 +1,4 @@
-//! The space that a client's keys are in: a name, which the nodes know.
+//! The name of the space that holds a client's keys.
 
 use crate::Error;
 use proto::{Code, DEFAULT_SPACE, is_space_name};
@@ -22,7 +22,7 @@ impl Space {
     }
 }
 
-/// Refuses a name that no space can have, which might lead to another path.
+/// Rejects an invalid space name, which could alter the URL path.
 pub(crate) fn check_name(name: &str) -> Result<&str, Error> {
     match is_space_name(name) {
         true => Ok(name),

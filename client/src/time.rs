@@ -20,7 +20,7 @@ pub struct ClusterTime {
     wall_offset_ms: i64,
 }
 
-/// Answers [`Client::time`](crate::Client::time) in place of a request to a node; the service host has a cache of its own.
+/// Supplies [`Client::time`](crate::Client::time) without a request to a node; the service host uses it for its cache.
 pub trait TimeSource: fmt::Debug + Send + Sync + 'static {
     /// The time, if it is known without waiting.
     fn cached(&self) -> Option<ClusterTime>;

@@ -1,5 +1,4 @@
-//! One side encrypts and the other does not, or does not trust it: all that shows of that is a connection that breaks off, so here it is
-//! found out what broke it.
+//! Diagnoses TLS mismatches, which otherwise appear only as broken connections.
 
 use crate::{Credentials, Misfit};
 use rustls::{CertificateError, Error as TlsError};
@@ -7,8 +6,8 @@ use std::error::Error;
 use std::io;
 
 impl Credentials {
-    /// What keeps this client and the node at `address` apart, where a request that `http` sent there first has failed by `error`.
-    /// `None` where it is something else. Where no answer came to a plain request, the node is asked whether it encrypts.
+    /// Diagnoses the TLS mismatch behind `error`, the failure of the first request that `http` sent to `address`; `None` if
+    /// it has another cause. If a plain request got no response, this probes whether the node uses TLS.
     pub async fn misfit(
         &self,
         http: &reqwest::Client,
@@ -21,7 +20,7 @@ impl Credentials {
         if error.is_connect() || error.is_timeout() || error.is_builder() {
             return None;
         }
-        // Nothing is sent there: this client trusts nobody, and says so once it has seen a certificate.
+        // No request is sent: this client trusts no authority, so the handshake fails at the certificate.
         let refused = http.get(format!("https://{address}/healthz")).send().await.err()?;
         matches!(tls_error(&refused)?, TlsError::General(_) | TlsError::InvalidCertificate(_))
             .then_some(Misfit::Encrypted)
@@ -41,11 +40,11 @@ fn of_handshake(error: &TlsError) -> Option<Misfit> {
     })
 }
 
-/// What TLS had to say on the way to `error`.
+/// The TLS error within `error`, if any.
 fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a TlsError> {
     let mut at = Some(error);
     while let Some(error) = at {
-        // An error of input and output is not the source of what is wrapped in it.
+        // An I/O error's `source` skips the error that it wraps.
         let wrapped = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         let found = wrapped.and_then(|inner| inner.downcast_ref()).or_else(|| error.downcast_ref());
         if found.is_some() {

@@ -1,5 +1,5 @@
-//! Topics: what is published comes to all who have subscribed, at whichever node. Some are live, others kept by the cluster; a
-//! subscription goes on at another node where its own does not answer any more.
+//! Publish/subscribe: messages reach subscribers on any node. Topics are live or retained by the cluster. A subscription
+//! fails over when its node stops responding.
 
 use crate::failover::Retry;
 use crate::fault::{Cause, Fault};
@@ -20,21 +20,21 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// A node says something at least so often.
+/// A node sends data at least this often.
 const SILENCE_MAX: Duration = Duration::from_secs(40);
 
 /// The pause before another node is asked.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// No message is longer, in bytes, as it stands on the wire.
+/// The maximum encoded size of a message, in bytes.
 const EVENT_BYTES_MAX: usize = 24 << 20;
 
-/// What came of a message that was published.
+/// The result of publishing a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub struct Published {
-    /// How many hear it at once.
+    /// The number of subscribers that receive it immediately.
     pub heard: usize,
-    /// Its number, where the topic is kept.
+    /// The message's number, if the topic is retained.
     #[serde(default)]
     pub number: Option<u64>,
 }
@@ -42,15 +42,15 @@ pub struct Published {
 /// A message of a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Message {
-    /// What it is about.
+    /// The topic on which it was published.
     pub topic: String,
-    /// What was said.
+    /// The message body.
     pub payload: Bytes,
-    /// The topic on which an answer is awaited.
+    /// The topic on which the publisher expects a reply.
     pub reply: Option<String>,
-    /// Its number among those of its topic, where that is kept.
+    /// The message's number within its topic, if the topic is retained.
     pub number: Option<u64>,
-    /// How many messages are missing before it: they were too many, or too old.
+    /// The number of messages lost before this one, through overflow or age.
     pub lost: u64,
 }
 
@@ -82,14 +82,14 @@ pub struct Subscription {
     topic: String,
     group: Option<String>,
     name: Option<String>,
-    /// The number that comes next of a topic that is kept.
+    /// The next message number of a retained topic.
     from: Option<u64>,
     prefetch: Option<u16>,
     lost: u64,
     stream: Option<Pieces>,
     arrived: BytesMut,
     turn: usize,
-    /// How many nodes in a row know of no topics.
+    /// How many consecutive nodes do not serve topics.
     unserved: usize,
 }
 
@@ -109,11 +109,11 @@ fn until_silent(pieces: Pieces, health: Arc<NodeHealth>) -> Pieces {
 }
 
 impl Client {
-    /// Publishes a message on a topic, as `orders.new`. With a `stamp` it is published once on a topic that is kept, however often
-    /// this is called with the same one.
+    /// Publishes a message on a topic, such as `orders.new`. On a retained topic, calls with the same `stamp` publish only
+    /// once.
     ///
     /// # Errors
-    /// [`Error::Indeterminate`] where it may have been published; [`Error::Unavailable`] or [`Error::Rejected`].
+    /// [`Error::Indeterminate`] if it may have been published; [`Error::Unavailable`] or [`Error::Rejected`].
     pub async fn publish(
         &self,
         topic: &str,
@@ -126,7 +126,7 @@ impl Client {
         serde_json::from_slice(&answer).map_err(Error::malformed_reply)
     }
 
-    /// Subscribes to a topic, or to all that a pattern means: `orders.*`, `orders.>`.
+    /// Subscribes to a topic, or to all topics that match a pattern such as `orders.*` or `orders.>`.
     pub fn subscribe(&self, topic: &str) -> Subscription {
         Subscription {
             client: self.clone(),
@@ -145,8 +145,8 @@ impl Client {
 }
 
 impl Subscription {
-    /// One of a group gets each message. On a topic that is kept, a member receives more only as it acknowledges messages with
-    /// [`done`](Self::done); see [`prefetch`](Self::prefetch).
+    /// Joins a consumer group, in which each message goes to one member. On a retained topic, a member receives more only as
+    /// it acknowledges messages with [`done`](Self::done); see [`prefetch`](Self::prefetch).
     #[must_use]
     pub fn group(self, name: &str) -> Self {
         Self { group: Some(name.to_owned()), ..self }
@@ -158,22 +158,23 @@ impl Subscription {
         Self { prefetch: Some(count), ..self }
     }
 
-    /// Under this name the cluster remembers which messages of a topic that is kept are [done](Self::done).
+    /// Names the subscription, so that the cluster remembers which messages of a retained topic are [done](Self::done).
     #[must_use]
     pub fn named(self, name: &str) -> Self {
         Self { name: Some(name.to_owned()), ..self }
     }
 
-    /// Begins at a number of a topic that is kept, 1 for the first.
+    /// Starts at this message number of a retained topic; the first is 1.
     #[must_use]
     pub fn from(self, number: u64) -> Self {
         Self { from: Some(number), ..self }
     }
 
-    /// Begins to listen: what is published once this has returned is heard. [`next`](Self::next) does it, too.
+    /// Connects the subscription, which receives messages published after this returns. [`next`](Self::next) also connects
+    /// if necessary.
     ///
     /// # Errors
-    /// [`Error::Rejected`] where there can be no such topic.
+    /// [`Error::Rejected`] if a node rejects the subscription, such as for an invalid topic name.
     pub async fn begin(&mut self) -> Result<(), Error> {
         while self.stream.is_none() {
             if let Err(error) = self.connect().await {
@@ -186,7 +187,7 @@ impl Subscription {
         Ok(())
     }
 
-    /// The next message, for which this waits as long as it takes. Dropping the future loses nothing of a topic that is kept.
+    /// Waits for the next message, without a timeout. On a retained topic, dropping the future loses no message.
     ///
     /// # Errors
     /// As [`begin`](Self::begin).
@@ -223,10 +224,12 @@ impl Subscription {
         }
     }
 
-    /// Says that a message is done, and without a group all before it: who comes back under this name is not given them again.
+    /// Acknowledges a message and, outside a group, all earlier ones. A subscriber that resumes under this name does not
+    /// receive them again.
     ///
     /// # Errors
-    /// [`Error::Indeterminate`] where the cluster may know it; [`Error::Unavailable`] or [`Error::Rejected`].
+    /// [`Error::Indeterminate`] if the acknowledgement may have been recorded; [`Error::Unavailable`] or
+    /// [`Error::Rejected`].
     pub async fn done(&self, message: &Message) -> Result<(), Error> {
         let path = format!("/v1/pubsub/acks{}&number={}", self.query(), message.number.unwrap_or_default());
         self.client.send_http(&path, Some(Bytes::new()), Retry::Idempotent).await.map(drop)
@@ -280,12 +283,12 @@ impl Subscription {
         self.unserved = 0;
         self.arrived.clear();
         self.stream = Some(pieces);
-        // The first event says that nothing is missed from then on.
+        // The first event confirms that the subscription has started.
         let ready = self.event().await.map(drop);
         ready.inspect_err(|_| self.stream = None).map_err(|error| Error::unavailable(error.to_string()))
     }
 
-    /// The next event of the stream; `None` where it says nothing that is known.
+    /// The next event of the stream; `None` if it cannot be parsed.
     async fn event(&mut self) -> Result<Option<EventJson>, TransportError> {
         let broken = |why: &str| TransportError::NoAnswer(why.to_owned());
         loop {
@@ -298,7 +301,7 @@ impl Subscription {
                     self.from = Some(id.saturating_add(1));
                 }
                 let data: Vec<&[u8]> = lines.filter_map(|line| line.strip_prefix(b"data:")).collect();
-                // What has no data says that the node is there.
+                // An event without data is a keep-alive.
                 if data.is_empty() {
                     continue;
                 }

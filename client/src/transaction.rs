@@ -1,5 +1,5 @@
-//! Transactions: over any keys, in any spaces, at one moment. They have no session, because what they come to depends on what
-//! is there: one that was sent and not answered is never sent again.
+//! Atomic transactions over any keys in any spaces. They use no session because their result depends on the stored data, so
+//! an unanswered transaction that writes is never resent.
 
 use crate::failover::Retry;
 use crate::fence::Fence;
@@ -11,33 +11,34 @@ use proto::{Code, Expect, ExtendedReply, LEASE_TTL_MS_MAX, LeaseId, Stay};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Conditions, and what to do where they hold or do not: made by [`Client::transaction`](crate::Client::transaction), carried out by
-/// [`commit`](Self::commit).
+/// Conditions, with actions for when they hold and for when they do not. Created by
+/// [`Client::transaction`](crate::Client::transaction) and executed by [`commit`](Self::commit).
 #[derive(Clone, Debug)]
 #[must_use = "a transaction does nothing until it is committed"]
 pub struct Transaction {
     client: Client,
-    /// Where the keys are that come next.
+    /// The space of subsequent keys.
     space: Space,
     request: request::Transaction,
-    /// Whether what comes next is done where the conditions do not hold.
+    /// Whether subsequent actions belong to the else branch.
     turned: bool,
 }
 
 /// A key with its space.
 pub(crate) type Key = KeyPlace<Space>;
 
-/// What a transaction came to.
+/// The result of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transacted {
     /// Whether all conditions held.
     pub held: bool,
-    /// For each thing that was done, in their order, what it read: nothing where the key did not exist, or was written.
+    /// One entry per executed action, in order: the value read, or `None` for a write or an absent key.
     pub results: Vec<Option<Value>>,
 }
 
 impl Client {
-    /// Begins a transaction: conditions over any keys, and what to do at that moment where they hold or do not.
+    /// Starts building a transaction: conditions on any keys, and actions that run atomically depending on whether they
+    /// hold.
     ///
     /// ```no_run
     /// # async fn example(client: flotilla_client::Client) -> Result<(), flotilla_client::Error> {
@@ -91,7 +92,7 @@ impl Client {
 }
 
 impl Transaction {
-    /// The keys that come next are in the space of that name.
+    /// Sets the space of the keys in subsequent calls.
     pub fn space(self, name: impl AsRef<str>) -> Self {
         Self { space: Space::named(name.as_ref()), ..self }
     }
@@ -100,7 +101,7 @@ impl Transaction {
         self.client.place(Key { space: self.space.clone(), key: owned(key) })
     }
 
-    /// `expect` must hold of a key.
+    /// Requires that `expect` holds for `key`.
     pub fn when(mut self, key: impl AsRef<[u8]>, expect: Expect) -> Self {
         self.request.conditions.push((self.key(key), KeyTest::Is(expect)));
         self
@@ -113,13 +114,13 @@ impl Transaction {
         self
     }
 
-    /// A key must have this value.
+    /// Requires that `key` has this value.
     pub fn when_value(mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
         self.request.conditions.push((self.key(key), KeyTest::Holds(owned(value))));
         self
     }
 
-    /// What comes next is done where the conditions do not hold, and only then.
+    /// Starts the else branch: subsequent actions run only if the conditions do not hold.
     pub fn otherwise(self) -> Self {
         Self { turned: true, ..self }
     }
@@ -141,19 +142,20 @@ impl Transaction {
         self.with(KeyAction::Put(key, owned(value), Stay::Forever))
     }
 
-    /// Removes a key, where it exists.
+    /// Removes a key if it exists.
     pub fn delete(self, key: impl AsRef<[u8]>) -> Self {
         let key = self.key(key);
         self.with(KeyAction::Delete(key))
     }
 
-    /// The key is removed when the lease ends, unless it is written again before. Nothing is done unless it is alive.
+    /// Sets a key that expires with `lease`, unless it is overwritten first. The transaction has no effect unless the lease
+    /// is alive.
     pub fn put_leased(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Self {
         let key = self.key(key);
         self.with(KeyAction::Put(key, owned(value), Stay::WithLease(lease)))
     }
 
-    /// The key is removed after `ttl`, unless it is written again before.
+    /// Sets a key that expires after `ttl`, unless it is overwritten first.
     pub fn put_for(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Self {
         let key = self.key(key);
         self.with(KeyAction::Put(key, owned(value), stay_for(ttl)))
@@ -165,10 +167,10 @@ impl Transaction {
         self
     }
 
-    /// Carries it out: all of it, or nothing.
+    /// Executes the transaction atomically.
     ///
     /// # Errors
-    /// [`Error::Indeterminate`] where it may have happened, [`Error::Unavailable`] or [`Error::Rejected`] where it did not.
+    /// [`Error::Indeterminate`] if it may have taken effect; [`Error::Unavailable`] or [`Error::Rejected`] if it did not.
     pub async fn commit(self) -> Result<Transacted, Error> {
         let deadline = self.client.options.until();
         let (_, reply) = self.client.commit(self.request, deadline).await?;

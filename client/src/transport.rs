@@ -1,5 +1,5 @@
-//! The border to the network: one request out, one response or a failure back. The client relies on one thing
-//! alone: a failure says truthfully whether the request may have reached the node.
+//! The network interface: one request out, one response or failure back. The client relies only on a failure stating
+//! correctly whether the request may have reached the node.
 
 use crate::Misfit;
 use bytes::Bytes;
@@ -16,7 +16,7 @@ pub const BATCH_CONTENT_TYPE: &str = "application/vnd.flotilla.batch";
 /// The header that carries a request's id, 32 hexadecimal digits.
 pub const REQUEST_ID_HEADER: &str = "flotilla-request-id";
 
-/// What is sent to a node.
+/// An HTTP request to a node.
 #[derive(Clone, Debug)]
 pub struct Request<'a> {
     /// The node, as `host:port`.
@@ -27,27 +27,26 @@ pub struct Request<'a> {
     pub body: Option<Bytes>,
     /// Goes into [`REQUEST_ID_HEADER`].
     pub request_id: u128,
-    /// The time for everything, from connecting to the last byte of the response.
+    /// The total timeout, from connecting to the last byte of the response.
     pub timeout: Duration,
 }
 
-/// The header by which a node tells the version of the map that it knows.
+/// The header in which a node reports the epoch of its shard map.
 pub const EPOCH_HEADER: &str = "flotilla-epoch";
 
-/// The header by which a node tells how many of a batch's operations it sent on to the nodes that lead their
-/// groups.
+/// The header in which a node reports how many of a batch's operations it forwarded to their leaders.
 pub const FORWARDED_HEADER: &str = "flotilla-forwarded";
 
-/// What a node sent back, whatever its status.
+/// A node's HTTP response, with any status.
 #[derive(Clone, Debug, Default)]
 pub struct Response {
     /// The HTTP status.
     pub status: u16,
     /// The header `Retry-After`, where it was given in seconds.
     pub retry_after: Option<Duration>,
-    /// What stands in [`EPOCH_HEADER`], where it was given.
+    /// The value of [`EPOCH_HEADER`], if present.
     pub epoch: Option<u64>,
-    /// What stands in [`FORWARDED_HEADER`]; 0 where it was not given.
+    /// The value of [`FORWARDED_HEADER`]; 0 if absent.
     pub forwarded: u32,
     /// The whole body.
     pub body: Bytes,
@@ -59,16 +58,17 @@ pub enum TransportError {
     /// No byte of the request reached the node: it was refused, or had no connection to travel on.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// No byte of it reached a node either: the address refuses connections.
+    /// The request was not sent: the address refuses connections.
     #[error("not sent: {0}")]
     Refused(String),
-    /// Nor here: the node and this client do not encrypt alike, or the client does not trust the node.
+    /// The request was not processed: the TLS settings of client and node do not match, or the client does not trust the
+    /// node.
     #[error("{0}")]
     Misfit(Misfit),
-    /// It may have reached the node.
+    /// The request may have reached the node, but no response arrived.
     #[error("no answer: {0}")]
     NoAnswer(String),
-    /// The node answered more than the transport is willing to hold.
+    /// The response exceeds the transport's size limit.
     #[error("answer is too large, at most {bytes_max} bytes are read")]
     TooLarge {
         /// The bound.
@@ -76,15 +76,15 @@ pub enum TransportError {
     },
 }
 
-/// Carries requests: reqwest in the world, a simulated network in tests.
+/// Sends requests to nodes: over HTTP in production, over a simulated network in tests.
 ///
-/// The returned future must tolerate being dropped, at any time; it is once [`Request::timeout`] has passed.
+/// The returned future must be safe to drop at any time; the client drops it after [`Request::timeout`].
 pub trait Transport: fmt::Debug + Send + Sync + 'static {
     /// Sends one request and waits for its response.
     fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Response, TransportError>>;
 
-    /// Sends a request that is a part of a trace, which goes into the headers [`TRACEPARENT`](traces::TRACEPARENT) and
-    /// [`TRACESTATE`](traces::TRACESTATE). A transport that has no place for it sends the request alone.
+    /// Sends a request with its trace context in the headers [`TRACEPARENT`](traces::TRACEPARENT) and
+    /// [`TRACESTATE`](traces::TRACESTATE). The default implementation omits the trace.
     fn send_traced<'a>(
         &'a self,
         request: Request<'a>,
@@ -93,8 +93,8 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
         self.send(request)
     }
 
-    /// Sends a long poll, and calls `on_keep_alive` whenever a piece of the response's body arrives. A transport that cannot
-    /// tell sends a plain request; the client then probes the node while it waits.
+    /// Sends a long poll and calls `on_keep_alive` for each chunk of the response body. The default implementation sends a
+    /// plain request; the client then probes the node while it waits.
     fn long_poll<'a>(
         &'a self,
         request: Request<'a>,
@@ -103,8 +103,8 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
         self.send(request)
     }
 
-    /// Asks the node at `address` for something that goes on as long as somebody listens: the status of its answer, and the pieces of
-    /// the body as they arrive. A transport that has no such thing says so.
+    /// Opens a streaming request to the node at `address` and returns the status and the body's chunks. The default
+    /// implementation fails as unsupported.
     fn listen<'a>(
         &'a self,
         address: &'a str,
@@ -115,7 +115,7 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// An answer that goes on: its status, and its pieces.
+/// A streaming response: its status and its body chunks.
 pub type Listening = (u16, BoxStream<'static, Result<Bytes, TransportError>>);
 
 /// Carries requests to the node that the client is a part of, without HTTP. The client sends it all batches and transactions, and

@@ -1,5 +1,5 @@
-//! Changes of keys as they happen. A watch asks any node for what came after its token, and waits there for the next change:
-//! it outlives nodes and connections, misses nothing and tells nothing twice. It leaves a node whose keep-alives stop.
+//! Watches on keys. A watch long-polls any node for changes after its token, so it survives node and connection failures
+//! without gaps or duplicates. It fails over when a node's keep-alives stop.
 
 use crate::failover::Retry;
 use crate::operation::owned;
@@ -17,10 +17,10 @@ use std::future::poll_fn;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// How long a node may have nothing to tell before it, or another, is asked anew.
+/// How long one long poll waits for changes.
 const WAIT: Duration = Duration::from_secs(20);
 
-/// Which keys to hear of, and how much.
+/// The keys to watch, and whether to include values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Watched {
     keys: Keys,
@@ -33,12 +33,12 @@ impl Watched {
         Self { keys: Keys::Key(owned(key)), values: false }
     }
 
-    /// All keys that start with `prefix`; all there are, where it is empty.
+    /// All keys that start with `prefix`; an empty prefix matches every key.
     pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
         Self { keys: Keys::Prefix(owned(prefix)), values: false }
     }
 
-    /// Values, too: [`Change::value`].
+    /// Includes values in the changes; see [`Change::value`].
     #[must_use]
     pub fn with_values(self) -> Self {
         Self { values: true, ..self }
@@ -49,7 +49,7 @@ impl Watched {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ChangeKind {
-    /// It was created, or has got another value.
+    /// The key was created or updated.
     Put,
     /// It was removed.
     Delete,
@@ -60,26 +60,26 @@ pub enum ChangeKind {
 pub struct Change {
     /// What happened.
     pub kind: ChangeKind,
-    /// To which key.
+    /// The key that changed.
     pub key: Bytes,
-    /// The key's shard: changes are told in its order.
+    /// The key's shard. Changes are ordered within a shard.
     pub shard: ShardId,
     /// The shard's revision after the change, as [`Written::revision`](crate::Written) has it.
     pub revision: Revision,
-    /// The key's version since; `None` where it was removed, and where a later change has replaced it already, which is
-    /// told as well.
+    /// The key's new version. `None` if the key was removed, or if a later change, which is also delivered, has already
+    /// replaced it.
     pub version: Option<Version>,
     /// The value that goes with [`version`](Self::version), where values are watched.
     pub value: Option<Bytes>,
 }
 
-/// What a watch has told at once.
+/// A batch of changes delivered by a watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// Those of each key in order.
+    /// The changes, in order for each key.
     pub changes: Vec<Change>,
-    /// Whether some changes are forgotten, for the watch was too far behind: list the keys, what is told from now on comes
-    /// after that.
+    /// Whether changes were lost because the watch fell too far behind. Scan the keys to resynchronise; the watch delivers
+    /// later changes.
     pub compacted: bool,
 }
 
@@ -103,7 +103,7 @@ impl fmt::Debug for InflightPoll {
 }
 
 impl Client {
-    /// Begins to watch keys: whatever changes them once this has returned is told.
+    /// Starts a watch, which delivers every change made after this call returns.
     ///
     /// ```no_run
     /// # async fn example(client: flotilla_client::Client) -> Result<(), flotilla_client::Error> {
@@ -128,23 +128,23 @@ impl Client {
         Ok(watch)
     }
 
-    /// Goes on from where an earlier watch of the same keys stood, see [`Watch::token`].
+    /// Resumes an earlier watch of the same keys from its [`Watch::token`].
     pub fn watch_from(&self, watched: Watched, token: impl Into<String>) -> Watch {
         Watch { client: self.clone(), watched, token: token.into(), in_flight: None }
     }
 }
 
 impl Watch {
-    /// Where the watch stands: [`Client::watch_from`](crate::Client::watch_from) goes on from here, whenever and wherever.
+    /// The watch's position, from which [`Client::watch_from`](crate::Client::watch_from) can resume later, in any process.
     pub fn token(&self) -> &str {
         &self.token
     }
 
-    /// Waits for the next changes. May be dropped: nothing is lost.
+    /// Waits for the next changes. Dropping the future loses nothing.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] where no node has answered for as long as a call may take: the watch can go on.
-    /// [`Error::Rejected`] where it may not.
+    /// [`Error::Unavailable`] if no node responded for a whole call deadline; the watch can continue. [`Error::Rejected`] if
+    /// it cannot.
     pub async fn next(&mut self) -> Result<Changes, Error> {
         loop {
             let changes = self.long_poll(WAIT).await?;
@@ -154,7 +154,7 @@ impl Watch {
         }
     }
 
-    /// What [`next`](Self::next) tells, as a stream, up to the first error.
+    /// The results of [`next`](Self::next) as a stream that ends at the first error.
     pub fn stream(self) -> impl Stream<Item = Result<Changes, Error>> + Send {
         try_unfold(self, |mut watch| async move {
             let changes = watch.next().await?;

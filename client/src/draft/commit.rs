@@ -20,8 +20,8 @@ enum OnError {
 }
 
 impl Client {
-    /// Runs `work` as one serializable transaction. If it returns `Ok`, all that it wrote to its [`Draft`] takes effect at one
-    /// moment. If it returns `Err`, nothing does.
+    /// Runs `work` as one serializable transaction. If it returns `Ok`, its writes to the [`Draft`] take effect atomically.
+    /// If it returns `Err`, none does.
     ///
     /// `work` runs again if another client changed what it read, so it must have no other effects. That holds for an `Err`, too: the
     /// caller never gets an error that rests on inconsistent reads.
@@ -40,8 +40,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Those of `work`; those of the draft's conditions; [`Error::Unavailable`] where conflicts last until the deadline; and those of
-    /// [`Transaction::commit`].
+    /// The errors of `work`, of the draft's conditions and of [`Transaction::commit`]; [`Error::Unavailable`] if conflicts
+    /// persist until the deadline.
     pub async fn try_transact<T, E, W, F>(&self, work: W) -> Result<T, E>
     where
         W: FnMut(Draft) -> F,

@@ -43,7 +43,7 @@ impl DraftScan {
     /// The first `limit` keys with their values. Keys after the last of `limit` are not part of the transaction.
     ///
     /// # Errors
-    /// As any read, and [`Code::BatchTooLarge`] where the transaction's scans cover more than [`SCANNED_KEYS_MAX`] keys.
+    /// As any read, and [`Code::BatchTooLarge`] if the transaction's scans cover more than [`SCANNED_KEYS_MAX`] keys.
     pub async fn collect(self, limit: usize) -> Result<Vec<KeyValue>, Error> {
         if limit == 0 {
             return Ok(Vec::new());

@@ -27,7 +27,7 @@ impl Draft {
     /// number is final once the transaction commits; a transaction that does not commit takes none.
     ///
     /// # Errors
-    /// As any read: return them from the closure.
+    /// As any read. Propagate the error from the closure.
     pub fn put_next(
         &self,
         prefix: impl AsRef<[u8]>,

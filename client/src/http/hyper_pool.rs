@@ -18,7 +18,7 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use std::net::SocketAddr;
 use std::task::{Context, Poll};
 
-/// The [`Transport`](crate::Transport) of a client that is given no other.
+/// The default [`Transport`](crate::Transport).
 #[derive(Clone, Debug)]
 pub struct Http {
     client: Client<HttpConnector<Resolver>, Full<Bytes>>,
@@ -48,7 +48,7 @@ impl Http {
     /// Takes the timeouts and the bound on connections from `config`; connects to no node yet.
     ///
     /// # Errors
-    /// None in this build; with the feature `tls`, [`Error::Config`] where the system refuses what HTTP needs.
+    /// None in this build; with the feature `tls`, [`Error::Config`] if the HTTP client cannot be built.
     pub fn new(config: &Config) -> Result<Self, Error> {
         let mut connector = HttpConnector::new_with_resolver(Resolver::default());
         connector.set_connect_timeout(Some(config.connect_timeout));

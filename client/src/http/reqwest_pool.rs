@@ -10,8 +10,7 @@ use reqwest::Method;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::header::HeaderMap;
 
-/// The [`Transport`](crate::Transport) of a client that is given no other. A transport that carries some requests by a way of its own
-/// leaves the others to this one.
+/// The default [`Transport`](crate::Transport). A custom transport can delegate to it the requests that it does not handle.
 #[derive(Clone, Debug)]
 pub struct Http {
     client: reqwest::Client,
@@ -22,7 +21,7 @@ impl Http {
     /// Takes the timeouts and the bound on connections from `config`; connects to no node yet.
     ///
     /// # Errors
-    /// [`Error::Config`] where the system refuses what HTTP needs.
+    /// [`Error::Config`] if the HTTP client cannot be built.
     pub fn new(config: &Config) -> Result<Self, Error> {
         let credentials = config.credentials.clone();
         let client = credentials
@@ -37,7 +36,7 @@ impl Http {
         Ok(Self { client: client.map_err(refused)?, credentials })
     }
 
-    /// A request to the node at `address`, for what the client has no call for: `path` begins with a slash.
+    /// Builds a raw request to the node at `address`, for routes without a client method. `path` starts with a slash.
     pub fn request(&self, method: reqwest::Method, address: &str, path: &str) -> reqwest::RequestBuilder {
         self.client.request(method, self.credentials.url(address, path))
     }

@@ -1,11 +1,11 @@
-//! Nobody goes on before all have come.
+//! A distributed barrier: no process continues until all have arrived.
 
 use super::held::{AcquireRequest, acquire};
 use super::wakeups::until_some;
 use super::{TTL_DEFAULT, fresh, whoami};
 use crate::{Client, Error, Expect, Range};
 
-/// A barrier for so many processes. It opens once: the next one has another name.
+/// A single-use barrier for a fixed number of processes. Use a new name for each round.
 #[derive(Clone, Debug)]
 pub struct Barrier {
     client: Client,
@@ -14,18 +14,18 @@ pub struct Barrier {
 }
 
 impl Barrier {
-    /// The barrier of that name, at which so many are waited for.
+    /// The barrier `name`, which waits for `count` processes.
     pub fn new(client: &Client, name: &str, count: usize) -> Self {
         Self { client: fresh(client), prefix: format!("barriers/{{{name}}}/"), count }
     }
 
-    /// Waits until so many wait, this one included. One that is gone without a word counts until its lease has ended.
+    /// Waits until `count` processes, including this one, are waiting. A crashed process counts until its lease expires.
     ///
     /// # Errors
-    /// Where the cluster cannot be asked for as long as a call may take.
+    /// Fails if the cluster is unreachable for a whole call deadline.
     pub async fn wait(&self) -> Result<(), Error> {
         let waiting = format!("{}waiting/", self.prefix);
-        // One place, whichever lease it is held by: nobody counts twice.
+        // The same key under every lease, so that no process counts twice.
         let own = format!("{waiting}{:016x}", rand::random::<u64>());
         loop {
             let mut place = acquire(&self.client, &waiting, TTL_DEFAULT, |lease| {
@@ -36,13 +36,13 @@ impl Barrier {
             let open = until_some(&self.client, &self.prefix, TTL_DEFAULT, || Box::pin(self.look(&waiting)));
             tokio::select! {
                 open = open => return open,
-                // This one was cut off for so long that it does not count any more.
+                // This process lost its lease and no longer counts.
                 () = place.lost() => {}
             }
         }
     }
 
-    /// Opens it if all have come; whether it is open.
+    /// Opens the barrier if all have arrived; `Some` if it is open.
     async fn look(&self, waiting: &str) -> Result<Option<()>, Error> {
         let open = format!("{}open", self.prefix);
         if self.client.get(&open).await?.is_some() {

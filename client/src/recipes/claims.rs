@@ -1,9 +1,9 @@
-//! What is held at present, for people who want to know what a program waits for.
+//! Lists the locks, elections and semaphores that are currently held, for diagnosis.
 
 use super::{Holder, fresh};
 use crate::{Client, Error, Range, Record};
 
-/// What begins the keys of each kind, and what the kind is called.
+/// Each kind's key prefix and name.
 const KINDS: [(&str, &str); 4] = [
     ("elections/", "election"),
     ("locks/", "lock"),
@@ -11,20 +11,20 @@ const KINDS: [(&str, &str); 4] = [
     ("semaphores/", "semaphore"),
 ];
 
-/// Something that is held.
+/// A lock, leadership or semaphore permit that is currently held.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// What it is: `lock`, `election` and so on.
+    /// The kind of claim, such as `lock` or `election`.
     pub kind: &'static str,
     /// Its name.
     pub name: String,
-    /// The key that says so, which takes it away where it is removed.
+    /// The holder's key. Deleting it revokes the claim.
     pub key: String,
-    /// Who holds it.
+    /// The current holder.
     pub holder: Holder,
 }
 
-/// What is held in the client's space, so much at most of each kind.
+/// Lists the claims in the client's space, at most `most` of each kind.
 ///
 /// # Errors
 /// As [`Client::scan`].

@@ -3,10 +3,10 @@
 use crate::{Client, Consistency};
 use std::time::Duration;
 
-/// For how long a holder that is not heard from keeps what it holds, unless it says otherwise.
+/// The default lease TTL: how long a holder keeps its claim without a renewal.
 pub const TTL_DEFAULT: Duration = Duration::from_secs(10);
 
-/// The name of this process, as others see it where it holds something: its host's and its id.
+/// This process's default holder name, `host:pid`.
 pub fn whoami() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname");
     let host = host.map_or_else(|_| "unknown".to_owned(), |host| host.trim().to_owned());

@@ -1,10 +1,10 @@
-//! One leader at a time, whom all can see.
+//! Leader election: one leader at a time, visible to all clients.
 
 use super::{Held, Holder, Lock};
 use crate::{Client, Error, Fence};
 use std::time::Duration;
 
-/// An election: a lock whose holder says who it is.
+/// A leader election: a lock whose holder publishes its name.
 #[derive(Clone, Debug)]
 pub struct Election(Lock);
 
@@ -22,13 +22,13 @@ impl Election {
         Self(Lock::under(client, format!("elections/{{{name}}}/"), candidate.to_owned()))
     }
 
-    /// For how long a leader that is not heard from stays one.
+    /// Sets how long a leader stays in office without renewing its lease.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         Self(self.0.ttl(ttl))
     }
 
-    /// Who leads: its name is that of the candidate.
+    /// The current leader, named by its candidate name.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -41,10 +41,10 @@ impl Election {
         self.0.fence(token)
     }
 
-    /// Waits until this process leads.
+    /// Waits until this process is elected.
     ///
     /// # Errors
-    /// Where the cluster cannot be asked for as long as a call may take.
+    /// Fails if the cluster is unreachable for a whole call deadline.
     pub async fn campaign(&self) -> Result<Held, Error> {
         self.0.acquire().await
     }

@@ -1,4 +1,4 @@
-//! What is held: a key that goes with a lease, and how it is taken.
+//! Acquires and holds a key that is attached to a lease.
 
 use super::keeper::{LeaseRenewer, RETRY_PAUSE};
 use super::wait_queue::WaitQueue;
@@ -8,19 +8,20 @@ use futures_util::future::BoxFuture;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Something that this process holds until it lets go, or is cut off for too long. Dropping it lets go, too, a moment later.
+/// A guard for a lock or other claim, held until it is released or its lease is lost. Dropping it releases the claim in the
+/// background.
 #[derive(Debug)]
 pub struct Held {
     keeper: LeaseRenewer,
     fence: Fence,
 }
 
-/// Who holds something.
+/// The holder of a lock or other claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
-    /// What the holder says of itself: the name of its host and its process's id, or the candidate of an election.
+    /// The holder's name: its host name and process id, or its candidate name in an election.
     pub name: String,
-    /// The lease by which it holds.
+    /// The holder's lease.
     pub lease: LeaseId,
     /// See [`Held::token`].
     pub token: u64,
@@ -32,7 +33,7 @@ impl Held {
         Self { keeper, fence: Fence { space: client.options.space.clone(), key, token: revision.0 } }
     }
 
-    /// Rises from one holder to the next: who is told of a lower one than before is told by a holder that has lost.
+    /// The fencing token, which increases with each holder. A token lower than one already seen comes from a stale holder.
     pub fn token(&self) -> u64 {
         self.fence.token
     }
@@ -42,43 +43,43 @@ impl Held {
         self.fence.clone()
     }
 
-    /// A write that demands this lease takes effect only as long as it is alive.
+    /// The lease behind this claim. A write that is conditional on it takes effect only while it is alive.
     pub fn lease(&self) -> LeaseId {
         self.keeper.lease()
     }
 
-    /// A condition for transactions: they take effect only as long as this is held. It is stricter than the lease, for people
-    /// may take away what is held by removing its key.
+    /// A transaction condition that holds only while this claim is held. It is stricter than the lease, because an operator
+    /// can revoke the claim by deleting its key.
     pub fn guard(&self) -> (&str, Expect) {
         (&self.fence.key, self.fence.condition().1)
     }
 
-    /// Resolves when this is lost, or will be in a moment: what rests on it must stop now.
+    /// Resolves when the claim is lost or about to be. Work that depends on it must stop immediately.
     pub async fn lost(&mut self) {
         self.keeper.lost().await;
     }
 
-    /// When others may hold it, if [`lost`](Self::lost) has resolved; until then it is later.
+    /// The instant from which another process may hold the claim. It keeps advancing until [`lost`](Self::lost) resolves.
     pub fn until(&self) -> Instant {
         self.keeper.until()
     }
 
-    /// Lets go at once.
+    /// Releases the claim immediately.
     ///
     /// # Errors
-    /// Where no node has heard: others have their turn when the lease has ended.
+    /// Fails if no node confirmed the release; the claim is then freed when its lease expires.
     pub async fn release(self) -> Result<(), Error> {
         self.keeper.end().await
     }
 }
 
 impl Holder {
-    /// The holder that a key tells of.
+    /// Parses the holder from a key's value.
     pub(super) fn of(found: &Value) -> Option<Self> {
         Self::told(&found.bytes, found.revision)
     }
 
-    /// The same of a key in a list.
+    /// Parses the holder from a scanned record.
     pub(super) fn in_record(record: &Record) -> Option<Self> {
         Self::told(&record.value, record.revision)
     }
@@ -91,7 +92,7 @@ impl Holder {
     }
 }
 
-/// What is to be taken: a key that does not exist, where some conditions hold.
+/// A request to create an absent key, subject to conditions.
 #[derive(Clone, Debug)]
 pub(super) struct AcquireRequest {
     pub(super) key: String,
@@ -117,8 +118,8 @@ impl AcquireRequest {
         Ok(is_own.then_some((self.key, found.revision)))
     }
 
-    /// Takes it with a lease, if that is possible now; the key, and when it was taken. A key that this lease has taken before
-    /// is its own: what became of an attempt is not always known.
+    /// Tries to create the key with a lease; returns the key and its revision. A key that this lease already created counts
+    /// as acquired, because an attempt's outcome may be unknown.
     pub(super) async fn take(
         self,
         client: Client,
@@ -147,7 +148,7 @@ impl AcquireRequest {
     }
 }
 
-/// Holds something that `attempt` takes with a lease, if it can be taken now.
+/// Grants a lease and runs `attempt` once to acquire a claim with it.
 pub(super) async fn try_acquire<'a>(
     client: &Client,
     near: &str,
@@ -160,14 +161,14 @@ pub(super) async fn try_acquire<'a>(
         taken = attempt(lease) => taken?,
         () = keeper.lost() => None,
     };
-    // The key goes with the lease, where it was taken. The answer may also have waited through a pause of this process.
+    // An acquired key expires with the lease. The reply may also have been delayed by a pause of this process.
     if keeper.is_lost() {
         return Err(Error::Unavailable { attempts: 1, last: format!("no answer while {lease} was alive") });
     }
     Ok(taken.map(|taken| Held::new(client, keeper, taken)))
 }
 
-/// Holds something that `attempt` takes with a lease; tried whenever something has changed under `prefix`.
+/// Acquires a claim with `attempt`, retrying after each change under `prefix`.
 pub(super) async fn acquire<'a>(
     client: &Client,
     prefix: &str,
@@ -192,7 +193,7 @@ where
         let mut keeper = LeaseRenewer::begin(client, near, ttl).await?;
         let taken = tokio::select! {
             taken = wait(keeper.lease()) => taken,
-            // Somebody else may have taken it by the time that another lease is there.
+            // Another process may acquire the claim before a new lease is granted.
             () = keeper.lost() => continue,
         };
         return match taken {

@@ -1,4 +1,4 @@
-//! A lease, and the task that keeps it alive as long as somebody wants it.
+//! A lease and the background task that renews it.
 
 use crate::{Client, Error, Lease, LeaseId, Revision};
 use std::future::poll_fn;
@@ -9,19 +9,18 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// Of a lease's time, the part after which it is kept alive, and the part that is left when its holder is told that it is
-/// about to end.
+/// Fractions of the TTL: when to renew, and how much remains when the holder is warned of expiry.
 const RENEWAL: u32 = 3;
 const WARNING: u32 = 4;
 
-/// The pause after a question that was not answered.
+/// The delay after an unanswered request.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// What the task says of the lease.
+/// The lease's state, as published by the renewal task.
 #[derive(Clone, Copy, Debug)]
 struct Outlook {
     lost: bool,
-    /// Nobody else can hold by then what rests on the lease.
+    /// No other process can hold the claim before this instant.
     until: Instant,
     /// The lease counts as lost from then on, unless the task has renewed it.
     warn_at: Instant,
@@ -38,13 +37,13 @@ impl Outlook {
     }
 }
 
-/// What rests on the lease: a key, as it was at this revision.
+/// The key that depends on the lease, and its revision.
 type Rests = Arc<OnceLock<(String, Revision)>>;
 
-/// Whom to tell that a lease has ended.
+/// Receives the result of revoking the lease.
 type Ended = oneshot::Sender<Result<(), Error>>;
 
-/// See the [module](self). Dropped, it ends its lease, soon and in the background.
+/// Renews a lease. Dropping it revokes the lease in the background.
 #[derive(Debug)]
 pub(super) struct LeaseRenewer {
     lease: LeaseId,
@@ -105,7 +104,7 @@ impl LeaseRenewer {
     }
 }
 
-/// Keeps a lease alive until it is lost or nobody wants it, and ends it.
+/// Renews a lease until it is lost or released, then revokes it.
 async fn keep(
     client: Client,
     mut lease: Lease,
@@ -123,7 +122,7 @@ async fn keep(
             ended = &mut end => break ended,
             renewed = renewal => {
                 if !renewed {
-                    // It has ended already, or must: what rests on it is gone.
+                    // The lease has expired or its guarded key is gone.
                     tell.send_replace(Outlook { lost: true, until: Instant::now(), ..outlook });
                     end.close();
                     break end.await;
@@ -140,16 +139,16 @@ async fn keep(
     };
     let id = lease.id();
     match (wanted, lease.revoke().await) {
-        // Whoever asked may have gone away since.
+        // The caller may have gone away.
         (Ok(tell), ended) => drop(tell.send(ended)),
         (Err(_), Err(error)) => {
-            tracing::debug!(lease = %id, %error, "a lease that nobody wants ends by itself");
+            tracing::debug!(lease = %id, %error, "cannot revoke the lease; it will expire");
         }
         (Err(_), Ok(())) => {}
     }
 }
 
-/// Has a lease last its whole time again; false where it has ended, or what rests on it is gone.
+/// Renews the lease; false if it has expired or its guarded key is gone.
 async fn renew(client: &Client, lease: &mut Lease, rests: &Rests) -> bool {
     loop {
         let renewed = match lease.keep_alive().await {
@@ -159,13 +158,13 @@ async fn renew(client: &Client, lease: &mut Lease, rests: &Rests) -> bool {
         match renewed {
             Ok(is_there) => return is_there,
             Err(Error::NotFound) => return false,
-            Err(error) => tracing::debug!(lease = %lease.id(), %error, "a lease is not kept alive yet"),
+            Err(error) => tracing::debug!(lease = %lease.id(), %error, "lease renewal failed; retrying"),
         }
         sleep(RETRY_PAUSE).await;
     }
 }
 
-/// Whether what rests on the lease is still there: people may remove the key of a holder.
+/// Whether the guarded key is unchanged; an operator may delete a holder's key.
 async fn is_there(client: &Client, rests: &Rests) -> Result<bool, Error> {
     let Some((key, revision)) = rests.get() else { return Ok(true) };
     Ok(client.get(key).await?.is_some_and(|found| found.revision == *revision))

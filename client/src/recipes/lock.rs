@@ -1,4 +1,4 @@
-//! One holder at a time.
+//! A distributed mutex.
 
 use super::held::{AcquireRequest, acquire_with, try_acquire};
 use super::wait_queue::WaitQueue;
@@ -7,14 +7,14 @@ use crate::{Client, Error, Fence, LeaseId, Revision};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
 
-/// A lock. Waiters queue, and a release wakes only the first. The order is no guarantee: any caller that finds the lock free
-/// takes it.
+/// A distributed lock. Waiters queue, and a release wakes only the first. FIFO order is not guaranteed: any caller that
+/// finds the lock free acquires it.
 #[derive(Clone, Debug)]
 pub struct Lock {
     client: Client,
     prefix: String,
     ttl: Duration,
-    /// What others see of its holder.
+    /// The holder name that other clients see.
     name: String,
 }
 
@@ -31,12 +31,12 @@ impl Lock {
         Self::under(client, format!("locks/{{{name}}}/"), whoami())
     }
 
-    /// One whose keys begin otherwise, and whose holder calls itself so.
+    /// A lock with a custom key prefix and holder name.
     pub(super) fn under(client: &Client, prefix: String, name: String) -> Self {
         Self { client: fresh(client), prefix, ttl: TTL_DEFAULT, name }
     }
 
-    /// For how long a holder that is not heard from keeps it.
+    /// Sets how long a holder keeps the lock without renewing its lease.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { ttl, ..self }
@@ -46,7 +46,7 @@ impl Lock {
         format!("{}holder", self.prefix)
     }
 
-    /// Who holds it.
+    /// The current holder, if any.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -59,18 +59,18 @@ impl Lock {
         Fence { space: self.client.options.space.clone(), key: self.key(), token }
     }
 
-    /// Takes it, if it is free.
+    /// Acquires the lock if it is free.
     ///
     /// # Errors
-    /// Where the cluster cannot be asked.
+    /// Fails if the cluster is unreachable.
     pub async fn try_acquire(&self) -> Result<Option<Held>, Error> {
         try_acquire(&self.client, &self.key(), self.ttl, |lease| self.take(lease)).await
     }
 
-    /// Takes it, once it is free.
+    /// Waits for the lock and acquires it.
     ///
     /// # Errors
-    /// Where the cluster cannot be asked for as long as a call may take.
+    /// Fails if the cluster is unreachable for a whole call deadline.
     pub async fn acquire(&self) -> Result<Held, Error> {
         let queue = WaitQueue::new(&self.prefix, self.key());
         let aim = &AcquireRequest { queue: Some(queue.clone()), ..AcquireRequest::free(self.key()) };

@@ -1,4 +1,4 @@
-//! Items that come out in the order in which they went in.
+//! A distributed FIFO queue.
 
 use super::held::{AcquireRequest, try_acquire};
 use super::wakeups::until_some;
@@ -7,14 +7,14 @@ use crate::{Client, Error, Expect, Range, Record, Scan};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long an empty queue is waited at before it is looked at without being told of a change.
+/// How often a waiter polls an empty queue if no change arrives.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// How many items are read together: the first one is free as a rule.
+/// The items read per page; the first is usually unclaimed.
 const ITEMS_AT_ONCE: u32 = 4;
 
-/// A queue. Items that are [taken](Self::take) come back unless they are done: each is worked on at least once. Those that are
-/// [popped](Self::pop) are out at once: each comes to one worker at most, and one that dies with it is lost.
+/// A FIFO queue. [Taken](Self::take) items return to the queue unless marked done, so each is processed at least once.
+/// [Popped](Self::pop) items are removed immediately, so each is delivered at most once and is lost if its worker crashes.
 #[derive(Clone, Debug)]
 pub struct Queue {
     client: Client,
@@ -22,23 +22,23 @@ pub struct Queue {
     ttl: Duration,
 }
 
-/// An item that this process works on. Dropped, it comes back to the queue.
+/// An item that this process has claimed. Dropping it returns the item to the queue.
 #[derive(Debug)]
 pub struct Taken {
     /// The item.
     pub item: Vec<u8>,
     client: Client,
-    /// What stands for the item in the queue.
+    /// The item's key.
     key: String,
     held: Held,
 }
 
-/// An item on which nobody worked a moment ago.
+/// An item that was unclaimed when it was read.
 struct Free {
     key: String,
-    /// What stands for whoever works on it.
+    /// The key that a worker creates to claim the item.
     claim: String,
-    /// How the item is, as long as it is the same.
+    /// The condition that the item is unchanged.
     expect: Expect,
     item: Vec<u8>,
 }
@@ -46,7 +46,7 @@ struct Free {
 /// See [`Queue::free`].
 struct FreeItems<'q> {
     queue: &'q Queue,
-    /// What stands for those who work on items.
+    /// The keys of existing claims.
     claimed: BTreeSet<String>,
     pages: Scan,
     page: std::vec::IntoIter<Record>,
@@ -70,15 +70,16 @@ impl FreeItems<'_> {
 }
 
 impl Taken {
-    /// The hold on the item: it is lost where this process is cut off for too long, and another has its turn.
+    /// The claim on the item. If this process is disconnected for too long, it loses the claim and another worker can take
+    /// the item.
     pub fn held(&mut self) -> &mut Held {
         &mut self.held
     }
 
-    /// Takes the item out of the queue, as long as nobody else works on it.
+    /// Removes the item from the queue, provided that the claim is still held.
     ///
     /// # Errors
-    /// [`Error::NotFound`] where the hold on it was lost; [`Error::Indeterminate`] where it may be out.
+    /// [`Error::NotFound`] if the claim was lost; [`Error::Indeterminate`] if the item may have been removed.
     pub async fn done(self) -> Result<(), Error> {
         let (claim, expect) = self.held.guard();
         let done =
@@ -93,7 +94,7 @@ impl Queue {
         Self { client: fresh(client), prefix: format!("queues/{{{name}}}/"), ttl: TTL_DEFAULT }
     }
 
-    /// For how long an item stays taken by a worker that is not heard from.
+    /// Sets how long a worker keeps an item without renewing its lease.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { ttl, ..self }
@@ -107,18 +108,18 @@ impl Queue {
         format!("{}taken/", self.prefix)
     }
 
-    /// Puts an item at the end; its number.
+    /// Appends an item and returns its number.
     ///
     /// # Errors
-    /// [`Error::Indeterminate`] where it may be there.
+    /// [`Error::Indeterminate`] if the item may have been added.
     pub async fn push(&self, item: impl AsRef<[u8]>) -> Result<u64, Error> {
         Ok(self.client.put_next(self.items(), item).await?.number)
     }
 
-    /// Takes the first item that nobody works on, if there is one.
+    /// Claims the first unclaimed item, if there is one.
     ///
     /// # Errors
-    /// Where the cluster cannot be asked for as long as a call may take.
+    /// Fails if the cluster is unreachable for a whole call deadline.
     pub async fn try_take(&self) -> Result<Option<Taken>, Error> {
         let mut free = self.free().await?;
         while let Some(Free { key, claim, expect, item }) = free.next().await? {
@@ -136,7 +137,7 @@ impl Queue {
         Ok(None)
     }
 
-    /// The items on which nobody works now. Whoever is faster with one is noticed when it is taken.
+    /// The currently unclaimed items. A race with another worker is detected when claiming.
     async fn free(&self) -> Result<FreeItems<'_>, Error> {
         let claims = self.client.scan(Range::prefix(self.claims())).collect(usize::MAX).await?;
         let claimed = claims.iter().map(|claim| String::from_utf8_lossy(&claim.key).into_owned()).collect();
@@ -145,7 +146,7 @@ impl Queue {
         Ok(FreeItems { queue: self, claimed, pages, page: Vec::new().into_iter() })
     }
 
-    /// Takes the first item that nobody works on, once there is one.
+    /// Waits for an unclaimed item and claims the first.
     ///
     /// # Errors
     /// As [`try_take`](Self::try_take).
@@ -153,11 +154,10 @@ impl Queue {
         until_some(&self.client, &self.prefix, PATIENCE, || Box::pin(self.try_take())).await
     }
 
-    /// Takes the first item out that nobody works on, if there is one. Where this is dropped before it has ended, an item may be
-    /// lost.
+    /// Removes and returns the first unclaimed item, if there is one. Cancelling the call may lose an item.
     ///
     /// # Errors
-    /// [`Error::Indeterminate`] where one may be out.
+    /// [`Error::Indeterminate`] if an item may have been removed.
     pub async fn try_pop(&self) -> Result<Option<Vec<u8>>, Error> {
         let mut free = self.free().await?;
         while let Some(Free { key, claim, expect, item }) = free.next().await? {
@@ -169,8 +169,7 @@ impl Queue {
         Ok(None)
     }
 
-    /// Takes the first item out that nobody works on, once there is one. Where this is dropped before it has ended, an item may be
-    /// lost.
+    /// Waits for an unclaimed item, then removes and returns the first. Cancelling the call may lose an item.
     ///
     /// # Errors
     /// As [`try_pop`](Self::try_pop).

@@ -6,7 +6,7 @@ use super::{Held, Lock, TTL_DEFAULT, fresh, whoami};
 use crate::{Client, Error, Expect, Range};
 use std::time::Duration;
 
-/// A lock that readers share. A writer that waits keeps new readers out, so that it has its turn.
+/// A distributed read-write lock. A waiting writer blocks new readers, so writers do not starve.
 #[derive(Clone, Debug)]
 pub struct RwLock {
     client: Client,
@@ -20,7 +20,7 @@ impl RwLock {
         Self { client: fresh(client), prefix: format!("rwlocks/{{{name}}}/"), ttl: TTL_DEFAULT }
     }
 
-    /// For how long a holder that is not heard from keeps it.
+    /// Sets how long a holder keeps the lock without renewing its lease.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { ttl, ..self }
@@ -35,10 +35,10 @@ impl RwLock {
         format!("{}readers/", self.prefix)
     }
 
-    /// Takes it for reading, once no writer has it or waits for it.
+    /// Acquires the lock for reading, once no writer holds or awaits it.
     ///
     /// # Errors
-    /// Where the cluster cannot be asked for as long as a call may take.
+    /// Fails if the cluster is unreachable for a whole call deadline.
     pub async fn read(&self) -> Result<Held, Error> {
         let writer = self.writers().key();
         acquire(&self.client, &writer, self.ttl, |lease| {
@@ -52,10 +52,10 @@ impl RwLock {
         .await
     }
 
-    /// Takes it for writing, once nobody else has it.
+    /// Acquires the lock for writing, once it has no other holder.
     ///
     /// # Errors
-    /// Where the cluster cannot be asked for as long as a call may take.
+    /// Fails if the cluster is unreachable for a whole call deadline.
     pub async fn write(&self) -> Result<Held, Error> {
         loop {
             let mut held = self.writers().acquire().await?;

@@ -1,4 +1,4 @@
-//! So many holders at a time.
+//! A distributed counting semaphore.
 
 use super::held::{AcquireRequest, acquire_with, try_acquire};
 use super::wait_queue::{WAITERS, WaitQueue};
@@ -7,7 +7,7 @@ use crate::{Client, Error, LeaseId, Range, Record, Revision};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A semaphore: a number of places, each of which is held as a lock is. All who use it must name the same number.
+/// A semaphore with a fixed number of permits, each held like a lock. All users must specify the same number.
 #[derive(Clone, Debug)]
 pub struct Semaphore {
     client: Client,
@@ -17,22 +17,22 @@ pub struct Semaphore {
 }
 
 impl Semaphore {
-    /// The semaphore of that name, with so many places.
+    /// The semaphore `name`, with `places` permits.
     pub fn new(client: &Client, name: &str, places: u32) -> Self {
         let prefix = format!("semaphores/{{{name}}}/");
         Self { client: fresh(client), prefix, places, ttl: TTL_DEFAULT }
     }
 
-    /// For how long a holder that is not heard from keeps its place.
+    /// Sets how long a holder keeps its permit without renewing its lease.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { ttl, ..self }
     }
 
-    /// Takes a place, once one is free.
+    /// Waits for a free permit and acquires it.
     ///
     /// # Errors
-    /// Where the cluster cannot be asked for as long as a call may take.
+    /// Fails if the cluster is unreachable for a whole call deadline.
     pub async fn acquire(&self) -> Result<Held, Error> {
         let queue = self.queue();
         acquire_with(&self.client, &self.prefix, self.ttl, |lease| {
@@ -41,10 +41,10 @@ impl Semaphore {
         .await
     }
 
-    /// Takes a place, if one is free.
+    /// Acquires a permit if one is free.
     ///
     /// # Errors
-    /// Where the cluster cannot be asked.
+    /// Fails if the cluster is unreachable.
     pub async fn try_acquire(&self) -> Result<Option<Held>, Error> {
         try_acquire(&self.client, &self.prefix, self.ttl, |lease| Box::pin(self.take(lease))).await
     }
@@ -72,7 +72,7 @@ impl Semaphore {
 
     async fn take(&self, lease: LeaseId) -> Result<Option<(String, Revision)>, Error> {
         let held = self.held_places().await?;
-        // What became of an attempt is not always known: a place may be this lease's own.
+        // An earlier attempt with an unknown outcome may have acquired a permit for this lease.
         let is_own = |record: &&Record| Holder::in_record(record).is_some_and(|holder| holder.lease == lease);
         if let Some(own) = held.iter().find(is_own) {
             return Ok(Some((String::from_utf8_lossy(&own.key).into_owned(), own.revision)));

@@ -50,7 +50,7 @@ impl Wakeups {
     }
 }
 
-/// Tries again and again, whenever something has changed under `prefix`, until `attempt` comes to something.
+/// Retries `attempt` after each change under `prefix` until it returns a value.
 pub(super) async fn until_some<'a, T>(
     client: &Client,
     prefix: &str,
