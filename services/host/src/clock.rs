@@ -1,4 +1,4 @@
-//! The cluster clock of one node: what [`Client::time`] answers to services.
+//! A node's cluster clock, which implements [`Client::time`] for services.
 //!
 //! ```text
 //!   lease's remaining time ──▶ anchor ──▶ estimate ──▶ cluster time ─┐
@@ -40,24 +40,24 @@ const REFRESH_AGE: Duration = Duration::from_millis(500);
 /// The least time between two attempts to read the clock that fail.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// How often the wall clocks are polled: in general, and after a start or a step, which is so many polls long.
+/// The wall clocks' poll interval, and the faster interval and number of polls after a start or a clock step.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const FAST_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FAST_POLLS: u32 = 10;
 
-/// How often a clock that exists is read though no service uses it, so that its lease is renewed in time.
+/// How often an unused clock is read, so that its lease is renewed in time.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The cluster's time of day is corrected when it is further from most nodes' clocks, in milliseconds.
 const OFFSET_TOLERANCE_MS: u64 = 50;
 
-/// A reading that is so many milliseconds before an earlier one of the same lease shows that the lease was kept alive.
+/// A reading this many milliseconds before an earlier one of the same lease shows that the lease was kept alive.
 const REWIND_MS_MAX: u64 = 60_000;
 
 /// How many polls without a majority come before a new clock starts at this node's own time.
 const START_POLLS_MAX: u32 = 3;
 
-/// See the [module](self).
+/// Provides cluster time from cached readings.
 pub(crate) struct ClusterClock {
     this: Weak<Self>,
     node: NodeId,
@@ -105,7 +105,7 @@ impl ClusterClock {
         self.monitor.own_clock()
     }
 
-    /// Polls the wall clocks, tells `on_skew` how far this node's is ahead, and keeps the clock's lease from ending.
+    /// Polls the wall clocks, reports this node's skew to `on_skew`, and renews the clock's lease.
     pub(crate) async fn run(&self, on_skew: impl Fn(i64)) -> Infallible {
         let (mut fast_polls, mut upkeep) = (FAST_POLLS, Instant::now() + UPKEEP_INTERVAL);
         loop {
@@ -130,7 +130,7 @@ impl ClusterClock {
         }
     }
 
-    /// Reads the clock in a task of its own, so that callers who give up do not cancel it for the others.
+    /// Reads the clock in a separate task, so that one caller's cancellation does not affect the others.
     fn start_refresh(&self, cache: &mut ReadingCache) {
         let Some(this) = self.this.upgrade().filter(|_| !cache.is_refreshing) else { return };
         cache.is_refreshing = true;
@@ -189,7 +189,7 @@ impl ClusterClock {
         })
     }
 
-    /// Starts the clock at the time of day. One whose lease is gone, as after a restore, keeps its offset to that.
+    /// Starts the clock at the wall time. If only its lease is gone, as after a restore, the clock keeps its offset.
     async fn anchor_anew(&self, stored: StoredAnchor) -> Result<(), Error> {
         // Another node may have corrected the stored offset by a clock that was turned back.
         let last = self
@@ -207,7 +207,7 @@ impl ClusterClock {
             .await
     }
 
-    /// The time of day by most nodes; by this node alone if the others cannot be asked by HTTP.
+    /// The majority's wall time, or this node's if the others are unreachable by HTTP.
     async fn agreed_wall_time(&self) -> WallRange {
         for _ in 0..START_POLLS_MAX {
             self.monitor.poll(PollWait::All).await;
@@ -219,8 +219,8 @@ impl ClusterClock {
         self.monitor.read_own()
     }
 
-    /// Corrects the cluster's time of day where most nodes say that it is wrong, as it is after a downtime. Returns `reading`
-    /// with that correction; `None` where the cluster time has moved with it, and must be read again.
+    /// Corrects the cluster's wall time if the majority disagrees with it, as after downtime. Returns the corrected
+    /// `reading`, or `None` if cluster time moved too and must be read again.
     async fn correct_wall_time(
         &self,
         stored: StoredAnchor,
@@ -261,14 +261,14 @@ impl ClusterClock {
     }
 }
 
-/// The offset that brings the time of day of `reading` within what most nodes say; `None` if it is there.
+/// The offset that brings the wall time of `reading` within the majority's range; `None` if it is within it.
 fn wall_offset_by(majority: WallRange, reading: Reading) -> Option<i64> {
     let now = Instant::now();
     let (majority, time) = (majority.extrapolate(now), reading.extrapolate(now));
     let own = WallRange { low_ms: time.wall_ms(), high_ms: time.to_wall_ms(time.latest_ms()), at: now };
     let lead_ms = majority.lead_of(own);
     (lead_ms.unsigned_abs() > OFFSET_TOLERANCE_MS).then(|| {
-        // The lower bounds, so that the time of day is rather late than early.
+        // Use the lower bounds, so that the wall time errs late rather than early.
         let target_ms = if lead_ms < 0 {
             majority.low_ms
         } else {

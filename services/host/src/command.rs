@@ -14,17 +14,17 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a command waits for the answer to a change. The node gives up earlier and says why.
+/// The timeout of a change request. The node times out earlier and reports the reason.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 type Run = dyn Fn(Client, Vec<String>) -> BoxFuture<'static, Result<String, Failure>> + Send + Sync;
 
-/// Prints a line at once, for commands that go on.
+/// Prints a line immediately, for long-running commands.
 pub type Tell = Arc<dyn Fn(&str) + Send + Sync>;
 
 type RunAlone = fn(&[String], Tell) -> Option<BoxFuture<'static, Result<String, Failure>>>;
 
-/// See the module.
+/// A service's command that takes words and returns text.
 pub struct Command {
     about: &'static str,
     options: Vec<CommandOption>,
@@ -49,14 +49,14 @@ struct WordArgs {
     words: Vec<String>,
 }
 
-/// An option of a command's own, which may be given several times.
+/// A command-specific option, which may be repeated.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandOption {
-    /// What follows the two dashes.
+    /// The long name, without dashes.
     pub name: &'static str,
-    /// What its value is called.
+    /// The value's placeholder.
     pub value: &'static str,
-    /// What `--help` says of it.
+    /// The help text.
     pub about: &'static str,
 }
 
@@ -72,14 +72,14 @@ impl Command {
         Self { about, options: Vec::new(), run, alone: |_, _| None, prints_data: |_| false, is_hidden: false }
     }
 
-    /// Takes `--name VALUE` as well: it is the word `--name=VALUE` before all others.
+    /// Adds the option `--name VALUE`, passed as the word `--name=VALUE` before all others.
     #[must_use]
     pub fn option(mut self, name: &'static str, value: &'static str, about: &'static str) -> Self {
         self.options.push(CommandOption { name, value, about });
         self
     }
 
-    /// Does without a cluster what `run` takes on; `None` says that it needs one.
+    /// Lets `run` handle words without a cluster; it returns `None` if they need one.
     #[must_use]
     pub fn alone(self, run: RunAlone) -> Self {
         Self { alone: run, ..self }
@@ -97,7 +97,7 @@ impl Command {
         Self { is_hidden: true, ..self }
     }
 
-    /// What `--help` says of it.
+    /// The help text.
     pub fn about(&self) -> &'static str {
         self.about
     }
@@ -107,7 +107,7 @@ impl Command {
         &self.options
     }
 
-    /// What it does without a cluster; `None` where it needs one for these words.
+    /// Runs the command without a cluster; `None` if these words need one.
     pub fn run_alone(
         &self,
         words: &[String],
@@ -116,10 +116,10 @@ impl Command {
         (self.alone)(words, tell)
     }
 
-    /// What it prints.
+    /// Runs the command and returns the text to print.
     ///
     /// # Errors
-    /// The service's own, for people.
+    /// The service's error, for display.
     pub async fn run(&self, client: Client, words: Vec<String>) -> Result<String, Failure> {
         (self.run)(client, words).await
     }
@@ -207,10 +207,10 @@ async fn serving_node(client: &Client, service: &str) -> Result<String, Failure>
     Err(last)
 }
 
-/// Has a node create the space of a service's keys, as it does when its service is first asked: programs outside may not.
+/// Asks a node to create a service's space, which external clients may not do.
 ///
 /// # Errors
-/// Where no node runs the service, or none can be reached.
+/// If no node runs the service, or none is reachable.
 pub async fn found_space(client: &Client, service: &str) -> Result<(), Error> {
     client.look_anywhere(&format!("/v1/{service}")).await.map(drop)
 }

@@ -1,7 +1,7 @@
-//! A connection at a door, as its service reads and writes it: with a bound on each line, and on each silence.
+//! An accepted connection, with a line length limit and idle timeouts.
 //!
-//! When the service is to stop, reads end as if the peer had said all that it wanted to: a handler that reads to the end
-//! ends by itself, and still may write. Once it has let go of the connection, the host parts from the peer gently.
+//! At shutdown, reads return end of file, so a handler that reads to the end stops by itself and can still write. After the
+//! handler drops the connection, the host closes it gracefully.
 
 use crate::entrance::Pass;
 use crate::settings::DoorSettings;
@@ -24,17 +24,17 @@ use tokio::time::{Instant, Sleep, sleep, timeout_at};
 /// How much of a line is read at a time, in bytes.
 const CHUNK_BYTES: usize = 1 << 10;
 
-/// The longest line by which somebody says who they are: as long as no token is. A service may take lines of a MiB, and each
-/// connection of a stranger would hold one.
+/// The longest authentication line, longer than any token. Otherwise each unauthenticated connection could buffer a
+/// service's full line limit.
 const GREETING_BYTES_MAX: usize = 1 << 10;
 
-/// What comes to a door, encrypted or not.
+/// An accepted socket, with or without TLS.
 pub(crate) type Socket = Accepted<Box<dyn StreamSocket>>;
 
-/// Who came to a door. Read it by the [`line`](Self::line), or as any stream of bytes.
+/// A client connection. Read it by [`line`](Self::line), or as a byte stream.
 pub struct Connection {
     wire: Wire,
-    /// What has arrived and was not taken yet.
+    /// Buffered input.
     arrived: BytesMut,
     peer: SocketAddr,
     pass: Pass,
@@ -67,21 +67,21 @@ impl Connection {
         Self { wire, arrived: BytesMut::new(), peer, pass, line_bytes_max, line_timeout, is_new: true }
     }
 
-    /// The address that they came from.
+    /// The remote address.
     pub fn peer(&self) -> SocketAddr {
         self.peer
     }
 
-    /// The address that they came to.
+    /// The local address.
     ///
     /// # Errors
-    /// Where the connection is gone.
+    /// If the connection is closed.
     pub fn local(&self) -> io::Result<SocketAddr> {
         let stream = self.wire.stream.as_ref().and_then(|(stream, _)| stream.stream());
         stream.ok_or(io::ErrorKind::NotConnected)?.local_address()
     }
 
-    /// Whether what passes is encrypted, which is known once something was read.
+    /// Whether the connection uses TLS; known after the first read.
     pub fn is_secure(&self) -> bool {
         self.wire.stream.as_ref().is_some_and(|(stream, _)| stream.is_secure())
     }
@@ -91,33 +91,32 @@ impl Connection {
         self.line_bytes_max
     }
 
-    /// Has `bytes` be read once more, before anything else.
+    /// Pushes `bytes` back to the front of the input.
     pub fn put_back(&mut self, bytes: &[u8]) {
         let arrived = std::mem::replace(&mut self.arrived, BytesMut::from(bytes));
         self.arrived.extend_from_slice(&arrived);
     }
 
-    /// Has reads go on when the service is to stop: for protocols that have words of their own for that.
+    /// Keeps reads working during shutdown, for protocols with their own shutdown message.
     pub fn outlast(&mut self) {
         self.wire.stopping = Some(Box::pin(std::future::pending()));
     }
 
-    /// Who they are.
+    /// The authenticated caller.
     pub fn caller(&self) -> Caller {
         self.pass.caller()
     }
 
-    /// What they have shown, and may show yet: for a door that asks by itself.
+    /// The authentication state, for services that authenticate clients themselves.
     pub fn pass(&self) -> Pass {
         self.pass.clone()
     }
 
-    /// The next line, without its end; `None` once there is no other, or the service is to stop. Dropping the future
-    /// loses nothing.
+    /// The next line, without its terminator; `None` at end of file or shutdown. Cancel-safe.
     ///
     /// # Errors
-    /// Where the line is too long, takes too long, or is no UTF-8, and where the connection breaks. A first line of HTTP is
-    /// refused, too: any page can have a browser send it, with lines of its own behind it.
+    /// If the line is too long, too slow or not UTF-8, or the connection fails. An HTTP request line is rejected too,
+    /// because any web page can make a browser send one, followed by arbitrary lines.
     pub async fn line(&mut self) -> io::Result<Option<String>> {
         let (mut seen, mut until) = (0, None);
         loop {
@@ -150,10 +149,10 @@ impl Connection {
         }
     }
 
-    /// The first line of somebody who has to say who they are; `None` where it cannot say that.
+    /// Reads the authentication line; `None` if it is missing or invalid.
     ///
     /// # Errors
-    /// Where the connection breaks, or the line takes too long.
+    /// If the connection fails or the line times out.
     pub(crate) async fn greeting(&mut self) -> io::Result<Option<String>> {
         let line_bytes_max = self.line_bytes_max;
         self.line_bytes_max = line_bytes_max.min(GREETING_BYTES_MAX);
@@ -174,7 +173,7 @@ impl Connection {
             let mut into = ReadBuf::new(&mut arrived[before..]);
             let polled = wire.poll_read(context, &mut into);
             let read = into.filled().len();
-            // Also where nothing came: the future may be dropped before it is polled again.
+            // Truncate even if nothing was read: the future may be dropped before the next poll.
             arrived.truncate(before + read);
             polled.map_ok(|()| read)
         })
@@ -235,9 +234,9 @@ impl AsyncWrite for Connection {
 struct Wire {
     /// `None` only while this is dropped.
     stream: Option<(Socket, oneshot::Sender<Socket>)>,
-    /// `None` once the service is to stop.
+    /// `None` once shutdown has begun.
     stopping: Option<BoxFuture<'static, ()>>,
-    /// How long the first byte may take to come; `None` once it has.
+    /// The timeout for the first byte; `None` after it.
     first_timeout: Option<Duration>,
     idle_timeout: Duration,
     reading: Patience,
@@ -273,14 +272,14 @@ impl Wire {
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// What a write comes to, within the bound on silence.
+    /// Polls a write under the idle timeout.
     fn poll_written(
         &mut self,
         context: &mut Context<'_>,
         write: impl FnOnce(Pin<&mut Socket>, &mut Context<'_>) -> Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
         if let Poll::Ready(result) = write(Pin::new(self.stream()), context) {
-            // Who listens in silence is not idle.
+            // A client that only receives is not idle.
             self.reading.rewarded();
             self.writing.rewarded();
             return Poll::Ready(result);
@@ -293,13 +292,13 @@ impl Wire {
 impl Drop for Wire {
     fn drop(&mut self) {
         if let Some((stream, back)) = self.stream.take() {
-            // Where the host is gone, the stream closes here.
+            // If the host is gone, the stream closes here.
             drop(back.send(stream));
         }
     }
 }
 
-/// How long something has been waited for.
+/// Times one wait for I/O.
 struct Patience {
     timer: Pin<Box<Sleep>>,
     /// Whether the timer runs for the present wait.
@@ -311,7 +310,7 @@ impl Patience {
         Self { timer: Box::pin(sleep(Duration::ZERO)), is_waiting: false }
     }
 
-    /// Something moved: the next wait begins anew.
+    /// Restarts the timeout after progress.
     fn rewarded(&mut self) {
         self.is_waiting = false;
     }

@@ -7,8 +7,8 @@ use client::Principal;
 use proto::{Error, Right};
 
 impl Host {
-    /// `caller` for [`Principal::scope`], in which the write audit records this host's writes under the caller's name; `None` where
-    /// the node audits no space. Routes and HTTP doors set that scope themselves.
+    /// `caller` for [`Principal::scope`], in which the write audit records this host's writes under the caller's name;
+    /// `None` if the node audits no space. Routes and HTTP listeners set that scope themselves.
     pub fn principal(&self, caller: &Caller) -> Option<Principal> {
         let audited_spaces = self.authenticator().audited_spaces()?;
         Some(Principal::new(caller.name(), audited_spaces))

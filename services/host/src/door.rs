@@ -1,5 +1,4 @@
-//! A port that speaks somebody else's protocol: TCP connections or UDP datagrams, so many at once and so large, each
-//! handed to the service by itself.
+//! Listeners: TCP and UDP ports for a service's own protocol, with limits on concurrency and message size.
 
 use crate::connection::{self, Connection};
 use crate::entrance::{Entrance, Pass};
@@ -26,25 +25,24 @@ use tokio::time::{Instant, sleep, timeout};
 /// How long to wait after the system has refused a connection, for example because file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// How often a door logs that it refuses connections for lack of file descriptors.
+/// How often a listener logs that it refuses connections for lack of file descriptors.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How long connections may take to end once their service is to stop.
+/// The grace period for connections at shutdown.
 const STOP_TIME: Duration = Duration::from_millis(500);
 
-/// How long, and how many bytes of it, a connection that was let go of still reads what its peer sends: closed earlier, it
-/// would be reset, and the peer would lose the last answer.
+/// The time and byte limits for draining a closed connection. An earlier close would reset it, and the peer would lose the
+/// last response.
 const PARTING_TIME: Duration = Duration::from_secs(1);
 const PARTING_BYTES_MAX: usize = 1 << 20;
 
-/// No datagram is longer, in bytes.
+/// The largest datagram, in bytes.
 const DATAGRAM_BYTES_MAX: usize = u16::MAX as usize;
 
 type Served = BoxFuture<'static, Result<(), Failure>>;
 type Serve<T> = dyn Fn(Host, T) -> Served + Send + Sync;
 
-/// A port of a service. It listens where the service's [settings](crate::DoorSettings) say, with the bounds that stand
-/// there.
+/// A service's port. The service's [settings](crate::DoorSettings) give its address and limits.
 #[derive(Clone)]
 pub struct Door {
     pub(crate) name: &'static str,
@@ -54,19 +52,19 @@ pub struct Door {
     pub(crate) http_routes: Vec<DoorRouteDoc>,
 }
 
-/// A route of a door that speaks HTTP: its method or `ANY`, its path pattern, and its OpenAPI operation.
+/// A route of an HTTP listener: its method or `ANY`, its path pattern, and its OpenAPI operation.
 pub(crate) type DoorRouteDoc = (String, String, serde_json::Value);
 
-/// How who comes is asked for a token.
+/// How clients present a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Asking {
-    /// The first line says it.
+    /// In the first line.
     Line,
-    /// The service asks.
+    /// The service authenticates them.
     Itself,
     /// The host checks each HTTP request, and closes the connection after refusing one.
     EachRequest,
-    /// Nobody can: all may come, or none.
+    /// The protocol has no token: the listener is public or closed.
     Never,
 }
 
@@ -76,12 +74,12 @@ enum Protocol {
     Udp(Arc<Serve<Datagram>>),
 }
 
-/// What came to a UDP door.
+/// A datagram received by a UDP listener.
 #[derive(Clone, Debug)]
 pub struct Datagram {
-    /// What it holds.
+    /// The payload.
     pub bytes: Bytes,
-    /// Where it says that it came from; anybody can say anything there.
+    /// The source address, which can be spoofed.
     pub peer: SocketAddr,
     /// Who sent it.
     pub caller: Caller,
@@ -89,7 +87,7 @@ pub struct Datagram {
 }
 
 impl Datagram {
-    /// Sends `bytes` to where this came from.
+    /// Sends `bytes` to the source address.
     ///
     /// # Errors
     /// The system's.
@@ -105,7 +103,7 @@ pub(crate) enum Socket {
 }
 
 impl Socket {
-    /// Where it listens, with the port that was taken for port 0.
+    /// The bound address, with the port assigned for port 0.
     pub(crate) fn address(&self) -> io::Result<SocketAddr> {
         match self {
             Self::Tcp(listener) => listener.local_address(),
@@ -115,7 +113,7 @@ impl Socket {
 }
 
 impl Door {
-    /// A TCP port called `name`; `serve` has each connection to itself, and closes it by letting go of it.
+    /// A TCP listener called `name`. `serve` owns each connection and closes it by dropping it.
     pub fn tcp<F, S>(name: &'static str, needs: Right, serve: F) -> Self
     where
         F: Fn(Host, Connection) -> S + Send + Sync + 'static,
@@ -126,8 +124,9 @@ impl Door {
         Self { name, needs, asking: Asking::Line, protocol, http_routes: Vec::new() }
     }
 
-    /// The same where the protocol has a word of its own for a token: nothing else may be done before
-    /// [`Pass::is_good`](crate::Pass::is_good). The host closes a connection that has not authenticated within the message timeout.
+    /// For protocols with their own authentication command: serve nothing else before
+    /// [`Pass::is_good`](crate::Pass::is_good). The host closes a connection that has not authenticated within the message
+    /// timeout.
     #[must_use]
     pub fn asking_itself(self) -> Self {
         Self { asking: Asking::Itself, ..self }
@@ -138,14 +137,13 @@ impl Door {
         Self { asking: Asking::EachRequest, http_routes, ..self }
     }
 
-    /// The same for a protocol of others in which there is no room for a token: the door opens only where an operator says
-    /// that all may come.
+    /// For protocols that cannot carry a token: the listener opens only if the operator allows anonymous access.
     #[must_use]
     pub fn for_the_public(self) -> Self {
         Self { asking: Asking::Never, ..self }
     }
 
-    /// A UDP port called `name`; `serve` is called with each datagram, for several at the same time.
+    /// A UDP listener called `name`; `serve` handles datagrams concurrently.
     pub fn udp<F, S>(name: &'static str, needs: Right, serve: F) -> Self
     where
         F: Fn(Host, Datagram) -> S + Send + Sync + 'static,
@@ -156,7 +154,7 @@ impl Door {
         Self { name, needs, asking: Asking::Never, protocol, http_routes: Vec::new() }
     }
 
-    /// Whether the access settings keep the door shut: callers need a token, and its protocol has no room for one.
+    /// Whether the listener must stay closed: callers need a token, and its protocol cannot carry one.
     pub(crate) fn is_barred(&self, host: &Host) -> bool {
         self.asking == Asking::Never && !host.entrance(self.needs).is_open()
     }
@@ -170,7 +168,7 @@ impl Door {
         opened.map_err(|error| io::Error::new(error.kind(), format!("cannot listen on {address}: {error}")))
     }
 
-    /// Serves who comes to `socket` until the service is to stop.
+    /// Serves `socket` until shutdown.
     pub(crate) async fn serve(
         &self,
         socket: Socket,
@@ -180,7 +178,7 @@ impl Door {
     ) -> Result<(), Failure> {
         let entrance = Arc::new(host.entrance(self.needs));
         if self.is_barred(host) {
-            let why = "callers need a token and cannot say one here: name the service in access.public to let all in";
+            let why = "callers need a token and this protocol cannot carry one: name the service in access.public to let all in";
             return Err(why.into());
         }
         let places = Arc::new(Semaphore::new(settings.connections_max));
@@ -194,7 +192,7 @@ impl Door {
         };
         let address = socket.address()?;
         part.listens(address);
-        tracing::info!(node = %host.node(), service = host.name(), door = self.name, %address, "door listens");
+        tracing::info!(node = %host.node(), service = host.name(), door = self.name, %address, "listener started");
         let mut visitors = JoinSet::new();
         let stopping = host.stopping();
         match (&self.protocol, socket) {
@@ -208,7 +206,7 @@ impl Door {
                 () = stopping => {}
                 () = visit.receive(socket.into(), serve, &mut visitors) => {}
             },
-            _ => unreachable!("a door opens a socket of its own protocol"),
+            _ => unreachable!("a listener opens a socket of its own protocol"),
         }
         let ending = async { while visitors.join_next().await.is_some() {} };
         if timeout(STOP_TIME, ending).await.is_err() {
@@ -218,7 +216,7 @@ impl Door {
     }
 }
 
-/// What each visitor gets to see of a door.
+/// The state that a listener's connections share.
 #[derive(Clone)]
 struct Visit {
     host: Host,
@@ -291,7 +289,7 @@ impl Visit {
         }
     }
 
-    /// A place for one more; who finds none is turned away and counted.
+    /// Acquires a connection slot, or counts a rejection.
     fn place(&self) -> Option<OwnedSemaphorePermit> {
         let place = self.places.clone().try_acquire_owned().ok();
         if place.is_none() {
@@ -320,7 +318,7 @@ impl Visit {
         tokio::select! {
             // Revocation first: input that arrived with it must not be served.
             biased;
-            () = pass.revoked() => tracing::debug!(?pass, "a visitor's token is good no more"),
+            () = pass.revoked() => tracing::debug!(?pass, "a client's token was revoked"),
             served = serving => self.note(served),
             () = self.authentication_timeout(&pass) => {
                 self.part.refused();
@@ -344,7 +342,7 @@ impl Visit {
         std::future::pending().await
     }
 
-    /// The connection, once who comes has said a token where one is needed.
+    /// Returns the connection once it has presented a token, if one is required.
     async fn let_in(&self, mut connection: Connection, pass: &Pass) -> Result<Connection, Failure> {
         if self.asking != Asking::Line || pass.is_good() {
             return Ok(connection);
@@ -367,20 +365,20 @@ impl Visit {
         }
     }
 
-    /// A visitor's own failure is theirs, and is not worth a line; a panic is the service's.
+    /// Logs a client's failure at debug level, and a handler's panic as an error.
     fn note(&self, ended: Result<(), Failure>) {
         let (node, service) = (self.host.node(), self.host.name());
         match ended {
             Ok(()) => {}
             Err(failure) if failure.is::<Panicked>() => {
-                tracing::error!(%node, service, "visitor was lost: {failure}");
+                tracing::error!(%node, service, "connection handler failed: {failure}");
             }
-            Err(failure) => tracing::debug!(%node, service, "visitor left: {failure}"),
+            Err(failure) => tracing::debug!(%node, service, "client disconnected: {failure}"),
         }
     }
 }
 
-/// Closes a connection such that its peer gets to read all that was written.
+/// Closes a connection so that its peer can read everything written.
 async fn part_from(mut stream: connection::Socket) {
     let parting = async {
         stream.shutdown().await?;
@@ -396,7 +394,7 @@ async fn part_from(mut stream: connection::Socket) {
     };
     match timeout(PARTING_TIME, parting).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::debug!(%error, "peer left first"),
+        Ok(Err(error)) => tracing::debug!(%error, "peer closed first"),
         Err(_) => tracing::debug!("peer goes on sending, closing"),
     }
 }

@@ -1,9 +1,8 @@
-//! Who is let in to a service, at its doors: the service says what a right is needed for, and the cluster's
-//! tokens who has it.
+//! Access control for listeners: the service names the required right, and the cluster's tokens grant it.
 //!
-//! A door that speaks HTTP looks at each request. One whose protocol has a word for it, as Redis' `AUTH`, hands on what its
-//! callers say with it. At any other a caller's first line says it: `auth fl_name_…`. Where nothing can be asked, as with
-//! datagrams, an operator says that all may come (`access.public`), or the door stays closed.
+//! An HTTP listener checks each request. A protocol with an authentication command, like Redis' `AUTH`, passes the token on.
+//! Other protocols send it in the first line: `auth fl_name_…`. If no token can be sent, as with datagrams, the listener
+//! stays closed unless `access.public` names the service.
 
 use access::{Authenticator, Caller};
 use http_routes::Permission;
@@ -12,19 +11,19 @@ use std::fmt;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The path that tells of the services; none of them may have this name.
+/// The reserved name of the path that lists the services.
 pub(crate) const OWN_NAME: &str = "services";
 
-/// What a node knows of who may come.
+/// A node's access configuration.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
-    /// Knows who asks.
+    /// Identifies callers.
     pub authenticator: Arc<Authenticator>,
-    /// The services whose doors are open to who has no token.
+    /// The services whose listeners accept callers without a token.
     pub public: Arc<[String]>,
 }
 
-/// What stands before a door.
+/// A listener's access policy.
 #[derive(Clone, Debug)]
 pub(crate) struct Entrance {
     pub(crate) access: Access,
@@ -33,7 +32,7 @@ pub(crate) struct Entrance {
 }
 
 impl Entrance {
-    /// Who comes to a door with this token, or none.
+    /// Authenticates and authorizes a caller by an optional token.
     pub(crate) fn identify(&self, token: Option<&str>) -> Result<Caller, Error> {
         let caller = self.access.authenticator.identify(token)?;
         if caller == Caller::Nobody && self.is_public() {
@@ -42,7 +41,7 @@ impl Entrance {
         self.permission.check(&caller, || DEFAULT_SPACE).map(|()| caller)
     }
 
-    /// Whether who has no token is let in.
+    /// Whether callers without a token are admitted.
     pub(crate) fn is_open(&self) -> bool {
         self.identify(None).is_ok()
     }
@@ -52,57 +51,57 @@ impl Entrance {
     }
 }
 
-/// What a connection at a door has said of who it is. Clones are the same.
+/// A connection's authentication state. Clones share it.
 #[derive(Clone)]
 pub struct Pass {
     entrance: Arc<Entrance>,
-    /// `None` until they were let in.
+    /// `None` until the caller is admitted.
     caller: Arc<watch::Sender<Option<Caller>>>,
 }
 
 impl Pass {
-    /// Of a connection that has said nothing yet.
+    /// The state of a new connection.
     pub(crate) fn new(entrance: Arc<Entrance>) -> Self {
         let caller = entrance.identify(None).ok();
         Self { entrance, caller: Arc::new(watch::Sender::new(caller)) }
     }
 
-    /// Takes a token from the caller. One that is wrong takes nothing away from who was let in before.
+    /// Authenticates with `token`. A wrong token leaves an earlier authentication in effect.
     ///
     /// # Errors
-    /// [`Code::Unauthorized`] where it is not known, [`Code::Forbidden`] where it is not for this door.
+    /// [`Code::Unauthorized`] if the token is unknown, [`Code::Forbidden`] if it does not cover this listener.
     pub fn show(&self, token: &str) -> Result<(), Error> {
         let caller = self.entrance.identify(Some(token))?;
         self.caller.send_replace(Some(caller));
         Ok(())
     }
 
-    /// Whether the caller may go on.
+    /// Whether the caller is admitted.
     pub fn is_good(&self) -> bool {
         self.caller.borrow().is_some()
     }
 
-    /// Whether tokens are looked at here at all.
+    /// Whether this node checks tokens.
     pub fn is_asked(&self) -> bool {
         self.entrance.access.authenticator.mode() != access::Mode::Off
     }
 
-    /// Who they are.
+    /// The authenticated caller.
     pub fn caller(&self) -> Caller {
         self.caller.borrow().clone().unwrap_or_default()
     }
 
-    /// Who sends one of several requests, each of which says a token or none.
+    /// Identifies the caller of one request by its optional token.
     pub(crate) fn identify(&self, token: Option<&str>) -> Result<Caller, Error> {
         self.entrance.identify(token)
     }
 
-    /// Ends once `caller` would not be let in any more.
+    /// Completes when the token of `caller` is revoked.
     pub(crate) fn ends_for(&self, caller: Caller) -> impl Future<Output = ()> + Send + use<> {
         self.entrance.access.authenticator.revoked(caller)
     }
 
-    /// Takes a line that says a token.
+    /// Authenticates with an `auth` line.
     pub(crate) fn read(&self, line: Option<&str>) -> Result<(), Error> {
         let said = line.and_then(|line| line.trim().split_once(' '));
         match said.filter(|(word, _)| word.eq_ignore_ascii_case("auth")) {
@@ -111,14 +110,14 @@ impl Pass {
         }
     }
 
-    /// Ends once who was let in would not be any more.
+    /// Completes when the connection's current token is revoked.
     pub(crate) async fn revoked(&self) {
         let mut shown = self.caller.subscribe();
         loop {
             let caller = shown.borrow_and_update().clone().unwrap_or_default();
             tokio::select! {
                 () = self.entrance.access.authenticator.revoked(caller) => return,
-                // Another token was shown; the sender is this pass's own.
+                // The caller presented another token. This value owns the sender.
                 _ = shown.changed() => {}
             }
         }

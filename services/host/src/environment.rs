@@ -11,7 +11,8 @@ use std::fmt;
 use std::sync::Arc;
 use traces::Tracer;
 
-/// See the module. The default is this machine's clock and sockets, no guard and no traces.
+/// The host's clock, sockets, request guard and tracer. The default is this machine's clock and sockets, no guard and no
+/// traces.
 #[derive(Clone)]
 pub struct Environment {
     pub(crate) guard: Option<Arc<Guard>>,
@@ -26,7 +27,7 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// Doors that speak HTTP ask `guard` before they answer.
+    /// HTTP listeners check each request with `guard`.
     #[must_use]
     pub fn with_guard(self, guard: Arc<Guard>) -> Self {
         Self { guard: Some(guard), ..self }
@@ -38,7 +39,7 @@ impl Environment {
         Self { custom_settings, ..self }
     }
 
-    /// `tracer` decides which requests at doors are traced.
+    /// `tracer` decides which requests at listeners are traced.
     #[must_use]
     pub fn with_tracer(self, tracer: Tracer) -> Self {
         Self { tracer, ..self }
@@ -56,7 +57,7 @@ impl Environment {
         Self { clock_skew, ..self }
     }
 
-    /// Doors open their ports on `sockets` in place of the operating system's.
+    /// Listeners use `sockets` in place of the operating system's.
     #[must_use]
     pub fn with_sockets(self, sockets: Arc<dyn Sockets>) -> Self {
         Self { sockets, ..self }

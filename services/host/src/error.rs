@@ -1,11 +1,11 @@
-//! How a part of a service fails: with any error at all, which people read.
+//! The error type of a service's parts.
 
 use std::fmt;
 
 /// Why a task, a connection or a page ended early. Every error converts into it with `?`.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// What an error comes down to: what is around it says how it was come across.
+/// The message of an error's root cause.
 pub fn deepest(error: &(dyn std::error::Error + 'static)) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
@@ -14,7 +14,7 @@ pub fn deepest(error: &(dyn std::error::Error + 'static)) -> String {
     error.to_string()
 }
 
-/// A panic, caught where it would have harmed others.
+/// A caught panic.
 #[derive(Debug)]
 pub(crate) struct Panicked(pub(crate) String);
 

@@ -1,7 +1,7 @@
-//! What stands before doors that speak HTTP.
+//! The cross-site request check of HTTP listeners.
 
 use axum::http::request::Parts;
 use futures_util::future::BoxFuture;
 
-/// Says why a request is refused because a browser may have been misused to send it.
+/// Rejects, with a reason, a request that a browser may have been tricked into sending.
 pub type Guard = dyn for<'a> Fn(&'a Parts) -> BoxFuture<'a, Result<(), String>> + Send + Sync;

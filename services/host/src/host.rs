@@ -1,4 +1,4 @@
-//! What a node gives a service: the way to keys and to other nodes, the log, and word of the service's end.
+//! What a node provides to a service: a client, access to other nodes, the log and the shutdown signal.
 
 mod page;
 
@@ -29,27 +29,27 @@ use tls::Tls;
 use tokio::sync::watch;
 use traces::{Kind, Tracer};
 
-/// What a node brings along for all of its services.
+/// The resources that a node provides to all its services.
 pub struct NodeContext {
     /// The node.
     pub node: NodeId,
-    /// The way into the cluster, which begins at this node and needs no HTTP there.
+    /// A cluster client that enters at this node without HTTP.
     pub client: Client,
-    /// The same, but that a space which is not there is created when it is first used.
+    /// The same client, but it creates a missing space on first use.
     pub founder: Client,
     /// The last lines of the process's log.
     pub log: Arc<LogTail>,
-    /// The cluster's nodes to play with, in `flotilla dev`.
+    /// Fault injection for the cluster of `flotilla dev`.
     pub playground: Option<Arc<dyn Playground>>,
-    /// Asks other nodes by HTTP, in this node's name.
+    /// The HTTP client for other nodes, with this node's credentials.
     pub http: client::Http,
-    /// Who may come.
+    /// The access configuration.
     pub access: Access,
-    /// How doors encrypt.
+    /// The listeners' TLS configuration.
     pub tls: Arc<Tls>,
 }
 
-/// One service's view of its node. Clones are cheap and the same.
+/// A service's handle to its node. Cheap to clone.
 #[derive(Clone)]
 pub struct Host {
     node: Arc<Node>,
@@ -62,13 +62,13 @@ pub(crate) struct Node {
     environment: Environment,
     pauses: Arc<PauseDetector>,
     clock: Arc<ClusterClock>,
-    /// Set once all services have said their parts.
+    /// Set once all services have declared their parts.
     pages: OnceLock<Vec<ServicePage>>,
-    /// What services have in common, by its type.
+    /// Values shared between services, by type.
     shared: Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>,
 }
 
-/// What is one service's own.
+/// The state of one service.
 struct Identity {
     name: &'static str,
     settings: Settings,
@@ -78,13 +78,13 @@ struct Identity {
 }
 
 impl Host {
-    /// The way to keys and other data.
+    /// The cluster client.
     pub fn client(&self) -> &Client {
         &self.node.context.client
     }
 
-    /// The way to the service's own keys: they are in the space that has its name, which is there from its first use on.
-    /// Keys there that begin with `tasks/` are the host's.
+    /// A client for the service's own space, which has the service's name and is created on first use. The host reserves
+    /// keys under `tasks/`.
     pub fn space(&self) -> Client {
         self.node.context.founder.space(self.name())
     }
@@ -148,7 +148,7 @@ impl Host {
     /// The cluster's nodes, with the addresses where they answer HTTP.
     ///
     /// # Errors
-    /// [`client::Error::Unavailable`] where no node tells.
+    /// [`client::Error::Unavailable`] if no node responds.
     pub async fn nodes(&self) -> Result<Vec<client::Node>, client::Error> {
         Ok(self.client().cluster().await?.nodes)
     }
@@ -161,10 +161,10 @@ impl Host {
         Ok(self.nodes().await?.into_iter().find(|node| node.id == self.node()))
     }
 
-    /// Who has this token.
+    /// Identifies the caller by `token`.
     ///
     /// # Errors
-    /// Where it is known to nobody.
+    /// If the token is unknown.
     pub fn identify(&self, token: &str) -> Result<Caller, proto::Error> {
         self.node.context.access.authenticator.identify(Some(token))
     }
@@ -173,12 +173,12 @@ impl Host {
         &self.node.context.access.authenticator
     }
 
-    /// Whether callers of this node can only come by TLS.
+    /// Whether this node requires TLS.
     pub fn is_secure(&self) -> bool {
         !self.tls().mode().takes_plain()
     }
 
-    /// Asks other nodes, in this node's name.
+    /// The HTTP client for other nodes, with this node's credentials.
     pub fn http(&self) -> &client::Http {
         &self.node.context.http
     }
@@ -189,7 +189,7 @@ impl Host {
         self.node.environment.transport.clone().unwrap_or_else(|| Arc::new(self.http().clone()))
     }
 
-    /// What the node at `address` answers to a `GET` of `path`, as in `/v1/status`.
+    /// Sends `GET` for `path`, such as `/v1/status`, to the node at `address`.
     ///
     /// # Errors
     /// As [`Client::look`]; an address that is no node's is refused.
@@ -197,7 +197,7 @@ impl Host {
         self.client().look(address, path).await
     }
 
-    /// The pages of all services, in the order in which they start; none while they still say their parts.
+    /// The pages of all services, in start order; empty while services are still declaring their parts.
     pub fn pages(&self) -> &[ServicePage] {
         self.node.pages.get().map_or(&[], Vec::as_slice)
     }
@@ -207,30 +207,30 @@ impl Host {
         self.node.context.log.clone()
     }
 
-    /// The cluster's nodes to play with; `None` but in `flotilla dev`.
+    /// Fault injection for the cluster; `None` outside `flotilla dev`.
     pub fn playground(&self) -> Option<Arc<dyn Playground>> {
         self.node.context.playground.clone()
     }
 
-    /// Whether the settings name an address for this door alone: for services whose operators say how many doors there are.
+    /// Whether the settings give this listener its own address; for services with optional listeners.
     pub fn names_door(&self, door: &str) -> bool {
         self.doors().is_some_and(|doors| doors.addresses().any(|(of, _)| of == Some(door)))
     }
 
-    /// Where a door listens, by the settings.
+    /// A listener's configured address.
     pub fn door_address(&self, door: &str) -> Option<&str> {
         self.doors()?.address(door)
     }
 
-    /// What the services of this node share of a kind; made by the first who asks.
+    /// The value of type `T` that this node's services share, created on first use.
     pub fn shared<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
         let mut shared = self.node.shared.lock();
         let own = shared.entry(TypeId::of::<T>()).or_insert_with(|| Arc::<T>::default());
         own.clone().downcast().expect("it is kept by its type")
     }
 
-    /// Does what was asked at a door whose protocol has no place for a trace. So many requests as the settings say begin one,
-    /// called `name` after their kind; what `work` asks of the cluster is a part of it.
+    /// Runs `work` for a request whose protocol carries no trace context. Sampled requests start a trace called `name`,
+    /// which includes the cluster requests of `work`.
     pub async fn traced<T>(&self, name: &'static str, work: impl Future<Output = T>) -> T {
         let Some(mut span) = self.tracer().begin(name, Kind::Server) else {
             return work.await;
@@ -239,11 +239,11 @@ impl Host {
         traces::within(span.context(), work).await
     }
 
-    /// Ends when the service is to stop. Its tasks have a moment left then.
+    /// Completes when shutdown begins. Tasks then have a short grace period.
     pub fn stopping(&self) -> BoxFuture<'static, ()> {
         let mut is_stopping = self.service.is_stopping.subscribe();
         Box::pin(async move {
-            // An error would say that the service is gone, which is the same.
+            // An error means that the service is gone, which also counts as shutdown.
             drop(is_stopping.wait_for(|is_stopping| *is_stopping).await);
         })
     }
@@ -267,7 +267,7 @@ impl Host {
         }
     }
 
-    /// What stands before a door that needs this right of the service.
+    /// The access policy of a listener that requires this right.
     pub(crate) fn entrance(&self, needs: Right) -> Entrance {
         let access = self.node.context.access.clone();
         Entrance { access, service: self.name(), permission: self.permission(needs) }
@@ -281,7 +281,7 @@ impl Host {
         *self.service.is_stopping.borrow()
     }
 
-    /// What doors that speak HTTP ask before they answer.
+    /// The request guard of HTTP listeners.
     pub(crate) fn guard(&self) -> Option<&Guard> {
         self.node.environment.guard.as_deref()
     }
@@ -329,10 +329,10 @@ impl Node {
         }
     }
 
-    /// Shows all services each other's pages; the first call holds.
+    /// Makes the pages visible to all services. Called once.
     pub(crate) fn publish(&self, pages: Vec<ServicePage>) {
         let is_first = self.pages.set(pages).is_ok();
-        assert!(is_first, "services say their parts once");
+        assert!(is_first, "services declare their parts once");
     }
 }
 

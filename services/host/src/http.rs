@@ -1,4 +1,4 @@
-//! Doors that speak HTTP/1.1 with an axum router, for callers who know other paths than the node's own.
+//! Listeners that serve another system's HTTP/1.1 API with an axum router.
 
 use crate::connection::Connection;
 use crate::door::{Door, DoorRouteDoc};
@@ -38,17 +38,18 @@ use tower_service::Service as _;
 /// The longest head of a request, in bytes.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// A token may have this many requests in flight for each further one that fits: seven eighths of the door's connections.
+/// A token may have this many requests in flight for each further one that fits: seven eighths of the listener's
+/// connections.
 const REQUESTS_PER_FREE_CONNECTION: usize = 7;
 
-/// Who asks at a door that speaks HTTP: an extractor, and in each request's extensions.
+/// The client of an HTTP listener: an extractor, also in each request's extensions.
 #[derive(Clone, Debug)]
 pub struct Visitor {
-    /// Where they come from.
+    /// The remote address.
     pub peer: SocketAddr,
-    /// Where they came to.
+    /// The local address.
     pub local: SocketAddr,
-    /// Who they are.
+    /// The authenticated caller.
     pub caller: Caller,
 }
 
@@ -61,8 +62,8 @@ impl<S: Send + Sync> FromRequestParts<S> for Visitor {
 }
 
 impl Door {
-    /// A TCP port called `name` that answers HTTP by `router`. The same browsers are refused as at the node's own port, and
-    /// bodies over [`BODY_BYTES_MAX`], unless the router says otherwise by a `DefaultBodyLimit`.
+    /// An HTTP listener called `name` that serves `router`. It rejects the same browser requests as the node's own port, and
+    /// bodies over [`BODY_BYTES_MAX`] unless the router sets a `DefaultBodyLimit`.
     pub fn http(name: &'static str, needs: Right, router: Router) -> Self {
         let undocumented = |path: String| ("ANY".to_owned(), path.clone(), json!({"summary": path}));
         let docs = paths_of(&router).into_iter().map(undocumented).collect();
@@ -117,10 +118,10 @@ impl<S: Clone + Send + Sync + 'static> DoorRoutes<S> {
     }
 }
 
-/// What the connections of one door share.
+/// The state that an HTTP listener's connections share.
 struct HttpDoor {
     router: Router,
-    /// Created by the first request, whose host knows the door's settings.
+    /// Created by the first request, whose host has the listener's settings.
     requests: OnceLock<Arc<StreamQuota>>,
 }
 
@@ -147,7 +148,7 @@ async fn serve(host: Host, connection: Connection, door: Arc<HttpDoor>) -> Resul
         async move { Ok::<Response, Infallible>(traced(&host, &door, (visitor, pass), request).await) }
     });
     let mut server = http1::Builder::new();
-    // A service that is to stop reads no more, and finishes what it was asked.
+    // At shutdown the service stops reading and finishes requests in flight.
     server
         .half_close(true)
         .timer(TokioTimer::new())
@@ -202,7 +203,7 @@ async fn answer(
     let answered = tokio::select! {
         // Revocation first: the rest of a body that arrived with it must not reach the handler.
         biased;
-        () = pass.ends_for(caller.clone()) => return closing((StatusCode::UNAUTHORIZED, "the token is good no more")),
+        () = pass.ends_for(caller.clone()) => return closing((StatusCode::UNAUTHORIZED, "the token is no longer valid")),
         answered = answering => answered,
     };
     match answered {
@@ -223,7 +224,7 @@ fn closing(refusal: impl IntoResponse) -> Response {
     ([(CONNECTION, "close")], refusal).into_response()
 }
 
-/// Who sends a request with this head, by the ways in which Consul's callers say it as well.
+/// Identifies a request's caller. Also accepts Consul's token header and query parameter.
 fn identify(pass: &Pass, head: &Parts) -> Result<Caller, Error> {
     let header = |name| head.headers.get(name).map(|value| value.as_bytes());
     let of_consul = || std::str::from_utf8(header("x-consul-token")?).ok();

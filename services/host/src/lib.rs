@@ -1,31 +1,29 @@
-//! What a service is made of, and what a node gives it.
+//! The framework in which a node runs its services.
 //!
 //! # The problem
-//! A cluster that keeps keys safe can carry more than keys: a registry, a chat, a balancer. Each of them needs routes,
-//! ports that speak other protocols, work that goes on by itself, and somebody to start, bound, watch and stop all that.
-//! A service says what it consists of; this crate does the rest, the same way for all.
+//! Services such as a registry, a chat or a balancer all need routes, ports for other protocols and background tasks. A
+//! service declares these parts, and this crate starts, limits, supervises and stops them.
 //!
 //! # Vocabulary
-//! A **service** is a name and its **parts**: **routes** under `/v1/<name>`, **doors**, which are ports that speak
-//! somebody else's protocol, **tasks**, which run on every node or on one node at a time, and a **page** in the console.
-//! The **host** is what a node gives a service: a client of the cluster, other nodes' views, the process's log. A
-//! **caller** is who asks; each route and each door says which **right** its callers need.
+//! A **service** is a name and its **parts**: **routes** under `/v1/<name>`, **listeners**, which are ports for other
+//! protocols, **tasks**, which run on every node or on one node at a time, and a **page** in the console. The **host** gives
+//! a service a cluster client, access to other nodes and the process's log. A **caller** sends a request; each route and
+//! listener declares the **right** that callers need.
 //!
 //! # How they run
 //! ```text
 //!   node starts ──▶ parts(host) of every service ──▶ routes answer
-//!   node is ready ──▶ doors listen, tasks begin, service by service
+//!   node is ready ──▶ listeners open, tasks start, service by service
 //!                        │ a part that fails or panics starts again after a growing delay, alone
-//!   node stops ──▶ the last service first: stopping() ends, reads at doors end, tasks have a moment left
+//!   node stops ──▶ the last service first: stopping() ends, reads end, tasks get a grace period
 //!                        ▼
 //!   node stops to serve
 //! ```
-//! What a service lets in is bounded before it is read: the bytes of a body, the bytes and the time of a line at a door,
-//! and how many connections there are. The node's HTTP front end bounds time and memory for all routes together.
+//! Input is limited before it is read: body size, the size and time of a line at a listener, and the number of connections.
+//! The node's HTTP front end limits time and memory for all routes together.
 //!
 //! # Where a service keeps its state
-//! In the cluster, and nowhere else: any node may take a service over at any moment. What it remembers beside that is a
-//! copy that it can do without.
+//! Only in the cluster, because any node may take a service over at any time. Anything in memory is a disposable cache.
 //!
 //! # Time and pauses
 //! A service reads the cluster's clock by [`Host::time`], never its machine's. When the process was paused, the host drops
@@ -35,8 +33,8 @@
 //! `services/sample` is a whole service, and docs/services.md explains it.
 //!
 //! # What is missing
-//! - A task that runs on one node at a time and is cut off may have sent a write that takes effect after another node
-//!   began. Where that matters it writes with a condition.
+//! - A singleton task that is cut off may have sent a write that takes effect after another node took over. If that matters,
+//!   use conditional writes.
 
 mod adapter;
 mod clock;

@@ -1,12 +1,12 @@
-//! The last lines of the process's log, for people who look at it in a browser. Numbered, so that a reader goes on from
-//! the last one that it has; bounded in lines and in bytes.
+//! The last lines of the process's log, for the console. Lines are numbered so that a reader can resume, and limited in
+//! count and length.
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use tokio::sync::watch;
 use tracing::Level;
 
-/// What is longer loses its end, in bytes.
+/// Longer lines are truncated to this many bytes.
 const LINE_BYTES_MAX: usize = 4 << 10;
 
 /// One line.
@@ -17,17 +17,17 @@ pub struct LogLine {
     pub number: u64,
     /// When it was written, in milliseconds since 1970.
     pub time_ms: u64,
-    /// How much it matters.
+    /// The severity.
     pub level: Level,
-    /// The node that it is about, where it says one: several may share a process.
+    /// The node that the line names, if any; several nodes may share a process.
     pub node: Option<String>,
     /// The module that wrote it.
     pub target: &'static str,
-    /// What it says.
+    /// The message.
     pub text: String,
 }
 
-/// See the module.
+/// A ring buffer of recent log lines.
 #[derive(Debug)]
 pub struct LogTail {
     lines: Mutex<VecDeque<LogLine>>,
@@ -83,7 +83,7 @@ mod tests {
         }
     }
 
-    /// The oldest line makes room, numbers go on, and a reader gets what it lacks.
+    /// The oldest line is evicted, numbers keep increasing, and a reader gets the lines it missed.
     #[tokio::test]
     async fn the_last_lines_stay() {
         let tail = LogTail::new(2);

@@ -1,9 +1,9 @@
 //! Detects that this process did not run for a while: it was stopped, or its machine was suspended.
 //!
-//! What a task has read, measured or queued before a pause is out of date after it. A ticker notes that the process runs, and
-//! every query compares the clocks with the last tick, so that work which wakes before the ticker sees the pause, too. A
-//! stopped process finds a gap in the monotonic clock, a suspended machine one in the wall clock. Where both stood still, the
-//! [cluster clock](crate::clock) reports the pause once it hears from other nodes.
+//! After a pause, whatever a task has read, measured or queued is stale. A ticker records that the process runs, and every
+//! query compares the clocks with the last tick, so work that wakes before the ticker also sees the pause. A stopped process
+//! sees a gap in the monotonic clock, a suspended machine in the wall clock. If both stood still, the [cluster
+//! clock](crate::clock) reports the pause after its next reading.
 
 use parking_lot::Mutex;
 use proto::NodeId;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-/// How often the ticker notes that the process runs.
+/// The tick interval.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A longer gap between two ticks is a pause, in milliseconds.
@@ -35,7 +35,7 @@ pub type WallClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 #[non_exhaustive]
 pub struct Paused;
 
-/// See the [module](self).
+/// Counts process pauses.
 pub(crate) struct PauseDetector {
     node: NodeId,
     wall_clock: WallClock,
@@ -44,7 +44,7 @@ pub(crate) struct PauseDetector {
     tick_ms: AtomicU64,
     tick_wall_ms: AtomicU64,
     count: AtomicU64,
-    /// Held while a tick is noted, so that one pause counts once.
+    /// Held during a tick, so that one pause counts once.
     ticking: Mutex<()>,
     paused: Notify,
     clock_stepped: Notify,
@@ -93,7 +93,7 @@ impl PauseDetector {
         tracing::warn!(node = %self.node, gap_ms, "node was paused or its clock stepped forward; services read their state again");
     }
 
-    /// Ends once there have been more than `count` pauses.
+    /// Completes after more than `count` pauses.
     pub(crate) async fn after(&self, count: u64) {
         loop {
             let paused = self.paused.notified();
@@ -104,7 +104,7 @@ impl PauseDetector {
         }
     }
 
-    /// Ends once the wall clock has stepped either way, or the process was paused. For one caller.
+    /// Completes when the wall clock steps either way, or after a pause. For a single caller.
     pub(crate) async fn clock_stepped(&self) {
         self.clock_stepped.notified().await;
     }

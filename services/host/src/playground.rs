@@ -1,19 +1,18 @@
-//! The cluster of `flotilla dev`, as the console plays with it: nodes that can be stopped, paused and cut off, so that one
-//! sees what the others do then.
+//! Fault injection for `flotilla dev`: the console stops, pauses and partitions nodes to show how the others react.
 
 use futures_util::future::BoxFuture;
 use proto::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// Nodes in one process that may be harmed for a look.
+/// In-process nodes that accept injected faults.
 pub trait Playground: Send + Sync {
     /// All nodes, in the order of their ids, whatever their state.
     fn nodes(&self) -> Vec<PlaygroundNode>;
 
-    /// Does `action` to `node`, and waits until it is done.
+    /// Applies `action` to `node` and waits for it to finish.
     ///
     /// # Errors
-    /// Why it was not done, for people.
+    /// The reason, for display.
     fn act(&self, node: NodeId, action: Action) -> BoxFuture<'_, Result<(), String>>;
 }
 
@@ -22,40 +21,40 @@ pub trait Playground: Send + Sync {
 pub struct PlaygroundNode {
     /// Its id.
     pub id: NodeId,
-    /// Where it answers HTTP, `host:port`, while it can.
+    /// Its HTTP address, `host:port`.
     pub http: String,
-    /// What was done to it last.
+    /// Its current state.
     pub state: NodeState,
 }
 
-/// What a node of a [`Playground`] is at.
+/// The state of a node of a [`Playground`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeState {
-    /// It takes part.
+    /// The node runs normally.
     Running,
-    /// What it says and hears waits.
+    /// Its traffic is held.
     Paused,
-    /// It runs and answers its clients, and neither reaches another node nor is reached by one.
+    /// It serves clients but is partitioned from the other nodes.
     CutOff,
     /// It does not run.
     Stopped,
 }
 
-/// What can be done to a node of a [`Playground`].
+/// A fault or recovery for a node of a [`Playground`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
-    /// Ends it in good order.
+    /// Shuts it down gracefully.
     Stop,
     /// Starts it again on its data.
     Start,
-    /// Holds what it says and hears.
+    /// Holds its traffic.
     Pause,
-    /// Lets that go on.
+    /// Releases the held traffic.
     Resume,
-    /// Breaks its connections with other nodes and lets none be made.
+    /// Partitions it from the other nodes.
     CutOff,
-    /// Lets it reach the others again.
+    /// Heals the partition.
     Rejoin,
 }

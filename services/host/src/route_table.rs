@@ -44,7 +44,7 @@ impl RouteList {
         }
     }
 
-    /// Adds the routes of a door that speaks HTTP.
+    /// Adds the routes of an HTTP listener.
     pub(crate) fn add_door(&mut self, host: &Host, door: &Door) {
         let (service, mut paths) = (host.name(), Value::Null);
         for (method, path, operation) in &door.http_routes {

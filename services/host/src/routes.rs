@@ -13,11 +13,11 @@ use http_routes::{ResponseBody, ResponseDoc, RouteDoc, ServiceRoute};
 use proto::Right;
 use schemars::JsonSchema;
 
-/// How long a body may be where its route does not say, in bytes.
+/// The default body limit of a route, in bytes.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// Paths, methods and their handlers: functions of axum's extractors. `State<Host>` gives them the host, `Extension<Caller>` the
-/// caller. A request with a body or a query that no extractor of its handler reads is answered 400.
+/// Paths, methods and their axum handlers. `State<Host>` extracts the host, `Extension<Caller>` the caller. A request gets
+/// 400 if it has a body or a query that its handler does not read.
 ///
 /// The methods that change the last route panic if there is none.
 #[derive(Default)]

@@ -1,4 +1,4 @@
-//! What a service says of itself.
+//! The trait that a service implements, and the parts that it declares.
 
 use crate::command::Command;
 use crate::door::Door;
@@ -9,7 +9,7 @@ use crate::task::Task;
 use service_cli::CliCommand;
 use std::any::Any;
 
-/// Something that rides on the cluster.
+/// A feature that runs in the nodes and keeps its state in the cluster.
 pub trait Service: Send + Sync + 'static {
     /// Its name in paths (`/v1/<name>`), settings (`[services.<name>]`), metrics and logs: lowercase letters and digits,
     /// a letter first.
@@ -25,7 +25,7 @@ pub trait Service: Send + Sync + 'static {
         &[]
     }
 
-    /// The settings that hold where the operator says nothing.
+    /// The default settings.
     fn settings(&self) -> Settings {
         Settings::default()
     }
@@ -53,16 +53,16 @@ pub trait Service: Send + Sync + 'static {
     /// Receives the list of all the binary's services, before any other call.
     fn link(&mut self, _services: fn() -> Vec<Box<dyn Service>>) {}
 
-    /// Whether those who use it reach keys of any space through it: then a token must be for all keys, too.
+    /// Whether its users can reach keys of any space through it; their tokens must then cover all keys.
     fn reaches_all_keys(&self) -> bool {
         false
     }
 
-    /// What it consists of. Asked once at each start of a node, before the node answers.
+    /// Declares its parts. Called once at each node start, before the node serves.
     fn parts(&self, host: &Host) -> Parts;
 }
 
-/// What a service consists of.
+/// A service's routes, listeners, tasks and page.
 #[derive(Default)]
 pub struct Parts {
     pub(crate) routes: Routes,
@@ -94,14 +94,14 @@ impl Parts {
         Self { site, ..self }
     }
 
-    /// Opens a port.
+    /// Adds a listener.
     #[must_use]
     pub fn door(mut self, door: Door) -> Self {
         self.doors.push(door);
         self
     }
 
-    /// Has work go on by itself.
+    /// Adds a background task.
     #[must_use]
     pub fn task(mut self, task: Task) -> Self {
         self.tasks.push(task);
@@ -115,7 +115,7 @@ impl Parts {
         Self { is_loaded: Some(Box::new(is_loaded)), ..self }
     }
 
-    /// Shows itself in the console.
+    /// Adds a console page.
     #[must_use]
     pub fn page(self, page: Page) -> Self {
         Self { page: Some(page), ..self }

@@ -1,4 +1,4 @@
-//! All services of one node, from the parts that they say to their end.
+//! Assembles, starts and stops the services of one node.
 
 use crate::door::Door;
 use crate::entrance::OWN_NAME;
@@ -30,12 +30,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use traces::Tracer;
 
-/// See the module. Dropping it ends the services at once; [`stop`](Self::stop) is the gentle way.
+/// A node's services. Dropping this aborts them; [`stop`](Self::stop) shuts them down gracefully.
 pub struct Services {
-    /// In the order in which they start; locked while they do.
+    /// In start order; locked during the start.
     services: tokio::sync::Mutex<Vec<Assembled>>,
     parts: Arc<[Arc<Part>]>,
-    /// The doors that have an address and that the access settings let open.
+    /// The listeners that have an address and that the access settings allow.
     required_doors: Vec<Arc<Part>>,
     /// By the services' names.
     loaded_checks: Vec<(&'static str, LoadedCheck)>,
@@ -44,7 +44,7 @@ pub struct Services {
     clock_task: Mutex<JoinSet<()>>,
 }
 
-/// A service whose routes answer.
+/// A service whose routes are mounted.
 struct Assembled {
     host: Host,
     /// Those that have not started yet.
@@ -60,11 +60,11 @@ struct PartList {
 }
 
 impl Services {
-    /// Asks each service that is enabled for its parts, and gives a router for all of their routes. Doors and tasks wait
-    /// for [`start`](Self::start).
+    /// Collects the parts of each enabled service and returns a router for their routes. Listeners and tasks wait for
+    /// [`start`](Self::start).
     ///
     /// # Panics
-    /// If two services have a name or a path in common, or a name is none.
+    /// If two services share a name or a path, or a name is invalid.
     pub fn assemble(
         context: NodeContext,
         services: impl IntoIterator<Item = (Box<dyn Service>, Settings)>,
@@ -72,7 +72,7 @@ impl Services {
         Self::assemble_behind(None, context, services)
     }
 
-    /// The same, with a guard before doors that speak HTTP.
+    /// The same, with a request guard for HTTP listeners.
     ///
     /// # Panics
     /// As [`assemble`](Self::assemble).
@@ -84,7 +84,7 @@ impl Services {
         Self::assemble_traced(Tracer::default(), guard, context, services)
     }
 
-    /// The same, with `tracer` to know which requests at doors are traced; elsewhere none are.
+    /// The same, with a `tracer` for requests at listeners; the other constructors trace none.
     ///
     /// # Panics
     /// As [`assemble`](Self::assemble).
@@ -100,7 +100,7 @@ impl Services {
         (services, into_router(routes, authenticator))
     }
 
-    /// The same, in an `environment` that says everything else, and with routes for the node's table in place of a router.
+    /// The same, with all other options in `environment`. Returns routes for the node's table instead of a router.
     ///
     /// # Panics
     /// As [`assemble`](Self::assemble).
@@ -148,8 +148,8 @@ impl Services {
         (Self { services, parts, required_doors, loaded_checks, node, clock_task }, table)
     }
 
-    /// Opens the doors and begins the tasks, service by service, where that was not done before. Every door that can be
-    /// opened is open afterwards.
+    /// Starts the listeners and tasks that have not started yet, service by service. Afterwards every listener that can be
+    /// opened is open.
     pub async fn start(&self) {
         {
             let mut clock_task = self.clock_task.lock();
@@ -162,12 +162,12 @@ impl Services {
         }
     }
 
-    /// How the parts fare, in the order of their services.
+    /// The status of each part, in service order.
     pub fn parts(&self) -> Vec<PartStatus> {
         statuses(&self.parts)
     }
 
-    /// The doors that should listen and do not. One that the access settings keep shut is not among them.
+    /// The listeners that should be open and are not, except those that the access settings block.
     pub fn closed_doors(&self) -> Vec<PartStatus> {
         let mut doors = statuses(&self.required_doors);
         doors.retain(|door| door.state != "running");
@@ -179,8 +179,7 @@ impl Services {
         self.loaded_checks.iter().filter(|(_, is_loaded)| !is_loaded()).map(|(name, _)| *name).collect()
     }
 
-    /// Tells the services to stop, the last one first, and waits for their doors and tasks; what has not ended by itself
-    /// `within` that time is dropped.
+    /// Signals shutdown, last service first, and waits for listeners and tasks. Aborts any still running after `within`.
     pub async fn stop(self, within: Duration) {
         let until = Instant::now() + within;
         let services = self.services.into_inner();
@@ -219,11 +218,11 @@ impl Assembled {
     async fn start(&mut self) {
         for (part, door) in std::mem::take(&mut self.doors) {
             let Some(address) = part.status().listen else { continue };
-            // Where that fails, the first round tries again and says why.
+            // If this fails, the supervisor retries and reports the error.
             let opened = Mutex::new(door.open(&self.host, &address).await.ok());
             let host = self.host.clone();
             self.running.spawn(async move {
-                let settings = host.doors().expect("a door with an address has settings");
+                let settings = host.doors().expect("a listener with an address has settings");
                 let serve = async || {
                     let opened = opened.lock().take();
                     let socket = match opened {
@@ -251,7 +250,7 @@ impl Assembled {
     }
 }
 
-/// Lowercase letters and digits, a letter first: what stands in paths and settings alike.
+/// Lowercase letters and digits, starting with a letter: valid in both paths and settings.
 fn is_name(name: &str) -> bool {
     name.starts_with(|first: char| first.is_ascii_lowercase())
         && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
@@ -261,7 +260,7 @@ fn statuses(parts: &[Arc<Part>]) -> Vec<PartStatus> {
     parts.iter().map(|part| part.status()).collect()
 }
 
-/// The routes of `/v1/services`. They add the `endpoints` of doors to `/openapi.json`.
+/// The routes of `/v1/services`. They add the listeners' `endpoints` to `/openapi.json`.
 fn views(parts: Arc<[Arc<Part>]>, node: Arc<Node>, endpoints: Vec<Value>) -> Routes {
     const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
     let counted = parts.clone();

@@ -1,4 +1,4 @@
-//! What an operator says of a service: whether a node runs it, where its doors listen, and how much they let in.
+//! A service's settings: whether it runs, and its listeners' addresses and limits.
 
 use proto::Setting;
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ pub struct Settings {
 }
 
 proto::settings! {
-    /// Where a service's doors listen, and their bounds.
+    /// The addresses and limits of a service's listeners.
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(deny_unknown_fields)]
     pub struct DoorSettings {
@@ -76,14 +76,14 @@ impl PartialEq for CustomSetting {
 }
 
 impl Default for Settings {
-    /// On, without doors.
+    /// Enabled, without listeners.
     fn default() -> Self {
         Self { is_enabled: true, doors: None }
     }
 }
 
 impl Settings {
-    /// For a service with doors: off until an operator asks for it, then listening at `listen`.
+    /// For a service with listeners: disabled by default, and listening at `listen` once enabled.
     pub fn listening(listen: &str) -> Self {
         let doors = DoorSettings { listen: listen.to_owned(), ..DoorSettings::default() };
         Self { is_enabled: false, doors: Some(doors) }
@@ -91,12 +91,12 @@ impl Settings {
 }
 
 impl DoorSettings {
-    /// Where `door` listens; `None` where it stays closed.
+    /// The address of the listener `door`; `None` if it stays closed.
     pub fn address(&self, door: &str) -> Option<&str> {
         self.addresses().find(|(of, _)| of.is_none_or(|of| of == door)).map(|(_, address)| address)
     }
 
-    /// The addresses in their order, each with the door that it is for, where it is for one alone.
+    /// The addresses in order, each with its listener's name if it has one.
     pub fn addresses(&self) -> impl Iterator<Item = (Option<&str>, &str)> {
         let parts = self.listen.split(',').map(str::trim).filter(|part| !part.is_empty());
         parts.map(|part| match part.split_once('=') {
@@ -132,7 +132,7 @@ mod tests {
         Settings::listening(listen).doors.expect("it listens")
     }
 
-    /// One address is that of all doors; where doors are named, each has its own, and the others stay closed.
+    /// An unnamed address applies to all listeners; with named addresses, the other listeners stay closed.
     #[test]
     fn doors_find_their_address() {
         let one = listening("127.0.0.1:1");

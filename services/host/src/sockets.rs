@@ -1,4 +1,4 @@
-//! Where doors get their sockets: from the operating system, or from a simulated network.
+//! The listeners' sockets, from the operating system or a simulated network.
 
 use crate::descriptors::ConnectionKind;
 use futures_util::future::BoxFuture;
@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-/// Opens the ports of doors; see [`Environment::with_sockets`](crate::Environment::with_sockets).
+/// Opens the listeners' ports; see [`Environment::with_sockets`](crate::Environment::with_sockets).
 pub trait Sockets: Send + Sync + 'static {
     /// Listens for TCP connections at `address`, which is `host:port`.
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn StreamListener>>>;
@@ -34,7 +34,7 @@ pub trait StreamSocket: AsyncRead + AsyncWrite + Send + Unpin + 'static {
     /// The address that the peer connected to.
     ///
     /// # Errors
-    /// Where the connection is gone.
+    /// If the connection is closed.
     fn local_address(&self) -> io::Result<SocketAddr>;
 }
 
@@ -72,7 +72,7 @@ impl StreamListener for TcpListener {
             loop {
                 let (stream, peer) = TcpListener::accept(self).await?;
                 ConnectionKind::ServiceClient.admit()?;
-                // What is written is meant to be sent: waiting for more would cost 40 ms here and there.
+                // Nagle's algorithm would delay some responses by 40 ms.
                 match stream.set_nodelay(true) {
                     Ok(()) => return Ok((Box::new(stream) as Box<dyn StreamSocket>, peer)),
                     Err(error) => tracing::debug!(%error, "a connection was gone before it was served"),

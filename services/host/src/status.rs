@@ -1,4 +1,4 @@
-//! How the parts of a node's services fare, for people, metrics and tests.
+//! The status of the services' listeners and tasks, for operators, metrics and tests.
 
 use parking_lot::Mutex;
 use schemars::JsonSchema;
@@ -6,7 +6,7 @@ use serde::Serialize;
 use std::fmt::Write;
 use std::net::SocketAddr;
 
-/// One door or task of a service on this node.
+/// One listener or task of a service on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct PartStatus {
     /// The service's name.
@@ -15,21 +15,21 @@ pub struct PartStatus {
     pub kind: &'static str,
     /// The part's name.
     pub name: &'static str,
-    /// `waiting` for its start or for another node's end, `running`, `failed` until it starts again, or `done`.
+    /// `waiting` to start or to take over from another node, `running`, `failed` until it restarts, or `done`.
     pub state: &'static str,
-    /// Where a door listens.
+    /// A listener's address.
     pub listen: Option<String>,
     /// How often it failed since the node started.
     pub failures: u64,
     /// What went wrong last.
     pub last_failure: Option<String>,
-    /// Connections that are open now, or datagrams at work.
+    /// Open connections, or datagrams in progress.
     pub connections: u64,
-    /// Those that were turned away because of a bound.
+    /// Connections and datagrams rejected by a limit.
     pub refused: u64,
 }
 
-/// See the module.
+/// Tracks the status of one listener or task.
 #[derive(Debug)]
 pub(crate) struct Part(Mutex<PartStatus>);
 
@@ -61,7 +61,7 @@ impl Part {
         self.0.lock().state = state;
     }
 
-    /// A door is open at `address`.
+    /// Records that a listener is open at `address`.
     pub(crate) fn listens(&self, address: SocketAddr) {
         let mut status = self.0.lock();
         status.state = "running";
@@ -95,7 +95,7 @@ impl Drop for Open<'_> {
     }
 }
 
-/// The parts as Prometheus reads them.
+/// Formats the statuses as Prometheus metrics.
 pub(crate) fn metrics(parts: &[PartStatus]) -> String {
     /// `None` where the part has no such figure.
     type Value = fn(&PartStatus) -> Option<u64>;
@@ -106,10 +106,10 @@ pub(crate) fn metrics(parts: &[PartStatus]) -> String {
         ("failures_total", "counter", "How often the part failed and started again.", |part| {
             Some(part.failures)
         }),
-        ("connections", "gauge", "Connections open at the door.", |part| {
+        ("connections", "gauge", "Open connections of the listener.", |part| {
             (part.kind == "door").then_some(part.connections)
         }),
-        ("refused_total", "counter", "Connections and datagrams turned away because of a bound.", |part| {
+        ("refused_total", "counter", "Connections and datagrams rejected by a limit.", |part| {
             (part.kind == "door").then_some(part.refused)
         }),
     ];

@@ -1,5 +1,4 @@
-//! Keeps a part of a service going: what fails or panics starts again, after a pause that grows while it goes on failing.
-//! One part's failure reaches no other part.
+//! Restarts a part of a service after a failure or panic, with exponential backoff. Other parts are unaffected.
 
 use crate::error::{Failure, Panicked};
 use crate::host::Host;
@@ -13,10 +12,10 @@ use tokio::time::{Instant, sleep};
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Who ran for so long has recovered: the next failure is a first one.
+/// The backoff resets after a part has run this long.
 const STEADY_TIME: Duration = Duration::from_secs(60);
 
-/// Runs `work` until it is done or its service stops; again where it fails.
+/// Runs `work` until it completes or its service stops, and restarts it after a failure.
 pub(crate) async fn supervise<F>(part: &Part, host: &Host, work: impl Fn() -> F)
 where
     F: Future<Output = Result<(), Failure>>,
@@ -44,7 +43,7 @@ where
     }
 }
 
-/// What `work` comes to; a panic is a failure like others.
+/// Runs `work` and converts a panic into a failure.
 pub(crate) async fn caught<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     // What the panic left half done is dropped with the future: a service keeps its state in the cluster.
     AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|panic| {

@@ -1,4 +1,4 @@
-//! Work that goes on by itself while a node runs: on every node, or on one node at a time.
+//! Background tasks, which run on every node or on one node at a time.
 
 use crate::error::Failure;
 use crate::host::Host;
@@ -10,14 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How long a task may go on once its service is to stop; then it is dropped where it waits.
+/// The grace period at shutdown, after which a task is dropped.
 const STOP_TIME: Duration = Duration::from_millis(200);
 
 type Run = dyn Fn(Host) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync;
 
-/// Work without a caller. It runs until the service is to stop, and again, after a growing pause, where it fails or
-/// panics. One that ends well is done: it does not run again on this node before the node's next start, and on no other
-/// as long as this node can say so.
+/// A background task. It runs until shutdown, and restarts with backoff after a failure or panic. After it succeeds, it does
+/// not run on this node until the node restarts, nor on another node while this one holds its claim.
 ///
 /// When the process was paused for more than a second, the task is dropped before it runs again, and starts anew: it must not
 /// act on what it read, measured or queued before. State outside of its future is its own to discard.
@@ -61,8 +60,8 @@ impl Task {
         Self { runs_alone: true, ..Self::on_every_node(name, run) }
     }
 
-    /// Has the task go on after a pause of its process. For one that serves local clients or owns child processes, and decides
-    /// nothing from what it read before.
+    /// Keeps the task running after a process pause. For tasks that serve local clients or own child processes, and decide
+    /// nothing from earlier reads.
     #[must_use]
     pub fn surviving_pauses(self) -> Self {
         Self { survives_pauses: true, ..self }
@@ -105,7 +104,7 @@ impl Task {
                     self.run_here(host).await?;
                     *is_done = true;
                 }
-                // Done, or told to stop: no other node is to begin it while this one can say so.
+                // Keep the claim, so that no other node starts the finished task.
                 part.is("done");
                 host.stopping().await;
                 Ok(())
@@ -127,7 +126,7 @@ impl Task {
         }
     }
 
-    /// What the work comes to; nothing bad where the service stops first.
+    /// Runs the task on this node; shutdown counts as success.
     async fn run_here(&self, host: &Host) -> Result<(), Failure> {
         let over = async {
             host.stopping().await;

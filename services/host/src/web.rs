@@ -1,7 +1,6 @@
-//! How services ask programs of others.
+//! The HTTP client for external servers.
 
-/// Makes clients of HTTP for what is no node: they encrypt where a URL says `https`, trust whom this machine trusts, and use no
-/// proxy.
+/// Builds an HTTP client for external servers. It uses TLS for `https` URLs, this machine's trust store, and no proxy.
 pub fn web() -> reqwest::ClientBuilder {
     reqwest::Client::builder()
         .user_agent("flotilla")

@@ -16,11 +16,11 @@ pub const CLOCK_SPACE: &str = "flotilla-clock";
 /// See [`CLOCK_SPACE`].
 pub const CLOCK_KEY: &str = "clock";
 
-/// Each lease is shorter than the longest by up to so many milliseconds. Its TTL then tells it from another cluster's lease of
-/// the same number, after a restore.
+/// Each lease is shorter than the maximum by up to this many milliseconds. After a restore, its TTL distinguishes it from
+/// another cluster's lease with the same id.
 const TTL_VARIATION_MS: u64 = 1 << 30;
 
-/// How long one node may take to look at the lease.
+/// The timeout of a lease lookup at one node.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The key's value, as JSON.
@@ -32,7 +32,7 @@ pub(super) struct Anchor {
     end_ms: u64,
     /// The Unix time minus the cluster time.
     pub(super) wall_offset_ms: i64,
-    /// Set while an upgrade is under way: nodes of a build without cluster time judge stored deadlines by their wall clocks.
+    /// Set during an upgrade, while nodes without cluster time compare stored deadlines with their wall clocks.
     #[serde(default)]
     pub(super) follows_wall_time: bool,
 }
@@ -45,9 +45,9 @@ pub(super) struct StoredAnchor {
     unchanged: Expect,
 }
 
-/// Reads and writes the key, and looks at its lease.
+/// Reads and writes the key, and looks up its lease.
 pub(super) struct AnchorStore {
-    /// Finds the space absent where the clock was never used.
+    /// Does not create the space, which is absent if the clock was never used.
     reader: Client,
     /// Creates the space.
     writer: Client,
@@ -117,7 +117,7 @@ impl AnchorStore {
         Err(Error::Unavailable { attempts, last: format!("the cluster time cannot be read: {last}") })
     }
 
-    /// Anchors the clock to a new lease, on which it goes on from `reading`. Of several nodes that do so at once, one succeeds.
+    /// Anchors the clock to a new lease, continuing from `reading`. Of several concurrent nodes, one succeeds.
     pub(super) async fn create(
         &self,
         stored: StoredAnchor,

@@ -1,8 +1,8 @@
-//! What recent readings of the cluster clock say about the time now. Pure: instants are arguments.
+//! Estimates the current cluster time from recent readings. Pure: instants are arguments.
 //!
 //! Each reading bounds the time by its round trip, and consistent readings narrow each other. Replicated time can also fall
-//! behind, when its group restarts or loses its quorum. Other nodes then go by their earlier readings for up to [`VALIDITY`],
-//! so the upper bound stays with those for longer: a deadline that this node sets must not look past to them.
+//! behind when its group restarts or loses its quorum. Other nodes then use their earlier readings for up to [`VALIDITY`],
+//! so the upper bound keeps those readings for longer: a deadline that this node sets must not appear expired to them.
 
 use crate::pause::GAP_MS_MAX;
 use client::ClusterTime;
@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a node goes by its last reading while it gets no new one. Longer than an election.
+/// How long a node uses its last reading without a new one. Longer than an election.
 pub(super) const VALIDITY: Duration = Duration::from_secs(5);
 
 /// How long a reading counts towards the upper bound.
@@ -22,10 +22,10 @@ const HISTORY_INTERVAL: Duration = Duration::from_millis(100);
 /// Cluster time never falls further behind a valid estimate. If it does, the clock was replaced, as by a restore.
 const SETBACK_MS_MAX: u64 = 10_000;
 
-/// Monotonic clocks differ by at most one part in so many: NTP slews each by up to 500 ppm.
+/// The inverse of the maximum drift between monotonic clocks: NTP slews each by up to 500 ppm.
 const DRIFT_DIVISOR: u64 = 1_000;
 
-/// A gap must exceed so many milliseconds, plus one part in so many of the time between the readings for a bad oscillator.
+/// A gap must exceed this many milliseconds, plus a fraction of the time between the readings to allow for a bad oscillator.
 const GAP_MS_MIN: u64 = 100;
 const GAP_DIVISOR: u64 = 50;
 
@@ -36,12 +36,12 @@ pub(super) struct Reading {
     pub(super) at: Instant,
 }
 
-/// See the [module](self).
+/// Combines recent readings into bounds on the current time.
 #[derive(Clone, Debug)]
 pub(super) struct TimeEstimate {
     /// Of the last [`HISTORY`], the newest last.
     readings: VecDeque<Reading>,
-    /// What they add up to.
+    /// The combined bounds.
     combined: Reading,
     /// Neither bound falls below what callers may have seen.
     floor: ClusterTime,
@@ -86,14 +86,14 @@ impl TimeEstimate {
     pub(super) fn time(&self, now: Instant) -> ClusterTime {
         let time = self.combined.extrapolate(now);
         let earliest_ms = time.earliest_ms().max(self.floor.earliest_ms());
-        // While the floor holds the time up, an offset that makes up for the setback would put the time of day ahead.
+        // While the floor holds the time up, an offset that compensates for the regression would put the wall time ahead.
         let unheld_offset_ms =
             time.wall_offset_ms().saturating_sub_unsigned(earliest_ms - time.earliest_ms());
         let offset_ms = time.wall_offset_ms().min(unheld_offset_ms.max(self.floor.wall_offset_ms()));
         ClusterTime::new(earliest_ms, time.latest_ms().max(self.floor.latest_ms()), offset_ms)
     }
 
-    /// Takes a newer reading.
+    /// Adds a newer reading.
     pub(super) fn add(&mut self, reading: Reading) {
         let now = reading.at;
         let floor = self.time(now.min(self.combined.at + VALIDITY));

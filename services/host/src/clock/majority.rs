@@ -10,7 +10,7 @@ use tokio::time::Instant;
 /// A wall clock that differs from most nodes' by more is reported, in milliseconds.
 pub const CLOCK_SKEW_MS_MAX: u64 = 1_000;
 
-/// Most clocks must lie within so many milliseconds of each other for a step of the agreed time.
+/// Most clocks must agree within this many milliseconds before the agreed time steps.
 const STEP_SPREAD_MS_MAX: u64 = 10_000;
 
 /// How long most clocks must show another time before the agreed time steps there.
@@ -24,7 +24,7 @@ pub(super) struct WallRange {
     pub(super) at: Instant,
 }
 
-/// What one round of questions to all nodes has found.
+/// The result of polling all nodes' clocks once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ClockPoll {
     /// The true time lies in it while most clocks are right.
@@ -43,7 +43,7 @@ pub(super) struct AgreedWallClock {
 }
 
 impl ClockPoll {
-    /// What most of `node_count` nodes say at `now`; `None` where no more than half have answered.
+    /// The majority's range for `node_count` nodes at `now`; `None` unless more than half responded.
     pub(super) fn of(clocks: &[WallRange], node_count: usize, now: Instant) -> Option<Self> {
         let clocks = clocks.iter().map(|clock| clock.extrapolate(now));
         let (mut lows, mut highs): (Vec<u64>, Vec<u64>) =
@@ -86,7 +86,7 @@ impl WallRange {
 }
 
 impl AgreedWallClock {
-    /// Takes what most nodes say now. Returns whether the cluster's time of day may be corrected by it.
+    /// Records a poll. Returns whether it may correct the cluster's wall time.
     pub(super) fn observe(&mut self, poll: ClockPoll) -> bool {
         let range = poll.range;
         let step = self.step.filter(|step| step.agrees_with(range)).unwrap_or(range);
@@ -100,7 +100,7 @@ impl AgreedWallClock {
         false
     }
 
-    /// The time by `poll`. Where its clocks disagree, the part of it that is nearest to the time that was agreed before.
+    /// The time by `poll`. If its clocks disagree, the part nearest to the previously agreed time.
     pub(super) fn nearest(&self, poll: ClockPoll) -> WallRange {
         let accepted = self.accepted.filter(|_| poll.spread_ms > CLOCK_SKEW_MS_MAX);
         accepted.map_or(poll.range, |accepted| accepted.clamped_to(poll.range))

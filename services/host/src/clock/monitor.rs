@@ -14,14 +14,14 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// Where a node tells its wall clock, and where one of a build without this path does.
+/// The path of a node's wall clock, and the fallback for older builds.
 pub const CLOCK_PATH: &str = "/v1/services/clock";
 const STATUS_PATH: &str = "/v1/status";
 
 /// How long a poll waits for the list of nodes, and for a node.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How far a node's wall clock is from most nodes'. Clones are the same.
+/// How far a node's wall clock is from most nodes'. Clones share the value.
 #[derive(Clone, Debug, Default)]
 pub struct ClockSkew(Arc<AtomicI64>);
 
@@ -41,11 +41,11 @@ pub struct NodeClock {
 pub(super) enum PollWait {
     /// Those of a majority that agrees.
     Majority,
-    /// All, which also tells the nodes' builds.
+    /// All responses, which also reveal the nodes' builds.
     All,
 }
 
-/// See the [module](self).
+/// Polls the nodes' wall clocks and publishes this node's skew.
 pub(super) struct ClockMonitor {
     node: NodeId,
     client: Client,
@@ -126,7 +126,7 @@ impl ClockMonitor {
         WallRange { low_ms: clock_ms, high_ms: clock_ms.saturating_add(1), at: Instant::now() }
     }
 
-    /// Whether a node's services go by its own wall clock; `None` until one has said so, or all have said otherwise.
+    /// Whether any node's services use its own wall clock; `None` until one such node, or every node, has responded.
     pub(super) fn has_old_builds(&self) -> Option<bool> {
         self.state.lock().has_old_builds
     }

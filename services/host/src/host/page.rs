@@ -1,4 +1,4 @@
-//! A service's page in the console: markup for what stands between the console's own head and foot.
+//! A service's console page: the markup between the console's header and footer.
 
 use super::{Host, Identity};
 use crate::error::Failure;
@@ -11,17 +11,17 @@ use std::sync::Arc;
 
 type Render = dyn Fn(Host, PageRequest) -> BoxFuture<'static, Result<Markup, Failure>> + Send + Sync;
 
-/// What a service shows people, at `/<name>` in the console.
+/// A service's page, at `/<name>` in the console.
 #[derive(Clone)]
 pub struct Page {
     title: &'static str,
     render: Arc<Render>,
 }
 
-/// Who looks at a page, and at what of it.
+/// A request for a console page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PageRequest {
-    /// Who asks.
+    /// The caller.
     pub caller: Caller,
     /// What follows `/<name>/` in the address; empty for the page itself.
     pub path: String,
@@ -37,8 +37,8 @@ pub struct ServicePage {
 }
 
 impl Page {
-    /// A page called `title`, whose content `render` makes anew for each request. Text in `(…)` of [`maud::html!`] stays
-    /// text. `render` is given the host, and must not hold on to one: the node holds its pages, and would never end.
+    /// A page called `title`, which `render` builds for each request. [`maud::html!`] escapes text in `(…)`. `render`
+    /// receives the host and must not capture one: the node owns its pages, so that would be a reference cycle.
     pub fn new<F, R>(title: &'static str, render: F) -> Self
     where
         F: Fn(Host, PageRequest) -> R + Send + Sync + 'static,
@@ -47,7 +47,7 @@ impl Page {
         Self { title, render: Arc::new(move |host, request| Box::pin(render(host, request))) }
     }
 
-    /// The page as that of the service that `host` belongs to.
+    /// Binds the page to the service of `host`.
     pub(crate) fn of(self, host: &Host) -> ServicePage {
         ServicePage { service: host.service.clone(), page: self }
     }
@@ -75,7 +75,7 @@ impl ServicePage {
     /// The page's content. `host` is that of the service that asks for it.
     ///
     /// # Errors
-    /// The service's own, for people.
+    /// The service's error, for display.
     pub async fn render(&self, host: &Host, request: PageRequest) -> Result<Markup, Failure> {
         let host = Host { node: host.node.clone(), service: self.service.clone() };
         (self.page.render)(host, request).await

@@ -1,4 +1,4 @@
-//! Who has no token, or one that is not for the service, uses none of it.
+//! A service rejects callers without a token that covers it.
 
 use crate::network::Network;
 use crate::rig::{Node, eventually};
@@ -77,7 +77,7 @@ async fn told(address: &str, text: &str) -> String {
     answer
 }
 
-/// At a door for lines, the first one says the token, and nothing is done without it.
+/// At a line-based listener, the first line must carry the token.
 #[tokio::test]
 async fn lines_begin_with_a_token() {
     let node = node(|| Door::tcp("door", Right::Write, echo), access(&[])).await;
@@ -97,7 +97,7 @@ async fn lines_begin_with_a_token() {
     }
 }
 
-/// Who has not said who they are is not heard out: a line that can be no token is refused before its end.
+/// An overlong authentication line is rejected before it ends.
 #[tokio::test]
 async fn strangers_are_not_heard_out() {
     let node = node(|| Door::tcp("door", Right::Write, echo), access(&[])).await;
@@ -108,7 +108,7 @@ async fn strangers_are_not_heard_out() {
     assert_eq!(&answer, b"unauthorized: ");
 }
 
-/// A connection ends once its token is good no more.
+/// Revoking a token closes its connections.
 #[tokio::test]
 async fn a_revoked_token_ends_its_connections() {
     let access = access(&[]);
@@ -121,7 +121,7 @@ async fn a_revoked_token_ends_its_connections() {
     assert_eq!(stream.read(&mut answer).await.expect("a gentle end"), 0);
 }
 
-/// A door that cannot ask stays closed, until an operator says that all may come.
+/// A listener that cannot authenticate stays closed until the operator makes it public.
 #[tokio::test]
 async fn doors_that_cannot_ask_stay_closed() {
     let door = || Door::tcp("door", Right::Write, echo).for_the_public();
@@ -133,7 +133,7 @@ async fn doors_that_cannot_ask_stay_closed() {
     assert_eq!(told(&address(&open).await, "hello\n").await, "<hello>");
 }
 
-/// Each request at a door that speaks HTTP says its token, in any of the ways that its callers know.
+/// An HTTP listener accepts a token in every supported form.
 #[tokio::test]
 async fn requests_at_doors_say_a_token() {
     let door = || Door::http("door", Right::Write, Router::new().route("/", get("in")));
@@ -152,7 +152,7 @@ async fn requests_at_doors_say_a_token() {
     assert_eq!(ask("/?token=anonymous", "").await, "401");
 }
 
-/// An HTTP door closes the connection after it refuses a request, and keeps it open after it admits one.
+/// An HTTP listener closes the connection after rejecting a request, and keeps it open after admitting one.
 #[tokio::test]
 async fn refused_requests_close_the_connection() {
     let door = || Door::http("door", Right::Write, Router::new().route("/", get("in")));
@@ -164,7 +164,7 @@ async fn refused_requests_close_the_connection() {
     assert_eq!(statuses, ["200", "200", "401"]);
 }
 
-/// A door with a route that takes a body, and one whose answer never ends.
+/// A listener with a route that takes a body, and one whose response never ends.
 fn waiting_door() -> Door {
     let silent = async || Body::from_stream(stream::pending::<Result<String, Infallible>>());
     Door::http("door", Right::Read, Router::new().route("/", get(silent).put(async |body: String| body)))
@@ -189,7 +189,7 @@ async fn read_until(stream: &mut TcpStream, end: &str) -> String {
     text
 }
 
-/// At an HTTP door, a revocation refuses a request whose body arrives with it, and ends a streamed answer.
+/// At an HTTP listener, a revocation rejects a request whose body arrives with it, and ends a streamed response.
 #[tokio::test]
 async fn requests_at_doors_end_with_their_token() {
     let access = access(&[]);
@@ -209,7 +209,7 @@ async fn requests_at_doors_end_with_their_token() {
     }
 }
 
-/// The waiting requests of one token leave connections of an HTTP door to other tokens.
+/// One token's waiting requests leave connections of an HTTP listener for other tokens.
 #[tokio::test]
 async fn one_token_leaves_a_door_to_others() {
     let mut settings = Settings { is_enabled: true, ..Settings::listening("127.0.0.1:0") };
@@ -240,7 +240,7 @@ async fn dropped_changes_are_audited() {
     assert_eq!((entry.what.as_str(), entry.status), ("PUT /v1/madeup", access::UNANSWERED));
 }
 
-/// Routes need what they say, and a browser is shown where to sign in.
+/// Routes require their declared rights, and a browser is directed to the sign-in page.
 #[tokio::test]
 async fn routes_need_their_rights() {
     let access = access(&[]);

@@ -1,4 +1,4 @@
-//! Doors, on real sockets of this machine.
+//! Listeners, on real local sockets.
 
 use crate::network::Network;
 use crate::rig::{Node, eventually};
@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 
-/// Says each line back, and farewell.
+/// Echoes each line, then sends a goodbye.
 async fn echo(_host: Host, mut connection: Connection) -> Result<(), Failure> {
     while let Some(line) = connection.line().await? {
         assert_ne!(line, "panic");
@@ -42,7 +42,7 @@ async fn said(address: &str, text: &[u8]) -> TcpStream {
     stream
 }
 
-/// Lines arrive whole however they are cut, and the last answer arrives though its reader goes on sending.
+/// Lines arrive whole however they are split, and the last response arrives even while the client keeps sending.
 #[tokio::test]
 async fn lines_come_whole() {
     let (_node, address) = node(|_| {}).await;
@@ -52,8 +52,7 @@ async fn lines_come_whole() {
     assert_eq!(rest(stream).await, "<one><two><><ü>bye");
 }
 
-/// A line that is too long, one that is no text, a browser's request, and a silence that is too long end their connection,
-/// and a panic its own: others go on.
+/// An overlong or non-UTF-8 line, a browser's request, a timeout or a panic closes only its own connection.
 #[tokio::test]
 async fn one_visitor_harms_no_other() {
     let (node, address) = node(|bounds| {
@@ -80,7 +79,7 @@ async fn one_visitor_harms_no_other() {
     assert_eq!((part.state, part.failures), ("running", 0));
 }
 
-/// Who comes when all places are taken is turned away, and counted.
+/// Connections over the limit are rejected and counted.
 #[tokio::test]
 async fn places_are_bounded() {
     let (node, address) = node(|bounds| bounds.connections_max = 1).await;
@@ -93,7 +92,7 @@ async fn places_are_bounded() {
     eventually("its place is free", || (node.part("lines").connections == 0).then_some(())).await;
 }
 
-/// When the service stops, its visitors are told in its own words.
+/// At shutdown the service can still write to its clients.
 #[tokio::test]
 async fn a_stop_is_gentle() {
     let (node, address) = node(|_| {}).await;
@@ -105,7 +104,7 @@ async fn a_stop_is_gentle() {
     TcpStream::connect(&address).await.expect_err("the door is closed");
 }
 
-/// A datagram is answered to where it came from, and one that is too long is not looked at.
+/// A reply goes to the datagram's source, and an oversized datagram is dropped.
 #[tokio::test]
 async fn datagrams_are_answered() {
     let mut settings = Settings::listening("beats=127.0.0.1:0");

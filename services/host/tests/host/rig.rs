@@ -1,4 +1,4 @@
-//! Nodes that run a service which a test makes up.
+//! Nodes that run a stub service.
 
 use crate::network::Network;
 use axum::Router;
@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// What a test makes up.
+/// A service whose parts the test defines.
 pub struct MadeUp<F>(pub F);
 
 impl<F: Fn(&Host) -> Parts + Send + Sync + 'static> Service for MadeUp<F> {
@@ -25,7 +25,7 @@ impl<F: Fn(&Host) -> Parts + Send + Sync + 'static> Service for MadeUp<F> {
     }
 }
 
-/// One node's way into the cluster, which can be cut.
+/// A node's link to the cluster, which can be cut.
 #[derive(Debug)]
 pub struct Link {
     network: Network,
@@ -64,7 +64,7 @@ impl Node {
         Self::asking(network, id, settings, Access::default(), parts).await
     }
 
-    /// One whose callers need a token, where `access` says so.
+    /// A node with the given access configuration.
     pub async fn asking(
         network: &Network,
         id: u64,
@@ -86,13 +86,13 @@ impl Node {
         Self { services, router, link }
     }
 
-    /// How the part called `name` fares.
+    /// The status of the part called `name`.
     pub fn part(&self, name: &str) -> PartStatus {
         self.services.parts().into_iter().find(|part| part.name == name).expect("a part of the service")
     }
 }
 
-/// Waits until `look` sees something.
+/// Polls `look` until it returns a value.
 pub async fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let looking = async {
         loop {

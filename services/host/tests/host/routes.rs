@@ -1,4 +1,4 @@
-//! Routes: what passes before a service sees it, and how errors are told.
+//! Routes: the checks before a handler runs, and error responses.
 
 use crate::network::Network;
 use crate::rig::Node;
@@ -81,7 +81,7 @@ async fn bodies_are_bounded() {
     assert_eq!(taken, (StatusCode::OK, "3145728".to_owned()));
 }
 
-/// Whatever goes wrong is told as a problem: by the service, by an extractor, or by a panic, which harms one request.
+/// Errors from a service, an extractor or a panic become problem documents; a panic fails only its request.
 #[tokio::test]
 async fn errors_are_problems() {
     async fn lost() -> Problem {
@@ -121,7 +121,7 @@ async fn errors_are_problems() {
     assert!(status == StatusCode::NOT_FOUND && problem.contains("\"code\":\"unknown_path\""), "{problem}");
 }
 
-/// Who asks a service that is off hears that, and which setting turns it on.
+/// A disabled service's response names the setting that enables it.
 #[tokio::test]
 async fn a_service_that_is_off_says_so() {
     let off = Settings { is_enabled: false, ..Settings::default() };
