@@ -1,4 +1,4 @@
-//! What it costs to do things together: transactions beside puts, leases that are kept alive, numbers of a sequence.
+//! Benchmarks coordination: transactions compared with puts, lease renewals and sequences.
 
 use crate::leftovers::{Ended, Gate, Own, removed_after};
 use crate::say;
@@ -11,30 +11,30 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// What the keys begin with.
+/// The key prefix.
 const PREFIX: &str = "bench-agree/";
 
-/// How long the leases last that are kept alive: nothing is left of them soon after the end.
+/// The TTL of the renewed leases, short so that they expire soon after the run.
 const TTL: Duration = Duration::from_secs(20);
 
-/// How much is asked for.
+/// Options of the coordination benchmark.
 #[derive(Debug, Args)]
 pub struct AgreeArgs {
-    /// How many of each are done one by one, in turns, to compare their latencies.
+    /// Number of sequential operations of each kind, interleaved to compare their latencies.
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(10..=1_000_000))]
     count: u32,
-    /// How many callers there are at once, to measure what the cluster does in a second.
+    /// Number of concurrent callers in the throughput measurements.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     callers: u32,
-    /// For how long each of these is measured.
+    /// Duration of each throughput measurement, in seconds.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
 }
 
-/// Measures the cluster of `nodes`. Its keys are gone at the end.
+/// Benchmarks the cluster of `nodes` and removes its own keys afterwards.
 ///
 /// # Errors
-/// Where an operation fails.
+/// Fails if an operation fails.
 pub async fn run<S>(nodes: &[String], args: &AgreeArgs, stop: impl AsyncFnMut() -> S) -> Result<Ended<S>> {
     let client = crate::connect(nodes, client::Config::default()).await?;
     let gate = Gate::open();
@@ -65,8 +65,8 @@ async fn measure(args: &AgreeArgs, client: &Client, gate: &Gate) -> Result<()> {
     keep_alive(args, client, gate).await
 }
 
-/// Two keys, in one shard or in different ones. No key is among those of both kinds: one that was just changed in two shards is
-/// held for a moment longer.
+/// Two keys in one shard or in different shards. The two pairs share no key, because a cross-shard transaction keeps its
+/// keys locked slightly longer.
 fn keys(cluster: &Cluster, are_together: bool) -> Result<[String; 2]> {
     let first = format!("{PREFIX}{{{}}}", if are_together { "together" } else { "apart" });
     let shard = |key: &String| cluster.shard_of(key);
@@ -75,7 +75,7 @@ fn keys(cluster: &Cluster, are_together: bool) -> Result<[String; 2]> {
     Ok([first, other.context("the cluster has too few shards, or too many")?])
 }
 
-/// Puts and transactions one by one, in turns, so that what slows one down slows the others as well.
+/// Interleaves sequential puts and transactions, so that noise affects them equally.
 async fn latencies(args: &AgreeArgs, client: &Client, cluster: &Cluster, gate: &Gate) -> Result<()> {
     let (together, apart) = (keys(cluster, true)?, keys(cluster, false)?);
     let mut tallies = [Tally::new()?, Tally::new()?, Tally::new()?];
@@ -108,7 +108,7 @@ async fn latencies(args: &AgreeArgs, client: &Client, cluster: &Cluster, gate: &
     ))
 }
 
-/// One operation of a caller, by the callers' and its own number.
+/// One operation, given the caller's index and the operation's index.
 type Work = fn(Client, u32, u64) -> BoxFuture<'static, Result<(), Error>>;
 
 async fn throughput(

@@ -1,5 +1,5 @@
-//! Three nodes of flotilla, each a process of its own on this machine with its settings as they are by default, but for
-//! those that were asked for and its share of the processors. Where they listen and where their data lies stays the same when they are started again.
+//! Three local flotilla processes with default settings, apart from overrides and their share of the CPUs. Their addresses
+//! and data directories persist across restarts.
 
 use crate::ports;
 use crate::servers::{Program, START_TIME, Servers};
@@ -9,21 +9,21 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How many nodes there are, so that each has every group's keys.
+/// The number of nodes; each holds a replica of every group.
 pub(crate) const NODES: usize = 3;
 
-/// What to do where the executable is gone, which is this very program unless another was named.
+/// The hint for a missing executable, which is this program unless another was given.
 const ADVICE: &str = "was it moved or replaced meanwhile?";
 
-/// The nodes, as they were started last.
+/// The nodes as most recently started.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     executable: PathBuf,
-    /// What they are shown by whom they serve; by default nothing.
+    /// The credentials that clients present; none by default.
     pub(crate) credentials: Credentials,
-    /// What each node is started with.
+    /// Each node's command-line arguments.
     arguments: Vec<Vec<OsString>>,
-    /// Where they answer HTTP, `host:port`.
+    /// The nodes' HTTP addresses, as `host:port`.
     pub(crate) http: Vec<String>,
     pub(crate) pids: Vec<u32>,
 }
@@ -38,7 +38,7 @@ impl Cluster {
     /// ready.
     ///
     /// # Errors
-    /// There are no free ports, no such program, or a node that ended by itself or is not ready in time.
+    /// No ports are free, the program is missing, or a node exited or was not ready in time.
     pub(crate) async fn start(
         servers: &mut Servers,
         executable: &Path,
@@ -51,7 +51,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The same cluster before its first start.
+    /// Configures the cluster without starting it.
     ///
     /// # Errors
     /// There are no free ports.
@@ -80,7 +80,7 @@ impl Cluster {
         Ok(Self { executable, credentials, arguments, http, pids: Vec::new() })
     }
 
-    /// Has a node, counted from 0, read a configuration file as well from its next start on.
+    /// Adds a configuration file for the next start of a node, indexed from 0.
     pub(crate) fn configure(&mut self, node: usize, file: &Path) {
         self.arguments[node].extend([OsString::from("--config"), file.into()]);
     }
@@ -103,11 +103,10 @@ impl Cluster {
         servers.start(Program { name, path, arguments, advice: ADVICE })
     }
 
-    /// Stops one node after the other and starts it again, each only once the one before is ready: as `executable`, or as
-    /// what it was where none is named.
+    /// Restarts the nodes one at a time, waiting until each is ready. Switches to `executable` if it is given.
     ///
     /// # Errors
-    /// A node did not stop well, or was not ready in time.
+    /// A node did not stop cleanly or was not ready in time.
     pub(crate) async fn restart_in_turns(
         &mut self,
         servers: &mut Servers,
@@ -128,7 +127,7 @@ impl Cluster {
     /// Waits until each node is ready.
     ///
     /// # Errors
-    /// One ended by itself, or they are not in time.
+    /// A node exited or was not ready in time.
     pub(crate) async fn until_ready(&self, servers: &mut Servers, time: Duration) -> Result<()> {
         self.until_answered(&self.http, servers, time).await
     }
@@ -145,10 +144,10 @@ impl Cluster {
         servers.until("flotilla's nodes are ready", time, ready).await
     }
 
-    /// For the nodes' pages, on connections of its own.
+    /// An HTTP client for the nodes, with its own connections.
     ///
     /// # Errors
-    /// There can be no HTTP requests.
+    /// The HTTP client cannot be built.
     pub(crate) fn pages(&self) -> Result<reqwest::Client> {
         crate::http_as(&self.credentials)
     }

@@ -1,7 +1,6 @@
-//! Connections that stand in others' way: thousands that ask for nothing, and some that never come to the end of their
-//! request.
+//! Background connections that occupy a node: idle ones, and slow ones that never finish their request.
 //!
-//! Whoever is sent away comes again after a moment, as a crowd does. How the others are served meanwhile is for the load to say.
+//! A closed connection reconnects after a pause. The load benchmark measures the effect on other clients.
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
@@ -12,40 +11,40 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// The time between two bytes of a slow one, and before one that was sent away comes again.
+/// The delay between a slow connection's bytes, and before reconnecting.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a node may take to accept a connection.
 const CONNECT_TIME: Duration = Duration::from_secs(20);
 
-/// So many connect at once.
+/// The number of concurrent connection attempts.
 const STRIDE: usize = 100;
 
-/// What a slow one has to say, over and over: the beginning of a request, or of a handshake.
+/// What a slow connection sends: the start of a request or of a TLS handshake.
 const REQUEST: &[u8] = b"GET /v1/kv/slow HTTP/1.1\r\nhost: localhost\r\nx-slow: ";
 const HANDSHAKE: &[u8] = &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3];
 
-/// Who stands around.
+/// Options for idle and slow connections.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct CrowdArgs {
-    /// How many idle connections to hold open beside the load, shared out over the nodes.
+    /// Number of idle connections to hold open during the load, spread over the nodes.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=60_000))]
     idle: u32,
-    /// How many connections beside the load say a byte a second and never end their request.
+    /// Number of slow connections that send one byte per second and never finish their request.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=10_000))]
     slow: u32,
 }
 
-/// The connections, until it is dropped.
+/// Holds the connections open until dropped.
 pub(crate) struct Crowd {
     _standing: JoinSet<()>,
 }
 
 impl Crowd {
-    /// Gathers before `nodes`, each as `http://host:port`.
+    /// Opens the connections to `nodes`, each given as `http://host:port`.
     ///
     /// # Errors
-    /// Where a node takes no connection at all.
+    /// Fails if a node does not accept a connection.
     pub(crate) async fn gather(args: CrowdArgs, nodes: &[String]) -> Result<Self> {
         let addresses = nodes.iter().map(|node| {
             let (scheme, address) = node.split_once("://").context("a node has no scheme")?;
@@ -69,7 +68,7 @@ impl Crowd {
             }
         }
         if idle + slow > 0 {
-            crate::tell(&format!("{idle} idle connections and {slow} slow ones stand around"))?;
+            crate::tell(&format!("{idle} idle connections and {slow} slow ones are open"))?;
         }
         Ok(Self { _standing: standing })
     }
@@ -79,7 +78,7 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
     timeout(CONNECT_TIME, TcpStream::connect(address)).await?
 }
 
-/// Stays, and comes again whenever it is sent away.
+/// Holds a connection open and reconnects whenever it is closed.
 async fn stand(stream: TcpStream, address: String, words: Option<&'static [u8]>) {
     let mut stream = Some(stream);
     loop {
@@ -118,7 +117,7 @@ mod tests {
     use super::*;
     use tokio::net::TcpListener;
 
-    /// Idle ones say nothing, slow ones never end, and who is sent away comes again.
+    /// Idle connections send nothing, slow ones never finish, and closed ones reconnect.
     #[tokio::test]
     async fn a_crowd_stands_around() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");

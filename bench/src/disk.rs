@@ -1,8 +1,7 @@
-//! What was written to a disk, as its driver counts it: by all processes, and only what reached it.
+//! Bytes written to a block device by all processes, as its driver counts them.
 //!
-//! The kernel's count for a process is another: of what a write made dirty in the cache it counts the whole piece in which
-//! the cache keeps it. In a file that was given its size in advance such a piece is up to a mebibyte, of which a sync of a
-//! few bytes writes one block.
+//! The kernel's per-process count differs: it charges the whole page-cache chunk that a write dirties. In a preallocated
+//! file that is up to 1 MiB, although syncing a few bytes writes one block.
 
 use anyhow::{Context, Result};
 use rustix::fs::{major, minor};
@@ -15,12 +14,12 @@ const SECTOR_BYTES: u64 = 512;
 /// The disk of a directory.
 #[derive(Clone, Debug)]
 pub(crate) struct Disk {
-    /// Where the kernel keeps its counters; `None` where it has none, as for a file system in memory.
+    /// The counters' file; `None` if there is none, as for an in-memory file system.
     counters: Option<PathBuf>,
 }
 
 impl Disk {
-    /// Of `dir`.
+    /// Finds the device that holds `dir`.
     ///
     /// # Errors
     /// There is no such directory.
@@ -30,7 +29,7 @@ impl Disk {
         Ok(Self { counters: counters.exists().then_some(counters) })
     }
 
-    /// How many bytes were written to it so far; `None` where that is not known.
+    /// Bytes written so far; `None` if unknown.
     pub(crate) fn written_bytes(&self) -> Result<Option<u64>> {
         let Some(counters) = &self.counters else { return Ok(None) };
         let page = std::fs::read_to_string(counters);

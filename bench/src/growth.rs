@@ -1,8 +1,8 @@
-//! How throughput and memory grow: with the values' size, the keys, the groups, and the operations in flight; and with
-//! the keys also how long a cluster takes to be back after all its nodes were killed.
+//! Measures how throughput and memory scale with value size, key count, groups and concurrency. The key-count series also
+//! measures recovery after all nodes are killed.
 //!
-//! Each point has a cluster of three new nodes to itself, which is filled, written, read, looked at, and ended with its
-//! data before the next begins: nothing that one leaves behind is measured with another.
+//! Each point gets a new three-node cluster, which is filled, measured and removed before the next starts, so points cannot
+//! affect each other.
 
 mod point;
 mod row;
@@ -30,25 +30,25 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a cluster may take to be back, and how often the bench asks it at least.
+/// The recovery timeout, and the retry interval during recovery.
 const RECOVERY_TIME: Duration = client::DEADLINE_MAX;
 const ASK_PACE: Duration = Duration::from_millis(50);
 
-/// What is to grow, and how far.
+/// Options of the scaling benchmark.
 #[derive(Debug, Args)]
 pub struct GrowthArgs {
-    /// What grows.
+    /// The parameters to vary.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "value-size,data-set,groups,clients")]
     series: Vec<Series>,
     /// The values' sizes in bytes, for value-size.
     #[arg(long, value_delimiter = ',', value_name = "N,N", default_value = "16,256,4096,65536,1048576",
         value_parser = clap::value_parser!(u64).range(1..=1_048_576))]
     value_bytes: Vec<u64>,
-    /// How many keys there are, for data-set; those for which memory does not suffice are left out.
+    /// Key counts, for data-set; counts that do not fit in memory are skipped.
     #[arg(long, value_delimiter = ',', value_name = "N,N", default_value = "10000,100000,1000000,3000000,10000000",
         value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     keys: Vec<u64>,
-    /// How many groups the clusters are born with, for groups.
+    /// Initial numbers of groups, for groups.
     #[arg(long, value_delimiter = ',', value_name = "N,N", default_value = "1,4,16,64",
         value_parser = clap::value_parser!(u64).range(1..=256))]
     groups: Vec<u64>,
@@ -56,7 +56,7 @@ pub struct GrowthArgs {
     #[arg(long, value_delimiter = ',', value_name = "N,N", default_value = "1,16,64,256,1024,4096",
         value_parser = clap::value_parser!(u64).range(1..=65_536))]
     clients: Vec<u64>,
-    /// How long to measure puts and gets of each point, in seconds, after a fifth of it unmeasured.
+    /// Seconds to measure puts and gets at each point, after a warm-up of a fifth of that.
     #[arg(long, value_name = "N", default_value_t = 5,
         value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
@@ -64,8 +64,8 @@ pub struct GrowthArgs {
     trial: Trial,
 }
 
-/// Measures clusters of flotilla, whose executable is `flotilla`, one after the other, until all are measured or `stop`
-/// names a signal. Either way, and after any error, no server is left behind.
+/// Benchmarks one cluster after another with the executable `flotilla`, until done or `stop` yields a signal. Always stops
+/// its servers.
 ///
 /// # Errors
 /// A server that cannot be started, or the first operation that failed.
@@ -96,7 +96,7 @@ async fn measure_all(args: &GrowthArgs, flotilla: &Path, dir: &Path, servers: &m
             }
             crate::tell(&format!("{}: a new cluster", point.name()))?;
             let measured = measure_one(&point, args, flotilla, dir, servers).await;
-            // That a server is gone explains why its operations failed.
+            // A dead server explains failed operations, so check for that first.
             servers.check()?;
             let row = measured.with_context(|| point.name())?;
             end(&point, dir, servers).await?;
@@ -117,7 +117,7 @@ fn say_row(output: Output, table: &mut Table, row: &Row) -> Result<()> {
     output.say(&table.add(row.cells()), Some(&object.to_string()))
 }
 
-/// Says why a point is not measured, and returns that for the page.
+/// Prints why a point is skipped and returns that for the report.
 fn leave_out(output: Output, point: &Point, why: String) -> Result<Fact> {
     let object = json!({"kind": "left-out", "series": point.series, "at": point.at, "why": why});
     output.say(&format!("{}: {why}", point.name()), Some(&object.to_string()))?;
@@ -178,7 +178,7 @@ async fn recover(cluster: &mut Cluster, keys: u64, servers: &mut Servers) -> Res
     cluster.spawn(servers)?;
     let cluster = &*cluster;
     let answers = async {
-        // A client of its own, that knows nothing yet and tries often.
+        // A new client with no cached view and a short retry interval.
         let config = client::Config {
             deadline: RECOVERY_TIME,
             backoff_min: ASK_PACE,
@@ -201,7 +201,7 @@ async fn recover(cluster: &mut Cluster, keys: u64, servers: &mut Servers) -> Res
     Ok(Recovery { answers_s, ready_s })
 }
 
-/// Ends a point's cluster. Its data is not needed any more.
+/// Kills a point's cluster and removes its data.
 async fn end(point: &Point, dir: &Path, servers: &mut Servers) -> Result<()> {
     servers.kill_all().await?;
     let data = data_of(point, dir);

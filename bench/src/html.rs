@@ -1,10 +1,10 @@
-//! A report as one page that needs nothing but itself: no scripts, no network, light or dark as the reader likes.
+//! Renders a self-contained HTML report with light and dark themes, without scripts or network access.
 
 use crate::markup::escape;
 use crate::plot::{COLOURS, Plot};
 use crate::report::{Fact, Table};
 
-/// The page's looks; as many colours as [`COLOURS`] says.
+/// The style sheet, with [`COLOURS`] colours.
 const STYLE: &str = "
 :root { color-scheme: light dark; --ink: #1c2430; --faint: #66707d; --rule: #d5dae0; --paper: #fff;
   --c0: #1769c0; --c1: #d1570b; --c2: #15803d; --c3: #a3218e; --c4: #b1261f; --c5: #0e7c86; --c6: #7a5c00; --c7: #5b4fc9; }
@@ -23,7 +23,7 @@ th, td { padding: .2rem .7rem; text-align: right; border-bottom: 1px solid var(-
 th { color: var(--faint); font-weight: 600; } th:first-child, td:first-child { text-align: left; }
 ";
 
-/// What is on the page, from its top down.
+/// The report's content, from top to bottom.
 #[derive(Debug)]
 pub(crate) struct Page {
     pub(crate) title: String,
@@ -55,7 +55,7 @@ impl Page {
     }
 }
 
-/// The page's looks, with each colour for lines, points and the dots before their names.
+/// The style sheet plus the colour rules for lines, points and legends.
 fn style() -> String {
     let colour = |index| {
         format!(

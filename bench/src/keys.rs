@@ -1,4 +1,4 @@
-//! Which key an operation takes. Owns the keys' names and how often each is drawn.
+//! Key names and key distributions of the benchmarks.
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
@@ -7,45 +7,45 @@ use rand::{Rng, RngExt};
 use rand_distr::{Distribution as _, Zipf};
 use std::hash::{BuildHasher, Hasher, RandomState};
 
-/// What every key of this tool's own begins with, but for appended ones and those of moves.
+/// The prefix of benchmark keys, except for shared append keys and those of the move benchmark.
 const PREFIX: &str = "bench/";
 
 /// The exponent of the skewed distribution, as in YCSB: one key in 100,000 takes about a twelfth of the operations.
 const SKEW: f64 = 0.99;
 
-/// How often each key is drawn.
+/// The distribution of key accesses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Distribution {
-    /// All equally often.
+    /// All keys are equally likely.
     Uniform,
-    /// The nth most popular key n^0.99 times less often than the first; popular keys lie anywhere among the others.
+    /// The nth most popular key is n^0.99 times less likely than the first; popular keys are scattered over the key space.
     Zipfian,
 }
 
-/// One measurement of a cluster that others use, with keys there that are its own.
+/// Identifies one run, so that its keys are separate on a shared cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Run(u32);
 
 impl Run {
-    /// One that is like no other: by the keys with which this process hashes.
+    /// A random id, derived from this process's hash keys.
     pub(crate) fn draw() -> Self {
         Self(RandomState::new().build_hasher().finish() as u32)
     }
 
-    /// What its own keys begin with.
+    /// The prefix of the run's keys.
     pub(crate) fn prefix(self) -> String {
         format!("{PREFIX}run-{:08x}/", self.0)
     }
 }
 
-/// So many keys, drawn in one way.
+/// A key count and a distribution.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Keys {
     count: u64,
     skewed: Option<Zipf<f64>>,
-    /// Whose they are; `None` for those that all runs share.
+    /// The run that owns the keys; `None` for keys shared by all runs.
     run: Option<Run>,
-    /// Whose are those that are appended to.
+    /// The run that owns the append keys.
     appends: Option<Run>,
 }
 
@@ -58,7 +58,7 @@ impl Keys {
         Ok(Self { count, skewed, run: None, appends: None })
     }
 
-    /// The same for a run on a cluster that others use: all its own, or where `shared`, only what is appended to.
+    /// Scopes the keys to `run`; if `shared`, only the append keys.
     pub(crate) fn of_run(self, run: Run, shared: bool) -> Self {
         Self { run: Some(run).filter(|_| !shared), appends: Some(run), ..self }
     }
@@ -68,12 +68,12 @@ impl Keys {
         self.count
     }
 
-    /// What all but the appended ones begin with.
+    /// The prefix of all keys except append keys.
     pub(crate) fn prefix(&self) -> String {
         self.run.map_or_else(|| PREFIX.to_owned(), Run::prefix)
     }
 
-    /// The name of a key; in the order of the numbers.
+    /// The key with this index; keys sort by index.
     pub(crate) fn key(&self, number: u64) -> String {
         match self.run {
             Some(run) => format!("{PREFIX}run-{:08x}/{number:016}", run.0),
@@ -89,12 +89,12 @@ impl Keys {
         }
     }
 
-    /// The number of a key with a name of these.
+    /// Parses a key's index from its name.
     pub(crate) fn number(&self, key: &[u8]) -> Option<u64> {
         std::str::from_utf8(key).ok()?.strip_prefix(&self.prefix())?.parse().ok()
     }
 
-    /// The number of a key, below their count.
+    /// Samples a key index.
     pub(crate) fn draw(&self, random: &mut StdRng) -> u64 {
         match &self.skewed {
             None => random.random_range(0..self.count),
@@ -104,7 +104,7 @@ impl Keys {
     }
 }
 
-/// Spreads ranks over all numbers, so that popular keys are no neighbours: splitmix64's finish.
+/// Scatters ranks with the splitmix64 finaliser, so that popular keys are not adjacent.
 fn scrambled(rank: u64) -> u64 {
     let mut mixed = rank.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -112,12 +112,12 @@ fn scrambled(rank: u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// The name of a key that all runs share; in the order of the numbers.
+/// A key shared by all runs; keys sort by index.
 pub(crate) fn key(number: u64) -> String {
     format!("{PREFIX}{number:016}")
 }
 
-/// Bytes that no compression makes fewer.
+/// Incompressible random bytes.
 pub(crate) fn value(random: &mut StdRng, bytes: usize) -> Vec<u8> {
     let mut value = vec![0; bytes];
     random.fill_bytes(&mut value);
@@ -174,7 +174,7 @@ mod tests {
         }
     }
 
-    /// Whatever a run writes beside what all share begins with a name that is its alone.
+    /// A run's own keys have a unique prefix.
     #[test]
     fn runs_keep_apart() {
         let shared = Keys::new(100, Distribution::Uniform).expect("a distribution");

@@ -1,8 +1,7 @@
-//! What a run leaves behind on a cluster that has users: nothing. Its keys lie where no other has any, and it
-//! removes them when it ends, whether it has measured, failed or got a signal.
+//! Removes a run's keys from a shared cluster, whether the run finished, failed or was interrupted.
 //!
-//! A write that was sent before the end and arrives after its key was removed would stay for good. So every operation
-//! passes a [`Gate`], which is closed first: that waits for those under way.
+//! A write that arrives after its key was removed would stay forever. So every operation passes a [`Gate`], and cleanup
+//! first closes it, which waits for operations in flight.
 
 use anyhow::{Context, Result, bail};
 use client::{Client, Error, Expect, Operation, Range};
@@ -12,31 +11,31 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 
-/// More than operations are ever under way at once.
+/// More than the number of operations ever in flight.
 const PASSES: u32 = 1 << 20;
 
-/// How long those may take that are under way when a run ends.
+/// How long operations in flight may take at the end of a run.
 const CLOSE_TIME: Duration = Duration::from_secs(30);
 
-/// After how long it is said what is waited for.
+/// The delay before a cleanup notice is printed.
 const NOTICE: Duration = Duration::from_secs(1);
 
-/// How many keys are removed at a time, and the most bytes that are read to find them.
+/// The keys and bytes per page during cleanup.
 const PAGE_KEYS: u32 = 1_000;
 const PAGE_BYTES: u32 = 1 << 20;
 
-/// How work came to its end.
+/// How a benchmark run ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended<S> {
-    /// All was measured.
+    /// The benchmark finished.
     Measured,
-    /// This signal came first. What the work had made is gone.
+    /// This signal interrupted the run, and cleanup finished.
     Stopped(S),
-    /// After a first signal, this one came before everything was gone: what is left, and how to remove it.
+    /// This signal interrupted the cleanup. The text says what remains and how to remove it.
     Left(S, String),
 }
 
-/// Lets operations begin, until it is closed.
+/// Admits operations until it is closed.
 #[derive(Clone, Debug)]
 pub(crate) struct Gate(Arc<Semaphore>);
 
@@ -45,7 +44,7 @@ impl Gate {
         Self(Arc::new(Semaphore::new(PASSES as usize)))
     }
 
-    /// An operation is under way until what this returns is dropped. Never returns once the gate is closed.
+    /// An operation is in flight until the permit is dropped. Never returns once the gate is closed.
     pub(crate) async fn pass(&self) -> SemaphorePermit<'_> {
         match self.0.acquire().await {
             Ok(pass) => pass,
@@ -53,10 +52,10 @@ impl Gate {
         }
     }
 
-    /// Lets no operation begin any more, and waits until none is under way.
+    /// Blocks new operations and waits for those in flight.
     pub(crate) async fn close(&self) -> Result<()> {
-        let late = || format!("operations are still under way {} s after the end", CLOSE_TIME.as_secs());
-        // An error within says that it is closed already.
+        let late = || format!("operations are still in flight {} s after the end", CLOSE_TIME.as_secs());
+        // An inner error means that the gate is already closed.
         let all = timeout(CLOSE_TIME, self.0.acquire_many(PASSES)).await.with_context(late)?;
         self.0.close();
         drop(all);
@@ -64,7 +63,7 @@ impl Gate {
     }
 }
 
-/// The keys of a run: those below `prefix` that `has` takes for its own.
+/// A run's keys: those under `prefix` that `has` accepts.
 #[derive(Clone, Debug)]
 pub(crate) struct Own {
     pub(crate) prefix: String,
@@ -72,7 +71,7 @@ pub(crate) struct Own {
 }
 
 impl Own {
-    /// Removes them all; how many there were.
+    /// Removes the keys and returns their count.
     async fn remove(&self, client: &Client) -> Result<u64> {
         let range = Range { page_records: PAGE_KEYS, page_bytes: PAGE_BYTES, ..Range::prefix(&self.prefix) };
         let (mut scan, mut removed) = (client.scan(range), 0);
@@ -90,11 +89,10 @@ impl Own {
     }
 }
 
-/// Does work on a cluster until it is done, fails, or `stop` names a signal; then removes `own`, in any case. A second
-/// signal has them left.
+/// Runs `work` until it finishes, fails or `stop` yields a signal, then removes `own`. A second signal skips the cleanup.
 ///
 /// # Errors
-/// The work's, or else that of removing.
+/// The error of `work`, or else of the cleanup.
 pub(crate) async fn removed_after<S>(
     client: &Client,
     gate: &Gate,
@@ -150,7 +148,7 @@ mod tests {
     use super::*;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    /// A gate that closes waits for all that have passed it, and lets none pass any more.
+    /// Closing a gate waits for admitted operations and admits no more.
     #[tokio::test(start_paused = true)]
     async fn a_closed_gate_has_nobody_behind_it() {
         let gate = Gate::open();

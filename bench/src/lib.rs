@@ -1,6 +1,5 @@
-//! Measures from outside: load on a running cluster with what it costs the servers, what a shard's move costs those
-//! who use it meanwhile, how soon watchers hear of changes, what transactions and leases cost, flotilla beside etcd and
-//! Redis, how its throughput and memory grow, and what clients notice of restarts, upgrades and new certificates.
+//! Black-box benchmarks: load and its server cost, shard moves, watch latency, transactions and leases, comparison with etcd
+//! and Redis, scaling, and the client impact of restarts, upgrades and certificate rotation.
 //!
 //! ```text
 //!   load     a cluster that runs        ──┐                     ┌── process, metrics: what the servers spent
@@ -12,9 +11,8 @@
 //!                                             report: table, JSON, or a page with plots and what they show
 //! ```
 //!
-//! Whatever fails ends a measurement with an error, because a figure over failed operations would say something else;
-//! `rolling` alone goes on, because what fails is what it counts, and ends with the error.
-//! Servers that a measurement started are ended with it, however it ends.
+//! Any failure aborts a benchmark, because failed operations would distort its results. Only `rolling` continues, since it
+//! counts failures, and returns the error at the end. A benchmark always stops the servers that it started.
 
 mod agreeing;
 mod cluster;
@@ -61,13 +59,13 @@ use std::io::Write as _;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// How long a page of a server may take.
+/// The timeout of HTTP requests to servers.
 const PAGE_TIME: Duration = Duration::from_secs(10);
 
-/// What a cluster is shown that runs already. Those that a measurement starts ask for nothing.
+/// Credentials for an existing cluster.
 static CREDENTIALS: OnceLock<Credentials> = OnceLock::new();
 
-/// Has the cluster that is measured know us by these. Only what is said first counts.
+/// Sets the credentials for the cluster under test. Only the first call has an effect.
 pub fn introduce(credentials: Credentials) {
     CREDENTIALS.get_or_init(|| credentials);
 }
@@ -82,12 +80,12 @@ async fn connect(nodes: &[String], config: client::Config) -> Result<Client> {
     Ok(Client::builder().config(config).seeds(nodes.iter().map(String::as_str)).connect().await?)
 }
 
-/// For the servers' own pages: nothing stands between them and us.
+/// An HTTP client for direct requests to the servers.
 fn http() -> Result<reqwest::Client> {
     http_as(&credentials())
 }
 
-/// The same, for servers that know us by other credentials.
+/// The same with other credentials.
 fn http_as(credentials: &Credentials) -> Result<reqwest::Client> {
     credentials.http().timeout(PAGE_TIME).build().context("cannot make HTTP requests")
 }
@@ -105,7 +103,7 @@ fn say(line: &str) -> Result<()> {
     }
 }
 
-/// How far a long run has come, on stderr.
+/// Prints progress on stderr.
 fn tell(line: &str) -> Result<()> {
     writeln!(std::io::stderr().lock(), "{line}").context("standard error")
 }

@@ -1,6 +1,5 @@
-//! Load on a cluster that runs: so many operations in flight, each followed by the next, or so many a second whatever
-//! the cluster makes of it. A row for each workload and concurrency tells throughput, latencies, and what the servers
-//! spent.
+//! Load on a running cluster, with fixed concurrency (closed loop) or at a fixed rate (open loop). Reports throughput,
+//! latency and server cost per workload and concurrency.
 
 mod row;
 
@@ -24,43 +23,43 @@ use std::path::PathBuf;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// How many operations are in flight unless told otherwise: in a closed loop, and at a fixed rate.
+/// The default concurrencies for a closed loop and for a fixed rate.
 const IN_FLIGHT: [u32; 3] = [1, 64, 256];
 const IN_FLIGHT_AT_RATE: [u32; 1] = [256];
 
-/// What removes the keys that `--fill` has written.
+/// The hint for removing the keys that `--fill` wrote.
 const REMOVAL: &str = "flotilla kv del --prefix bench/ removes them";
 
-/// How many put at once where all keys are written.
+/// The number of concurrent writers during a fill.
 pub(crate) const FILLERS: u32 = 256;
 
-/// What to load a cluster with.
+/// Options of the load benchmark.
 #[derive(Debug, Args)]
 pub struct LoadArgs {
     /// The servers' processes, for their CPU time, disk writes and memory.
     #[arg(long, value_delimiter = ',', value_name = "PID,PID")]
     pids: Vec<u32>,
-    /// What to do.
+    /// The workloads to run.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "put,get")]
     workloads: Vec<Workload>,
     /// How many operations to keep in flight, or with --rate how many to have in flight at most [default: 1,64,256, or
     /// 256 with --rate].
     #[arg(long, value_delimiter = ',', value_name = "N,N", value_parser = clap::value_parser!(u32).range(1..=65_536))]
     in_flight: Vec<u32>,
-    /// Begins so many operations a second, however long they take, and counts each one's time from when it was due. Up to
-    /// 10000 that are due wait where all of --in-flight are at work; what exceeds them is counted as refused.
+    /// Starts this many operations per second regardless of latency, timing each from when it was due. Up to 10000 due
+    /// operations wait while all --in-flight slots are busy; the rest are counted as refused.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
-    /// How long to measure each, in seconds, after a fifth of it unmeasured.
+    /// Seconds per measurement, after a warm-up of a fifth of that.
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
     /// The values' size in bytes.
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u64).range(1..=1_048_576))]
     value_bytes: u64,
-    /// How many keys there are.
+    /// Number of keys.
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     keys: u64,
-    /// How often each key is drawn.
+    /// Distribution of key accesses.
     #[arg(long, value_enum, default_value = "uniform")]
     distribution: Distribution,
     #[command(flatten)]
@@ -69,10 +68,10 @@ pub struct LoadArgs {
     /// are removed at the end.
     #[arg(long)]
     fill: bool,
-    /// What results look like.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
-    /// Also writes a page with plots and the table, which needs nothing but a browser.
+    /// Also writes a self-contained HTML report with plots and the table.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
 }
@@ -87,19 +86,18 @@ impl LoadArgs {
     }
 }
 
-/// What the servers have spent so far.
+/// The servers' cumulative resource usage.
 #[derive(Clone, Copy, Debug)]
 struct Spent {
     usage: Usage,
     logs: Logs,
 }
 
-/// Loads the cluster of `nodes`, each as `http://host:port`, and prints a row for each workload and
-/// concurrency, until all are measured or `stop` names a signal. It removes what it wrote at the end, but for
-/// what `--fill` writes, which stays for all runs until an operator removes it.
+/// Loads the cluster of `nodes` (each `http://host:port`) and prints a row per workload and concurrency, until done or
+/// `stop` yields a signal. Removes its keys afterwards, except those of `--fill`.
 ///
 /// # Errors
-/// The first operation that failed; nothing is measured over a failure.
+/// The first failed operation, which aborts the benchmark.
 pub async fn run<S>(nodes: &[String], args: &LoadArgs, mut stop: impl AsyncFnMut() -> S) -> Result<Ended<S>> {
     let client = connect(nodes, args.in_flight().iter().copied().max().unwrap_or(1)).await?;
     let keys = Keys::new(args.keys, args.distribution)?;
@@ -125,12 +123,12 @@ pub async fn run<S>(nodes: &[String], args: &LoadArgs, mut stop: impl AsyncFnMut
     removed_after(&client, &gate, &[own], work, stop).await
 }
 
-/// Whether `--fill` has left at least so many keys: its first and the last of them are there.
+/// Whether `--fill` has written enough keys, judged by the first and the last.
 async fn is_filled(client: &Client, keys: Keys) -> Result<bool> {
     Ok(client.get(keys.key(0)).await?.is_some() && client.get(keys.key(keys.count() - 1)).await?.is_some())
 }
 
-/// A client for so many operations at once: all that are in flight here are in flight at the cluster.
+/// A client whose limit allows `in_flight` concurrent operations.
 pub(crate) async fn connect(nodes: &[String], in_flight: u32) -> Result<Client> {
     let in_flight_max = client::Config::default().in_flight_max.max(usize::try_from(in_flight)?);
     crate::connect(nodes, client::Config { in_flight_max, ..client::Config::default() }).await
@@ -209,7 +207,7 @@ async fn fill(client: &Client, keys: Keys, args: &LoadArgs) -> Result<()> {
     crate::tell(&format!("they stay for later runs: {REMOVAL}"))
 }
 
-/// Writes every key of a cluster once, so many at a time.
+/// Writes every key to a cluster once, with `fillers` concurrent writers.
 pub(crate) async fn fill_cluster(
     client: &Client,
     gate: &Gate,
@@ -228,7 +226,7 @@ pub(crate) async fn fill_cluster(
     fill_keys(keys, value_bytes, fillers, put).await
 }
 
-/// Writes every key once, so many at a time.
+/// Writes every key once, with `fillers` concurrent writers.
 pub(crate) async fn fill_keys<P>(
     keys: Keys,
     value_bytes: usize,
@@ -275,7 +273,7 @@ mod tests {
         Command::try_parse_from(arguments).map(|command| command.load)
     }
 
-    /// What would measure nothing is refused.
+    /// Rejects arguments that would measure nothing.
     #[test]
     fn arguments() {
         let load = parse(&["--in-flight", "1,2", "--workloads", "mixed-50,mixed-95,compare-and-set,scan"]);
@@ -300,7 +298,7 @@ mod tests {
         assert_eq!(parse(&["--rate", "500"]).expect("good arguments").in_flight(), IN_FLIGHT_AT_RATE);
     }
 
-    /// The help tells the bound that holds.
+    /// The help states the actual backlog limit.
     #[test]
     fn the_help_tells_the_bound() {
         use clap::CommandFactory;

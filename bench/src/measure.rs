@@ -1,4 +1,4 @@
-//! Workers that carry operations out for a while, in a closed or an open loop, and what the servers spent meanwhile.
+//! Runs workers in a closed or an open loop and samples the servers' resource usage.
 
 use crate::open_loop::Schedule;
 use crate::tally::Tally;
@@ -9,25 +9,25 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// How long the operations that are under way at the end, or wait then, may take.
+/// How long queued and in-flight operations may take after the end.
 const DRAIN_TIME: Duration = Duration::from_secs(30);
 
-/// Carries operations out, one after the other.
+/// Executes operations sequentially.
 pub(crate) trait Worker: Send + 'static {
     /// One operation, with all that it needs.
     type Operation: Send;
 
-    /// The next operation. Making it up is no part of its time.
+    /// Generates the next operation; this is not timed.
     fn draw(&mut self) -> Self::Operation;
 
-    /// Carries it out, and returns how many bytes of keys and values it had stored.
+    /// Executes the operation and returns the bytes of keys and values stored.
     fn carry_out(&mut self, operation: Self::Operation) -> impl Future<Output = Result<u64>> + Send;
 }
 
-/// For how long, and how fast.
+/// The duration and rate of a measurement.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
-    /// Before anything counts.
+    /// The warm-up period.
     warm: Duration,
     measured: Duration,
     /// Operations a second in an open loop; `None` for a closed one: each worker goes on as soon as it can.
@@ -35,43 +35,43 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Measures for so long, after a fifth of it unmeasured.
+    /// Measures for `seconds`, after a warm-up of a fifth of that.
     pub(crate) fn new(seconds: u64, per_second: Option<u32>) -> Self {
         let measured = Duration::from_secs(seconds);
         Self { warm: measured / 5, measured, per_second }
     }
 }
 
-/// What a measurement came to.
+/// The result of a measurement.
 #[derive(Debug)]
 pub(crate) struct Measured<S> {
     pub(crate) tally: Tally,
-    /// Operations of an open loop that found too many waiting.
+    /// Open-loop operations rejected because the backlog was full.
     pub(crate) refused: u64,
     /// From the first operation that counts to the end of the last.
     pub(crate) seconds: f64,
-    /// What was spent before the first operation that counts.
+    /// Resource usage before the first counted operation.
     pub(crate) before: S,
-    /// What was spent after the last.
+    /// Resource usage after the last.
     pub(crate) after: S,
 }
 
 impl<S> Measured<S> {
-    /// Operations a second.
+    /// Operations per second.
     pub(crate) fn throughput(&self) -> f64 {
         self.tally.operations() as f64 / self.seconds
     }
 
-    /// Of a sum, each operation's part.
+    /// Divides `sum` by the number of operations.
     pub(crate) fn per_operation(&self, sum: f64) -> f64 {
         sum / self.tally.operations() as f64
     }
 }
 
-/// Has the workers work as planned, and asks `spent` before and after.
+/// Runs the workers according to `plan` and samples `spent` before and after.
 ///
 /// # Errors
-/// The first operation that failed, `spent`'s, one that did not end in time, or that none was carried out.
+/// An operation failed or timed out, `spent` failed, or no operation completed.
 pub(crate) async fn measure<W: Worker, S>(
     workers: Vec<W>,
     plan: Plan,
@@ -80,7 +80,7 @@ pub(crate) async fn measure<W: Worker, S>(
     measure_by(&ThreadTimer::start()?, workers, plan, spent).await
 }
 
-/// The same, by a timer of another kind in an open loop.
+/// The same with a custom timer for the open loop.
 async fn measure_by<W: Worker, S>(
     timer: &impl Timer,
     workers: Vec<W>,
@@ -91,7 +91,7 @@ async fn measure_by<W: Worker, S>(
     let (warm_until, until) = (began + plan.warm, began + plan.warm + plan.measured);
     let schedule = plan.per_second.map(|rate| Schedule::new(began, rate, plan.warm, plan.measured));
     let schedule = schedule.map(|schedule| Arc::new(Mutex::new(schedule)));
-    // One for all: a thousand workers with a histogram each measure how slow memory is.
+    // Shared: a thousand workers with a histogram each would measure memory latency.
     let tally = Arc::new(Mutex::new(Tally::new()?));
     let mut tasks = JoinSet::new();
     for worker in workers {
@@ -113,11 +113,11 @@ async fn measure_by<W: Worker, S>(
     let both = async { tokio::try_join!(watching, working) };
     let time_max = plan.warm + plan.measured + DRAIN_TIME;
     let (before, elapsed) = timeout(time_max, both).await.with_context(|| {
-        format!("operations are still under way {} s after the end", DRAIN_TIME.as_secs())
+        format!("operations are still in flight {} s after the end", DRAIN_TIME.as_secs())
     })??;
     let after = spent().await?;
     let tally = std::mem::replace(&mut *lock(&tally), Tally::new()?);
-    anyhow::ensure!(tally.operations() > 0, "no operation was carried out in the time: measure longer");
+    anyhow::ensure!(tally.operations() > 0, "no operation completed in time: measure longer");
     let refused = schedule.map_or(0, |schedule| lock(&schedule).refused());
     Ok(Measured { tally, refused, seconds: elapsed.as_secs_f64(), before, after })
 }
@@ -141,7 +141,7 @@ async fn closed<W: Worker>(
     Ok(())
 }
 
-/// Whatever is due next, until nothing is; each operation's time counts from when it was due.
+/// Executes operations as they become due, timing each from its due time.
 async fn open<W: Worker>(
     mut worker: W,
     tally: Arc<Mutex<Tally>>,
@@ -161,7 +161,7 @@ async fn open<W: Worker>(
     }
 }
 
-/// A schedule and a tally are whole between any two of their calls.
+/// Ignores poisoning: the schedule and the tally are consistent between calls.
 fn lock<T>(shared: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -173,7 +173,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Follows the runtime's clock, which stands still in tests while anything can be done.
+    /// Uses the runtime's clock, which tests pause.
     #[derive(Clone)]
     struct RuntimeTimer;
 
@@ -233,7 +233,7 @@ mod tests {
         assert!(closed.tally.millis(1.0) > 990.0);
     }
 
-    /// Latencies count from when an operation was due also where all workers are busy then.
+    /// Latency counts from the due time even if all workers are busy.
     #[tokio::test(start_paused = true)]
     async fn waiting_counts() {
         let one = stalled(1, Some(100)).await;
@@ -242,7 +242,7 @@ mod tests {
         assert_eq!(one.refused, 0);
     }
 
-    /// What is spent is asked for once the first operation counts and once the last has ended.
+    /// Resource usage is sampled at the first counted operation and after the last.
     #[tokio::test(start_paused = true)]
     async fn spent_meanwhile() {
         let open = stalled(100, Some(100)).await;
@@ -285,13 +285,13 @@ mod tests {
         }
     }
 
-    /// An operation that never ends is not waited for without end.
+    /// A hung operation times out.
     #[tokio::test(start_paused = true)]
     async fn waiting_is_bounded() {
         for rate in [None, Some(10)] {
             let failed = measure_by(&RuntimeTimer, vec![Hanging], Plan::new(10, rate), async || Ok(())).await;
             let why = failed.expect_err("it hung").to_string();
-            assert_eq!(why, "operations are still under way 30 s after the end");
+            assert_eq!(why, "operations are still in flight 30 s after the end");
         }
     }
 }

@@ -1,8 +1,8 @@
-//! What a cluster's nodes say of their logs: how often they were synced, and how much was written to them.
+//! Reads the nodes' log metrics: syncs and bytes written.
 
 use anyhow::{Context, Result};
 
-/// What the nodes' logs took, all together, since each node was started.
+/// Log counters summed over all nodes, since each started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Logs {
     pub(crate) syncs: u64,
@@ -13,7 +13,7 @@ impl Logs {
     /// Of these nodes, each as `http://host:port`.
     ///
     /// # Errors
-    /// A node that does not answer, or does not say.
+    /// A node does not respond or lacks a metric.
     pub(crate) async fn of(http: &reqwest::Client, nodes: &[String]) -> Result<Self> {
         let mut sum = Self::default();
         for node in nodes {
@@ -25,7 +25,7 @@ impl Logs {
         Ok(sum)
     }
 
-    /// What they took since `before`; an error where a counter went back, as it does with a new process.
+    /// The increase since `before`; an error if a counter decreased, as after a restart.
     pub(crate) fn since(self, before: Self) -> Result<Self> {
         let taken = || {
             let syncs = self.syncs.checked_sub(before.syncs)?;

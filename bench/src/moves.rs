@@ -1,5 +1,5 @@
-//! What a move costs those who use the shard meanwhile: one shard is filled, then moved to and fro between two groups
-//! while clients write and read it, and others read other shards.
+//! Measures the client impact of a shard move. One shard is filled and moved back and forth between two groups while clients
+//! use it and others read other shards.
 
 mod shard;
 
@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 /// The tag of the keys that move.
 const MOVING: &str = "bench-move";
 
-/// How many tags other keys have at most, until enough of them are on other shards.
+/// The maximum tags tried to find enough on other shards.
 const TAGS_MAX: u32 = 64;
 const OTHER_TAGS: usize = 8;
 const OTHER_KEYS: u64 = 1_000;
@@ -32,7 +32,7 @@ const OTHER_KEYS: u64 = 1_000;
 const FILLERS: u64 = 16;
 const FILL_BATCH: usize = 256;
 
-/// What to move, and who uses it meanwhile.
+/// Options of the shard move benchmark.
 #[derive(Debug, Args)]
 pub struct MoveArgs {
     /// How much the shard holds, in MiB.
@@ -50,18 +50,17 @@ pub struct MoveArgs {
     /// How many times the shard moves.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     moves: u32,
-    /// How long to measure without a move, before the first, in seconds: about as long as a move takes, so that it
-    /// meets what a move meets.
+    /// Seconds of baseline measurement before the first move; choose about the duration of a move, so that both see similar
+    /// noise.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     rest_seconds: u64,
-    /// How long one move may take before this gives up, in seconds.
+    /// Timeout of one move, in seconds.
     #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     move_seconds_max: u64,
     /// Leaves the keys for later runs, with --filled; otherwise they are removed at the end.
     #[arg(long)]
     keep: bool,
-    /// Uses the keys that an earlier run with the same sizes was told to keep, and keeps them. Where there are none they are
-    /// written.
+    /// Reuses and keeps the keys of an earlier --keep run with the same sizes. Writes them if they are missing.
     #[arg(long)]
     filled: bool,
 }
@@ -81,7 +80,7 @@ fn other_key(tag: u32, number: u64) -> String {
     format!("{{{MOVING}-other-{tag}}}/{number:012}")
 }
 
-/// Whether a key has a name that only a run of this gives: a number after its tag.
+/// Whether a key has this benchmark's format: a tag followed by a number.
 fn is_ours(key: &[u8]) -> bool {
     let key = std::str::from_utf8(key).ok();
     let name = key.and_then(|key| key.strip_prefix('{')?.strip_prefix(MOVING)?.split_once("}/"));
@@ -93,7 +92,7 @@ fn is_ours(key: &[u8]) -> bool {
     })
 }
 
-/// What was seen in one stretch of time: at rest, during a move, or between two.
+/// Statistics of one interval: the baseline, a move, or the time between moves.
 struct Seen {
     writes: Histogram<u64>,
     reads: Histogram<u64>,
@@ -102,8 +101,7 @@ struct Seen {
     written: VecDeque<Instant>,
     /// The longest time in which no write of the moving shard was acknowledged.
     longest_gap: Duration,
-    /// The longest by which the machine kept a thread waiting that asks for nothing but the time: what it holds up
-    /// there it holds up everywhere.
+    /// The longest scheduling delay of a thread that only sleeps, which shows machine-wide stalls.
     held_up: Duration,
 }
 
@@ -142,8 +140,7 @@ impl Seen {
         }
     }
 
-    /// The longest time without an acknowledged write that lies in a switch, wholly or in part; `None` where that is
-    /// too long ago, or no write has followed.
+    /// The longest write gap that overlaps a cutover; `None` if the cutover is too old or no write has followed.
     fn gap_at(&self, switch: &Switch) -> Option<Duration> {
         let pairs = self.written.iter().zip(self.written.iter().skip(1));
         let reaches = pairs.filter(|(before, after)| **after >= switch.asked && **before <= switch.served);
@@ -165,8 +162,8 @@ fn lock(stretch: &Stretch) -> MutexGuard<'_, Seen> {
     stretch.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Moves a shard to and fro, and prints a row for each move and what they cost, until all are made or `stop`
-/// names a signal. It removes the keys then, unless the caller keeps them.
+/// Moves a shard back and forth and prints each move's cost, until done or `stop` yields a signal. Removes the keys
+/// afterwards unless they are to be kept.
 ///
 /// # Errors
 /// The first operation that failed, a move that was refused or does not end, a cluster of one group.
@@ -227,7 +224,7 @@ async fn measure_moves(
     let watched = tokio::task::spawn_blocking(move || watch_clock(&current));
     let measured = tokio::select! {
         measured = measure(&http, nodes, shard, args, &stretches) => measured,
-        // They go on until they are told to end; one that ends now has failed.
+        // Clients run until stopped, so one that returns has failed.
         Some(ended) = users.join_next() => ended?.and_then(|()| bail!("a client has ended too soon")),
     };
     gate.close().await?;
@@ -237,7 +234,7 @@ async fn measure_moves(
     measured
 }
 
-/// Looks at the clock every millisecond, until there are no stretches any more.
+/// Samples scheduling delay every millisecond until the benchmark ends.
 #[expect(
     clippy::disallowed_methods,
     reason = "what is measured is a thread of its own, not a task among others"
@@ -326,7 +323,7 @@ async fn measure(
             )
         };
         say(&row)?;
-        // The source drops what it gave away; the next move waits for nothing of that, as an operator would not.
+        // Like an operator, the next move does not wait for the source to drop the shard.
         sleep(LOOK).await;
     }
     let rest = lock(&rest);
@@ -418,7 +415,7 @@ impl User {
         self.current.borrow().clone()
     }
 
-    /// Notes an operation in the stretch in which it began, and in that in which it ended.
+    /// Records an operation in the intervals in which it started and ended.
     fn note(&self, stretch: &Stretch, what: What, began: Instant) -> Result<()> {
         let micros = u64::try_from(began.elapsed().as_micros())?;
         lock(stretch).note(what, micros)?;

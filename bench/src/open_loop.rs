@@ -1,17 +1,17 @@
-//! Operations at a fixed rate, whatever the servers make of it: when each is due, which wait, and which found
-//! too many waiting. A pure machine; a worker asks it for the next operation and carries it out.
+//! Schedules operations at a fixed rate regardless of server speed, with a bounded backlog. It does no I/O; workers take the
+//! next operation and execute it.
 //!
-//! A closed loop sends less while the servers stall, and so hides the stall from its figures. Here what was due meanwhile
-//! waits, and its latency counts from the moment that it was due.
+//! A closed loop sends less while the servers stall, which hides the stall. Here due operations queue up, and their latency
+//! counts from their due time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How many operations may be due without having begun. One that finds so many waiting is refused, and counted.
+/// The maximum backlog. Further due operations are rejected and counted.
 pub(crate) const WAITING_MAX: usize = 10_000;
 
-/// Which operations are due when, and what became of those that were.
+/// The due times and the backlog of an open loop.
 #[derive(Debug)]
 pub(crate) struct Schedule {
     began: Instant,
@@ -20,16 +20,15 @@ pub(crate) struct Schedule {
     count: u64,
     /// The first that counts: those before it warm up.
     counted_from: u64,
-    /// The first that was neither given out nor found to be due.
+    /// The first operation that is neither taken nor queued.
     next: u64,
-    /// Found to be due and not given out; at most [`WAITING_MAX`].
+    /// Operations that are due but not taken; at most [`WAITING_MAX`].
     waiting: VecDeque<u64>,
     refused: u64,
 }
 
 impl Schedule {
-    /// So many operations a second, of which those due within `warm` do not count and those due within `measured` after
-    /// it do.
+    /// A rate of `per_second`, with an uncounted `warm` period followed by the `measured` one.
     pub(crate) fn new(began: Instant, per_second: u32, warm: Duration, measured: Duration) -> Self {
         let due_within = |time: Duration| (time.as_secs_f64() * f64::from(per_second)).ceil() as u64;
         Self {
@@ -43,8 +42,7 @@ impl Schedule {
         }
     }
 
-    /// When the next operation is due, and whether it counts: the one that waits longest, or else the next
-    /// that will be due. `None` once all were given out.
+    /// The next operation's due time and whether it counts, oldest first. `None` once all are taken.
     pub(crate) fn take(&mut self, now: Instant) -> Option<(Instant, bool)> {
         self.admit(now);
         let index = match self.waiting.pop_front() {
@@ -58,13 +56,13 @@ impl Schedule {
         Some((self.due(index), index >= self.counted_from))
     }
 
-    /// How many operations that count found too many waiting.
+    /// The number of counted operations rejected because the backlog was full.
     pub(crate) fn refused(&self) -> u64 {
         self.refused
     }
 
-    /// Lets wait what has become due. Nothing was given out since the last look, so that looking late refuses the same
-    /// operations as looking at each moment.
+    /// Queues the operations that have become due. None was taken since the last call, so a late call rejects the same
+    /// operations as continuous polling.
     fn admit(&mut self, now: Instant) {
         while self.next < self.count && self.due(self.next) <= now {
             if self.waiting.len() < WAITING_MAX {

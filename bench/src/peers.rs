@@ -1,9 +1,8 @@
-//! flotilla beside etcd and Redis: starts three nodes of the first two and one of the third, all on this machine and this
-//! disk, and drives each from this process through its own best client.
+//! Compares flotilla with etcd and Redis: three nodes each of the first two and one Redis, on the same machine and disk,
+//! each driven through its native client.
 //!
-//! What a machine can do changes while one measures: its disk, its clock speed, its neighbours. So the servers take turns
-//! within each round, rounds are repeated, and ratios are taken within a round. All servers stay up throughout: an idle
-//! one costs the others a few heartbeats, where one that is stopped and continued would begin with elections.
+//! Machine performance drifts, so the systems alternate within each round, rounds repeat, and ratios are computed per round.
+//! All servers stay up: an idle one costs only heartbeats, while a suspended one would resume with elections.
 
 mod comparison;
 mod etcd;
@@ -36,31 +35,31 @@ use store::{Doors, StoreWorker};
 /// How many connections a client of a single server spreads its operations over.
 const CONNECTIONS: usize = 16;
 
-/// How many connections speak plain HTTP, each with one request on its way at a time.
+/// The number of plain HTTP connections, each with one request in flight.
 const HTTP_CONNECTIONS: u32 = 64;
 
-/// What to measure flotilla beside, and how.
+/// Options of the comparison benchmark.
 #[derive(Debug, Args)]
 pub struct PeersArgs {
-    /// What to measure flotilla beside.
+    /// The systems to compare flotilla with.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "etcd,redis")]
     vs: Vec<Rival>,
-    /// What to do.
+    /// The workloads to run.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "put,get,http-put,http-get")]
     workloads: Vec<Workload>,
     /// How many operations to keep in flight; HTTP always has 64 connections.
     #[arg(long, value_delimiter = ',', value_name = "N,N", default_value = "1,64,256,1024", value_parser = clap::value_parser!(u32).range(1..=4_096))]
     in_flight: Vec<u32>,
-    /// How often each is measured.
+    /// Number of rounds.
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: u32,
-    /// How long to measure each, in seconds, after a fifth of it unmeasured.
+    /// Seconds per measurement, after a warm-up of a fifth of that.
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
     /// The values' size in bytes.
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u64).range(1..=1_048_576))]
     value_bytes: u64,
-    /// How many keys there are; all are drawn equally often.
+    /// Number of keys, accessed uniformly.
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     keys: u64,
     /// The etcd to start, 3.4 or newer.
@@ -82,7 +81,7 @@ enum Rival {
     Redis,
 }
 
-/// What is done again and again.
+/// The operation that a benchmark repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Workload {
     /// Replaces values.
@@ -97,7 +96,7 @@ enum Workload {
     Txn,
     /// Keeps leases alive.
     KeepAlive,
-    /// Changes a key, of which 100 watchers hear before the next change.
+    /// Changes a key and waits until 100 watchers have received the change.
     Watch,
 }
 
@@ -119,7 +118,7 @@ impl Workload {
         matches!(self, Self::HttpPut | Self::HttpGet)
     }
 
-    /// Whether it takes more than keys and values.
+    /// Whether the workload needs transactions, leases or watches.
     fn is_together(self) -> bool {
         matches!(self, Self::Txn | Self::KeepAlive | Self::Watch)
     }
@@ -165,8 +164,7 @@ impl Peer {
     }
 }
 
-/// Measures flotilla, whose executable is `flotilla`, beside others, until all is measured or `stop` names a signal.
-/// Either way, and after any error, no server is left behind.
+/// Compares the executable `flotilla` with other systems, until done or `stop` yields a signal. Always stops its servers.
 ///
 /// # Errors
 /// A server that cannot be started, or the first operation that failed.
@@ -246,7 +244,7 @@ async fn start(args: &PeersArgs, flotilla: &Path, dir: &Path, servers: &mut Serv
     Ok(peers)
 }
 
-/// Writes every key once, and returns what was written to.
+/// Writes every key once and returns the system's description.
 async fn fill(peer: &Peer, args: &PeersArgs) -> Result<String> {
     let doors = peer.connect().await?;
     let door = doors.natives[0].clone();
@@ -273,7 +271,7 @@ async fn take_turns(
     for round in 1..=args.rounds {
         for (peer, samples) in peers.iter().zip(&mut samples) {
             let sample = measure_one(peer, disk, args, workload, in_flight).await;
-            // That a server is gone explains why its operations failed.
+            // A dead server explains failed operations, so check for that first.
             servers.check()?;
             let sample = sample.with_context(|| {
                 format!("{} with {in_flight} in flight at {}", workload.name(), peer.name())
@@ -292,7 +290,7 @@ async fn take_turns(
     Ok(samples)
 }
 
-/// `None` where the system has no such door, or does not do that.
+/// `None` if the system does not support the workload or its protocol.
 async fn measure_one(
     peer: &Peer,
     disk: &Disk,
@@ -325,7 +323,7 @@ async fn measure_one(
     sample.map(Some)
 }
 
-/// What workers come to at one of the systems.
+/// Runs the workers against one system.
 async fn sample(workers: Vec<impl Worker>, peer: &Peer, disk: &Disk, args: &PeersArgs) -> Result<Sample> {
     let spent = async || Ok(Spent { usage: Usage::of(peer.pids())?, disk_bytes: disk.written_bytes()? });
     let measured = measure(workers, Plan::new(args.seconds, None), spent).await?;

@@ -1,8 +1,8 @@
-//! Lines over a number that is varied, drawn as SVG: nothing else is needed to look at them.
+//! Renders line plots as self-contained SVG.
 
 use crate::markup::escape;
 
-/// The picture's size, and what stays free around the lines for words.
+/// The plot's size and the margins for labels.
 const WIDTH: f64 = 560.0;
 const HEIGHT: f64 = 320.0;
 const LEFT: f64 = 70.0;
@@ -48,7 +48,7 @@ pub(crate) struct Plot {
     /// What is varied.
     pub(crate) axis: &'static str,
     pub(crate) lines: Vec<Line>,
-    /// Whether every tenfold is as high as any other, where no figure is 0; the scale on the left begins at 0 otherwise.
+    /// Uses a logarithmic y axis if no value is 0; otherwise the axis starts at 0.
     pub(crate) tenfold: bool,
     /// What it shows, in one sentence.
     pub(crate) sentence: Option<String>,
@@ -60,7 +60,7 @@ impl Plot {
         Self { title, axis, lines, tenfold: false, sentence: None }
     }
 
-    /// The picture as an SVG element. From left to right every doubling is as wide as any other.
+    /// Renders the plot as an SVG element with a logarithmic x axis.
     pub(crate) fn svg(&self) -> String {
         let points = || self.lines.iter().flat_map(|line| &line.points);
         let mut columns: Vec<u64> = points().map(|point| point.at).collect();
@@ -86,7 +86,7 @@ impl Plot {
     }
 }
 
-/// The scale on the left.
+/// The y axis.
 enum Rows {
     /// So many steps of the same size.
     FromZero { step: f64, steps: u32 },
@@ -127,7 +127,7 @@ impl Rows {
     }
 }
 
-/// Where figures lie in the picture.
+/// Maps values to plot coordinates.
 struct Scale {
     first: f64,
     last: f64,

@@ -1,5 +1,5 @@
-//! Free ports on loopback for servers that must be told theirs beforehand. They come from below the range that the
-//! system hands out on its own, so that no outgoing connection takes one between our look and the server's.
+//! Finds free loopback ports for servers that need them in advance. The ports are below the ephemeral range, so no outgoing
+//! connection takes one before the server binds it.
 
 use anyhow::{Result, ensure};
 use std::net::{TcpListener, UdpSocket};
@@ -8,11 +8,11 @@ use std::net::{TcpListener, UdpSocket};
 const FIRST: u16 = 20_000;
 const COUNT: u16 = 12_000;
 
-/// So many ports without a listener. Each process begins to look somewhere else. A port whose number is taken
-/// in UDP as well belongs to another process, whose server is just not running.
+/// Finds `N` ports without a listener, starting at a per-process offset. A port that is bound in UDP is reserved by another
+/// process.
 ///
 /// # Errors
-/// There are not as many.
+/// Too few ports are free.
 pub(crate) fn free<const N: usize>() -> Result<[u16; N]> {
     let begin = u16::try_from(std::process::id().wrapping_mul(97) % u32::from(COUNT))?;
     let mut listeners = Vec::new();

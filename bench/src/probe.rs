@@ -1,5 +1,5 @@
-//! What the machine itself takes for what a durable write cannot do without: one sync of the disk, one way to another
-//! process and back, and both together as three nodes need them. A lone operation's latency is judged against them.
+//! Measures the hardware floor of a durable write: one disk sync, one loopback round trip, and both combined across three
+//! replicas. Single-operation latency is compared with these.
 
 use crate::report::{Fact, fact};
 use crate::statistics::median;
@@ -101,7 +101,7 @@ impl<'p> Blocks<'p> {
     fn create(path: &'p Path) -> Result<Self> {
         let context = || format!("cannot write {}", path.display());
         let file = File::create(path).with_context(context)?;
-        // Written and not only reserved: a first write to reserved room changes what the file system has to sync.
+        // Written, not just allocated: the first write to allocated space adds metadata to the sync.
         file.write_all_at(&vec![0; TIMES * BLOCK_BYTES], 0).with_context(context)?;
         file.sync_all().with_context(context)?;
         Ok(Self { path, file, next: 0 })
@@ -144,7 +144,7 @@ fn replicated_writes(paths: &[PathBuf; 3]) -> Result<Vec<Duration>> {
             scope.spawn(|| follow(far_other, second)),
         ];
         let times = ask(client);
-        // Why a replica gave up says more than that the client heard no more of it.
+        // A replica's error is more informative than the client's.
         for replica in replicas {
             replica.join().map_err(|_| anyhow::anyhow!("a replica panicked"))??;
         }

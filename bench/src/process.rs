@@ -1,4 +1,4 @@
-//! What processes have used, as the kernel counts it in `/proc`.
+//! Reads the resource usage of processes from `/proc`.
 
 use anyhow::{Context, Result};
 use std::time::Duration;
@@ -23,7 +23,7 @@ impl Usage {
     /// Of these processes.
     ///
     /// # Errors
-    /// One is gone, or another user's.
+    /// A process has exited or belongs to another user.
     pub(crate) fn of(pids: &[u32]) -> Result<Self> {
         let mut sum = Self::default();
         for pid in pids {
@@ -41,8 +41,7 @@ impl Usage {
         Ok(sum)
     }
 
-    /// What was used since `before`, the memory as it is now and the most ever; an error where a counter went back, as it does with a new
-    /// process.
+    /// The usage since `before`, with current and peak memory; an error if a counter decreased, as after a restart.
     pub(crate) fn since(self, before: Self) -> Result<Self> {
         let used = || {
             Some(Self {

@@ -1,4 +1,4 @@
-//! How results are written: as a table for people, line by line as they come, or as one JSON object a line.
+//! Prints results as a table, row by row, or as one JSON object per line.
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
@@ -7,18 +7,18 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-/// What results look like on stdout.
+/// The output format on stdout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Output {
-    /// Columns for people.
+    /// A human-readable table.
     #[default]
     Table,
-    /// One object a line.
+    /// One JSON object per line.
     Json,
 }
 
 impl Output {
-    /// Says `text`, or `object` where objects are wanted and there is one.
+    /// Prints `text`, or in JSON format `object` if there is one.
     pub(crate) fn say(self, text: &str, object: Option<&str>) -> Result<()> {
         match (self, object) {
             (Self::Table, _) => crate::say(text),
@@ -35,7 +35,7 @@ pub(crate) fn fact(name: &str, fact: String) -> Fact {
     (name.to_owned(), fact)
 }
 
-/// What is known before anything is measured; `machine` stands before the facts among objects.
+/// Prints the benchmark's setup; in JSON format, `machine` comes first.
 pub(crate) fn say_facts(output: Output, facts: &[Fact], machine: &Value) -> Result<()> {
     if output == Output::Table {
         for (name, fact) in facts {
@@ -105,7 +105,7 @@ pub(crate) fn figure(figure: Option<f64>, decimals: usize) -> String {
     figure.map_or_else(|| UNKNOWN.to_owned(), |figure| format!("{figure:.decimals$}"))
 }
 
-/// A file that will be written at the end of a long run: whether it can be is known at the beginning.
+/// A report file, created at the start so that a bad path fails before a long run.
 #[derive(Debug)]
 pub(crate) struct PageFile {
     path: PathBuf,

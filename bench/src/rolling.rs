@@ -1,8 +1,7 @@
-//! What clients notice while all nodes of a cluster are changed, one after the other: restarted, exchanged for another
-//! release, given new certificates.
+//! Measures the client impact of rolling changes: restarts, upgrades and certificate rotation.
 //!
-//! Each client has keys that nobody else writes, so that it knows what each must hold; at the end every node is asked
-//! for every key. An operation that fails is counted, and the measurement goes on: what failed is told at its end.
+//! Each client is the only writer of its keys, so it knows their values; at the end every key is read through every node.
+//! Failed operations are counted and reported at the end.
 
 mod certificates;
 mod check;
@@ -38,7 +37,7 @@ use tokio::time::{Instant, sleep_until};
 use troubles::Troubles;
 use user::{KEYS, User};
 
-/// Who uses the clusters, and what is done to them.
+/// Options of the rolling change benchmark.
 #[derive(Debug, Args)]
 pub struct RollingArgs {
     /// How many clients write and read meanwhile, each its own keys, one operation after the other.
@@ -47,33 +46,33 @@ pub struct RollingArgs {
     /// How long each stage lasts at least, in seconds.
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
-    /// An older release's program: a second cluster begins as that, and is upgraded to this one.
+    /// An older release's binary: a second cluster starts on it and is upgraded to this one.
     #[arg(long, value_name = "BINARY")]
     from: Option<PathBuf>,
-    /// Takes the second cluster back to the older release before its upgrade is finished, and forward again.
+    /// Rolls the second cluster back to the older release and forward again before finishing the upgrade.
     #[arg(long, requires = "from")]
     back: bool,
-    /// Keeps the nodes' logs in this directory, which is made where it is missing: they tell more of a request that failed.
+    /// Saves the nodes' logs in this directory, created if missing, to help diagnose failed requests.
     #[arg(long, value_name = "DIR")]
     logs: Option<PathBuf>,
     #[command(flatten)]
     trial: Trial,
 }
 
-/// A cluster, and what is done to it, stage by stage.
+/// A cluster and the stages that it goes through.
 #[derive(Debug)]
 struct Course<'a> {
     /// In results.
     name: &'static str,
-    /// What its nodes are at first.
+    /// The nodes' initial executable.
     program: &'a Path,
-    /// By which they know each other and are known; `None` where nothing is encrypted.
+    /// The nodes' certificates; `None` without TLS.
     certificates: Option<&'a Certificates>,
     stages: Vec<Stage<'a>>,
 }
 
 impl<'a> Course<'a> {
-    /// The restart comes last: all connections begin anew then, by the certificates that were exchanged before.
+    /// The restart comes last, so that all connections are reopened with the rotated certificates.
     fn secured(flotilla: &'a Path, certificates: &'a Certificates) -> Self {
         let stages = vec![Stage::Quiet, Stage::Certificates(certificates), Stage::Restart];
         Self { name: "secured", program: flotilla, certificates: Some(certificates), stages }
@@ -90,11 +89,10 @@ impl<'a> Course<'a> {
     }
 }
 
-/// Measures clusters of flotilla, whose executable is `flotilla`, until all stages are over or `stop` names a signal.
-/// Either way, and after any error, no server is left behind.
+/// Runs all stages with the executable `flotilla`, until done or `stop` yields a signal. Always stops its servers.
 ///
 /// # Errors
-/// An operation that failed, a write that is lost, or a node that did not do as it was told.
+/// An operation failed, a write was lost, or a node failed a stage.
 pub async fn run<S>(args: &RollingArgs, flotilla: &Path, stop: impl Future<Output = S>) -> Result<Ended<S>> {
     let mut troubles = Troubles::default();
     let work = async |dir: &Path, servers: &mut Servers| {
@@ -205,7 +203,7 @@ async fn measure_one(
     Ok(table)
 }
 
-/// Reads every key through each node, and says what came of it.
+/// Reads every key through each node and prints the result.
 async fn say_check(
     name: &'static str,
     output: Output,

@@ -1,7 +1,7 @@
-//! Processes that a measurement starts and that end with it: at its end, after an error, and after a signal.
+//! Server processes that a benchmark starts and always stops: at its end, after an error or after a signal.
 //!
-//! Each is in a process group of its own, so that a Ctrl-C in the terminal reaches this process alone, which ends them
-//! in its own time. Only SIGKILL to this process leaves them behind.
+//! Each has its own process group, so Ctrl-C reaches only this process, which then stops them. Only SIGKILL to this process
+//! orphans them.
 
 use crate::leftovers::Ended;
 use anyhow::{Context, Result, bail, ensure};
@@ -14,14 +14,14 @@ use std::time::Duration;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// How long servers may take to stop when told to, and then to be gone when killed.
+/// How long servers may take to exit after SIGTERM and after SIGKILL.
 const STOP_TIME: Duration = Duration::from_secs(10);
 const KILL_TIME: Duration = Duration::from_secs(10);
 
 /// How long servers that hold nothing yet may take until they answer.
 pub(crate) const START_TIME: Duration = Duration::from_secs(60);
 
-/// How long one look at whether they answer may take, and the time between two.
+/// The timeout and the interval of readiness polls.
 const LOOK_TIME: Duration = Duration::from_secs(5);
 const LOOK_PACE: Duration = Duration::from_millis(50);
 
@@ -35,7 +35,7 @@ pub(crate) struct Program<'a> {
     pub(crate) name: String,
     pub(crate) path: &'a Path,
     pub(crate) arguments: Vec<OsString>,
-    /// What to do where there is no such program.
+    /// The hint to show if the program is missing.
     pub(crate) advice: &'a str,
 }
 
@@ -68,11 +68,11 @@ impl Servers {
         Self { running: Vec::new(), logs }
     }
 
-    /// Does work that starts servers in a directory of its own below `within`, until it is done, fails, or `stop` names a
-    /// signal. Whichever it is, servers and directory are gone when this returns.
+    /// Runs `work` in a temporary directory under `within` until it finishes, fails or `stop` yields a signal. Always stops
+    /// the servers and removes the directory.
     ///
     /// # Errors
-    /// The work's, or else that of ending the servers or of removing what they wrote.
+    /// The error of `work`, or else of the cleanup.
     pub(crate) async fn within<S>(
         within: &Path,
         prefix: &str,
@@ -88,7 +88,7 @@ impl Servers {
         Ok(ended)
     }
 
-    /// Starts a process, and returns its number.
+    /// Starts a process and returns its pid.
     ///
     /// # Errors
     /// There is no such program, or it cannot be started.
@@ -112,10 +112,10 @@ impl Servers {
         Ok(pid)
     }
 
-    /// Asks again and again until `answer` has one.
+    /// Polls `answer` until it succeeds.
     ///
     /// # Errors
-    /// A server ended meanwhile, or there is no answer in time: why not, as `answer` said last.
+    /// A server exited, or the timeout passed; includes the last error of `answer`.
     pub(crate) async fn until<T>(
         &mut self,
         what: &str,
@@ -148,10 +148,10 @@ impl Servers {
         Ok(())
     }
 
-    /// Stops one as an operator does, by SIGTERM. Returns once it is gone; another can be started in its place then.
+    /// Stops one server with SIGTERM and waits for it to exit.
     ///
     /// # Errors
-    /// It does not end in time, or says with its exit code that it did not end well.
+    /// The server does not exit in time, or exits with a failure status.
     pub(crate) async fn stop(&mut self, pid: u32) -> Result<()> {
         let index = self.position(pid)?;
         let Server { name, child, .. } = &mut self.running[index];
@@ -168,7 +168,7 @@ impl Servers {
         Ok(())
     }
 
-    /// Has a server read its configuration again, by SIGHUP.
+    /// Sends SIGHUP so that a server reloads its configuration.
     ///
     /// # Errors
     /// It does not run.
@@ -177,7 +177,7 @@ impl Servers {
         signal(child, Signal::HUP).with_context(|| format!("cannot send SIGHUP to {name}"))
     }
 
-    /// The file of what a server has said, and those before it that had its name.
+    /// The log file of a server, shared with earlier processes of the same name.
     ///
     /// # Errors
     /// It does not run.
@@ -190,11 +190,10 @@ impl Servers {
         position.with_context(|| format!("process {pid} is no server that runs"))
     }
 
-    /// Does work that starts servers and needs them, until it is done, fails, or `stop` names a signal. Whichever it is,
-    /// the servers are gone when this returns.
+    /// Runs `work` until it finishes, fails or `stop` yields a signal, then stops the servers.
     ///
     /// # Errors
-    /// The work's, or else that of ending the servers.
+    /// The error of `work`, or else of stopping the servers.
     async fn during<S>(
         mut self,
         work: impl AsyncFnOnce(&mut Self) -> Result<()>,
@@ -229,7 +228,7 @@ impl Servers {
     /// SIGTERM to all; SIGKILL to those that have not ended in time. Returns once all are gone.
     ///
     /// # Errors
-    /// One could not be ended; the others are all the same.
+    /// A server could not be stopped; the others are still stopped.
     async fn end(mut self, time: Duration) -> Result<()> {
         let mut result = Ok(());
         for server in &self.running {
@@ -254,7 +253,7 @@ async fn kill(child: &mut Child) -> Result<()> {
     Ok(killed.with_context(|| format!("it is still there {} s after SIGKILL", KILL_TIME.as_secs()))??)
 }
 
-/// Sends a signal, unless the process has ended already. It has not been waited for then, so that its number cannot be another's.
+/// Sends a signal unless the process has been reaped, so that a reused pid is never signalled.
 fn signal(child: &Child, signal: Signal) -> Result<()> {
     let Some(pid) = child.id() else { return Ok(()) };
     let pid = Pid::from_raw(i32::try_from(pid)?).context("a process has a number above 0")?;

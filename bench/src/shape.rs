@@ -1,7 +1,6 @@
-//! What a plot shows, in one sentence that is computed from its figures alone.
+//! Summarises a plot's trend in one sentence, computed from its values.
 //!
-//! The words are as careful as the figures: what lies within [`SAME`] is not told apart, and a law is told only where it
-//! accounts for nearly all that was measured.
+//! Values within [`SAME`] count as equal, and a power law is reported only if it explains nearly all the variance.
 
 use crate::plot::Line;
 
@@ -14,10 +13,10 @@ const FIT: f64 = 0.98;
 /// A power with an exponent this close to 1 or -1 is a proportion.
 const NEAR: f64 = 0.1;
 
-/// What was varied, and what it came to, from the least varied to the most.
+/// The varied parameter and the measured value.
 type Figure = (f64, f64);
 
-/// How figures go. An index is that of a figure.
+/// The trend of a line. An index refers to one of its points.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Shape {
     Single,
@@ -29,7 +28,7 @@ enum Shape {
     LevelsOff(usize),
     /// Flat up to there, then one way.
     SetsIn(usize),
-    /// One way, most of it, for its width, up to there from the figure before.
+    /// Monotonic, with its steepest segment ending at this index.
     Uneven(usize),
     /// One way up to there, then the other.
     Turns(usize),
@@ -203,8 +202,7 @@ fn power(figures: &[Figure]) -> Option<f64> {
     (xy * xy >= FIT * xx * yy && xx > 0.0 && yy > 0.0).then(|| xy / xx)
 }
 
-/// The figure before which the way was longest, for the width in which it was gone: by the figures' ratio, or, where one
-/// is 0, by their difference.
+/// The index that ends the steepest segment, by the values' ratio or, if one is 0, their difference.
 fn steepest(figures: &[Figure]) -> usize {
     let has_ratios = figures.iter().all(|(_, figure)| *figure > 0.0);
     let slope = |nth: &usize| {

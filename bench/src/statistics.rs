@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-/// The middle of some figures, and the ends.
+/// The median, minimum and maximum of some values.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(crate) struct Spread {
     /// Of an even number of figures, the mean of the two in the middle.
@@ -28,8 +28,7 @@ impl Spread {
         Some(Self { median, min, max })
     }
 
-    /// Of the ratios of figures that were taken one after the other in the same round: what changes from round to round
-    /// changes both. `None` also where something is divided by nothing.
+    /// The spread of per-round ratios, which cancels drift between rounds. `None` also after a division by zero.
     pub(crate) fn of_ratios(pairs: impl IntoIterator<Item = (f64, f64)>) -> Option<Self> {
         Self::of(pairs.into_iter().map(|(ours, theirs)| ours / theirs))
     }

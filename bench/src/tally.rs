@@ -1,4 +1,4 @@
-//! What operations came to: their latencies, and what they had stored.
+//! Latencies and stored bytes of operations.
 
 use anyhow::Result;
 use hdrhistogram::Histogram;
@@ -7,7 +7,7 @@ use std::time::Duration;
 /// Of latencies three digits are kept, whatever their size.
 const DIGITS: u8 = 3;
 
-/// Operations that were carried out.
+/// Statistics of completed operations.
 #[derive(Clone, Debug)]
 pub(crate) struct Tally {
     micros: Histogram<u64>,

@@ -1,6 +1,5 @@
-//! Waking at a moment. The runtime's own timers count in milliseconds and wake up to two of them late, which would be most
-//! of a fast operation's latency where that counts from a moment. A thread that does nothing but wait is late by some tens
-//! of microseconds.
+//! A precise timer. The runtime's timers wake up to 2 ms late, which would dominate a fast operation's open-loop latency. A
+//! dedicated thread is late by only tens of microseconds.
 
 use anyhow::{Context, Result};
 use std::collections::BTreeMap;
@@ -46,8 +45,7 @@ impl Timer for ThreadTimer {
     }
 }
 
-/// Wakes at their moments all that ask. Each worker waits for one moment at a time, so that there are no more alarms than
-/// workers.
+/// Wakes each waiter at its instant. A worker waits for one instant at a time, so alarms never outnumber workers.
 fn ring(asked: &Receiver<Alarm>) {
     // The number tells alarms of the same moment apart.
     let mut alarms: BTreeMap<(Instant, u64), oneshot::Sender<()>> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! A measurement that starts the servers it needs: where their data lies, how it reports, and how it ends.
+//! The harness for benchmarks that start their own servers: data directory, reporting and shutdown.
 
 use crate::html::Page;
 use crate::leftovers::Ended;
@@ -8,26 +8,26 @@ use anyhow::Result;
 use clap::Args;
 use std::path::{Path, PathBuf};
 
-/// What each of them can be told.
+/// Options shared by benchmarks that start servers.
 #[derive(Debug, Args)]
 pub(crate) struct Trial {
-    /// Where the servers' data lies while this runs, in a directory that is removed at the end: on the disk to measure.
+    /// Parent of the servers' temporary data directory; choose it on the disk to measure.
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
-    /// What results look like.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: Output,
-    /// Also writes a page with plots and tables, which needs nothing but a browser.
+    /// Also writes a self-contained HTML report with plots and tables.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
 }
 
 impl Trial {
-    /// Lets `work` start servers in a directory of its own and measure them, until it is done or `stop` names a signal, and
-    /// writes the page that it gives. Either way, and after any error, no server is left behind.
+    /// Runs `work` in a temporary directory until it finishes or `stop` yields a signal, and writes its report. Always stops
+    /// the servers.
     ///
     /// # Errors
-    /// The work's, or a page that cannot be written, which is known at the beginning.
+    /// The error of `work`, or an unwritable report file, which is detected at the start.
     pub(crate) async fn run<S>(
         &self,
         name: &str,

@@ -1,4 +1,4 @@
-//! How soon watchers hear of a change, and what those take of a node's memory who hear of none.
+//! Measures watch delivery latency and the memory cost of idle watchers.
 
 use crate::leftovers::{Ended, Gate, Own, removed_after};
 use crate::say;
@@ -19,25 +19,25 @@ const PREFIX: &str = "{bench-watch}/";
 /// The same in a query.
 const ESCAPED_PREFIX: &str = "%7Bbench-watch%7D/";
 
-/// How long the last changes may take to be heard.
+/// How long the last changes may take to arrive.
 const LATE: Duration = Duration::from_secs(30);
 
 /// How many connections are opened at once.
 const OPENING: usize = 64;
 
-/// Who watches, and what changes.
+/// Options of the watch benchmark.
 #[derive(Debug, Args)]
 pub struct WatchArgs {
-    /// How many watch the keys that change, over all nodes.
+    /// Number of watchers of the changing keys, spread over all nodes.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=50_000))]
     watchers: u32,
-    /// How many more watch keys that do not change, at the first node.
+    /// Number of additional idle watchers, on the first node.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=50_000))]
     idle: u32,
-    /// Changes a second.
+    /// Changes per second.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
-    /// For how long.
+    /// Duration in seconds.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
 }
@@ -45,10 +45,10 @@ pub struct WatchArgs {
 /// When each change was sent, by its number.
 type Sent = Arc<Mutex<Vec<Instant>>>;
 
-/// Watches the cluster of `nodes`, and says how soon changes were heard. Its keys are gone at the end.
+/// Measures watch latency on the cluster of `nodes` and removes its own keys afterwards.
 ///
 /// # Errors
-/// Where a watcher cannot watch, hears of a change twice, or misses one.
+/// A watch cannot start, or receives a change twice, or misses one.
 pub async fn run<S>(nodes: &[String], args: &WatchArgs, stop: impl AsyncFnMut() -> S) -> Result<Ended<S>> {
     let client = crate::connect(nodes, client::Config::default()).await?;
     let gate = Gate::open();
@@ -76,7 +76,7 @@ async fn measure(nodes: &[String], args: &WatchArgs, client: &Client, gate: &Gat
     for number in 0..count {
         ticks.tick().await;
         let (client, gate, sent) = (client.clone(), gate.clone(), sent.clone());
-        // The number stands where its time does: whoever hears of it finds when it was sent.
+        // The key's number is the index of its send time.
         sent.lock().unwrap_or_else(PoisonError::into_inner).push(Instant::now());
         putting.spawn(async move {
             let _pass = gate.pass().await;
@@ -95,7 +95,7 @@ async fn measure(nodes: &[String], args: &WatchArgs, client: &Client, gate: &Gat
         }
         anyhow::Ok(())
     };
-    timeout(LATE, heard).await.context("some changes were never heard")??;
+    timeout(LATE, heard).await.context("some changes were never delivered")??;
     drop(idle);
     let [median, most, last] = [0.5, 0.99, 1.0].map(|quantile| all.millis(quantile));
     say(&format!(
@@ -112,7 +112,7 @@ async fn open(http: &reqwest::Client, nodes: &[String], count: u32, more: &str) 
         let request = http.get(format!("{node}/v1/watch?prefix={ESCAPED_PREFIX}{more}"));
         opening.spawn(async move {
             let mut stream = request.send().await?.error_for_status()?;
-            // The first event says that all from here on is heard.
+            // The first event confirms that the watch has started.
             stream.chunk().await?.context("the stream ended")?;
             anyhow::Ok(stream)
         });
@@ -128,7 +128,7 @@ async fn open(http: &reqwest::Client, nodes: &[String], count: u32, more: &str) 
     Ok(streams)
 }
 
-/// How soon each of `count` changes is heard.
+/// The delivery latency of each of `count` changes.
 async fn hear(mut stream: Response, sent: Sent, count: usize) -> Result<Vec<Duration>> {
     let (mut read, mut latencies) = (String::new(), vec![None; count]);
     let mut left = count;
@@ -151,7 +151,7 @@ async fn hear(mut stream: Response, sent: Sent, count: usize) -> Result<Vec<Dura
                     .get(number)
                     .context("it was sent")?;
                 if latencies[number].replace(now - at).is_some() {
-                    bail!("change {number} was heard twice");
+                    bail!("change {number} was delivered twice");
                 }
                 left -= 1;
             }
@@ -163,5 +163,5 @@ async fn hear(mut stream: Response, sent: Sent, count: usize) -> Result<Vec<Dura
 async fn resident_bytes(http: &reqwest::Client, node: &str) -> Result<u64> {
     let status = http.get(format!("{node}/v1/status")).send().await?.error_for_status()?;
     let status: Value = serde_json::from_slice(&status.bytes().await?)?;
-    status["memory_rss_bytes"].as_u64().context("a node tells its memory")
+    status["memory_rss_bytes"].as_u64().context("the node's status lacks its memory usage")
 }

@@ -1,4 +1,4 @@
-//! What operations a load consists of, and how the client carries them out.
+//! The operations of each workload and their execution.
 
 use crate::keys::{Keys, value};
 use crate::leftovers::Gate;
@@ -17,11 +17,10 @@ const SCANNED_KEYS: u32 = 100;
 /// How many puts are in one call.
 const BATCH_PUTS: usize = 64;
 
-/// A value to which more than so many were appended is emptied, with the append that made it so: the memory that values
-/// take is bounded.
+/// A value longer than this many appends is emptied, which bounds memory use.
 const APPENDED_VALUES: u64 = 16;
 
-/// What is done again and again.
+/// The operation that a benchmark repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Workload {
     /// Replaces values.
@@ -36,7 +35,7 @@ pub(crate) enum Workload {
     Mixed95,
     /// Adds to values; one of more than 16 times --value-bytes is emptied.
     Append,
-    /// Replaces values if they are as last seen; that another was quicker is an answer as well.
+    /// Replaces values if their version is unchanged; a conflict also counts as an operation.
     CompareAndSet,
     /// Lists 100 keys with their values.
     Scan,
@@ -56,7 +55,7 @@ impl Workload {
     }
 }
 
-/// One of them.
+/// One generated operation.
 pub(crate) enum Operation {
     Put { key: String, value: Vec<u8> },
     Get { key: String },
@@ -120,7 +119,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Looks at the keys where the workload needs to know their versions.
+    /// Reads the keys' versions if the workload needs them.
     ///
     /// # Errors
     /// The keys that it needs are not there, or the cluster does not say.
@@ -141,7 +140,7 @@ impl Load {
         Ok(Self { client: client.clone(), gate: gate.clone(), mix, versions: Arc::new(Mutex::new(versions)) })
     }
 
-    /// So many workers, who draw different keys.
+    /// Creates `count` workers with different random seeds.
     pub(crate) fn workers(&self, count: u32) -> Vec<LoadWorker> {
         let worker =
             |seed: u32| LoadWorker { load: self.clone(), random: StdRng::seed_from_u64(seed.into()) };
@@ -175,7 +174,7 @@ impl Load {
         Ok(stored_bytes(key, value))
     }
 
-    /// Not again where another was quicker: where many want the same key, all but one would only try.
+    /// Does not retry a conflict: on a hot key, all workers but one would only retry.
     async fn compare_and_set(&self, number: u64, value: &[u8]) -> Result<u64> {
         let key = self.mix.keys.key(number);
         let version = self.versions().get(&number).copied().unwrap_or(Version(0));
@@ -192,7 +191,7 @@ impl Load {
         }
     }
 
-    /// Versions only grow here, so that what comes late does not undo what is known.
+    /// Keeps the higher version, so that a late reply cannot overwrite a newer one.
     fn saw(&self, number: u64, version: Version) {
         let mut versions = self.versions();
         let known = versions.entry(number).or_insert(version);
@@ -229,7 +228,7 @@ fn stored_bytes(key: &str, value: &[u8]) -> u64 {
     (key.len() + value.len()) as u64
 }
 
-/// Carries a load's operations out, one after the other.
+/// Executes a load's operations sequentially.
 pub(crate) struct LoadWorker {
     load: Load,
     random: StdRng,

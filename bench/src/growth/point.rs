@@ -1,4 +1,4 @@
-//! What each series varies, and what it leaves as it is. Owns the points and their estimate of memory; measures nothing.
+//! The points of each scaling series and their memory estimates.
 
 use super::GrowthArgs;
 use crate::cluster::NODES;
@@ -6,30 +6,28 @@ use crate::keys::key;
 use clap::ValueEnum;
 use serde::Serialize;
 
-/// What a series does not vary.
+/// Defaults for the parameters that a series does not vary.
 const KEYS: u64 = 10_000;
 const VALUE_BYTES: u64 = 256;
 const GROUPS: u64 = 1;
 const IN_FLIGHT: u64 = 256;
 
-/// So many bytes of values there are at most where values grow, and are in flight at most: fewer, larger ones, so that
-/// neither the servers nor the client hold more than they would with small ones.
+/// Caps on stored and in-flight bytes as values grow, so that large values need no more memory than small ones.
 const DATA_BYTES_MAX: u64 = 64 << 20;
 const IN_FLIGHT_BYTES_MAX: u64 = 8 << 20;
 
-/// What a node is estimated to need at its peak: itself with the end of its log and all that is under way, which was up
-/// to 300 MiB with large values, and for each key beside key and value. A million keys of 22 bytes with values of 256 were
-/// measured to take up to 713 bytes each.
+/// Estimated peak memory of a node: a base for its log tail and requests in flight (measured at up to 300 MiB with large
+/// values), plus overhead per key. A million 22-byte keys with 256-byte values took up to 713 bytes each.
 const NODE_BYTES: u64 = 384 << 20;
 const KEY_BYTES: u64 = 512;
 
-/// What grows.
+/// The parameter that a series varies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Series {
     /// The values' size.
     ValueSize,
-    /// How many keys there are; with the time until a cluster is back after the end of all its nodes.
+    /// The number of keys; also measures recovery after all nodes are killed.
     DataSet,
     /// How many groups the keys are spread over.
     Groups,
@@ -48,7 +46,7 @@ impl Series {
         }
     }
 
-    /// What is varied, after its number.
+    /// The axis label.
     pub(super) fn axis(self) -> &'static str {
         match self {
             Self::ValueSize => "bytes a value",
@@ -120,7 +118,7 @@ impl Point {
         }
     }
 
-    /// How messages call it.
+    /// The point's name in messages.
     pub(super) fn name(&self) -> String {
         format!("{} {}", self.at, self.series.axis())
     }
@@ -136,7 +134,7 @@ impl Point {
         node.saturating_mul(NODES as u64)
     }
 
-    /// Why it is left out on a machine that can give no more than so much memory; `None` where it is not.
+    /// Why the point is skipped, if it needs more than `available_bytes` of memory.
     pub(super) fn lacks(&self, available_bytes: u64) -> Option<String> {
         let gib = |bytes: u64| bytes as f64 / (1u64 << 30) as f64;
         let needed = self.memory_bytes();

@@ -1,4 +1,4 @@
-//! What one point came to: as a table's row, as an object, and as points of plots with their sentences.
+//! The results of one scaling point, as a table row, a JSON object and plot points.
 
 use super::point::{Point, Series};
 use crate::measure::Measured;
@@ -9,10 +9,10 @@ use crate::shape::sentence;
 use anyhow::Result;
 use serde::Serialize;
 
-/// A plot whose figures reach over more than this factor would show the small ones as nothing on a scale from 0.
+/// Plots whose values span more than this factor use a logarithmic scale.
 const TENFOLD_FROM: f64 = 20.0;
 
-/// What operations of one kind came to.
+/// Results for one kind of operation.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Work {
     pub(super) ops_per_s: f64,
@@ -37,12 +37,12 @@ impl Work {
     }
 }
 
-/// From the moment when all nodes were started again after SIGKILL to all.
+/// Times measured from the restart of all nodes after SIGKILL.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Recovery {
     /// Until the first linearizable get was answered.
     pub(super) answers_s: f64,
-    /// Until each node said that it is ready.
+    /// Until every node reported ready.
     pub(super) ready_s: f64,
 }
 
@@ -122,7 +122,7 @@ type Of = (&'static str, fn(&Row) -> Option<f64>);
 struct Figure {
     title: &'static str,
     unit: &'static str,
-    /// The series that alone has it.
+    /// Restricts the plot to one series.
     only: Option<Series>,
     lines: &'static [Of],
 }

@@ -1,4 +1,4 @@
-//! What one workload at one concurrency came to: as a table's row, as an object, and as points of plots.
+//! The results of one workload at one concurrency, as a table row, a JSON object and plot points.
 
 use super::{LoadArgs, Spent};
 use crate::measure::Measured;
@@ -25,7 +25,7 @@ const COLUMNS: [(&str, usize); 14] = [
     ("PEAK MIB", 8),
 ];
 
-/// Figures of one measurement. `None` stands for what was not asked for or cannot be known.
+/// Results of one measurement. `None` means not requested or unknown.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Row {
     workload: String,
@@ -37,7 +37,7 @@ pub(super) struct Row {
     p99_ms: f64,
     p999_ms: f64,
     max_ms: f64,
-    /// Operations of an open loop that found too many waiting.
+    /// Open-loop operations rejected because the backlog was full.
     refused: Option<u64>,
     cpu_us_per_op: Option<f64>,
     syncs_per_op: f64,
@@ -58,7 +58,7 @@ impl Row {
         let usage = measured.after.usage.since(measured.before.usage)?;
         let logs = measured.after.logs.since(measured.before.logs)?;
         let tally = &measured.tally;
-        // Of processes that were not named nothing is known, which is not nothing.
+        // Without process ids the usage is unknown, not zero.
         let known = !args.pids.is_empty();
         let stored_bytes = tally.stored_bytes;
         Ok(Self {

@@ -1,4 +1,4 @@
-//! What the cluster says of a shard that moves: where it is, and how its last move ended.
+//! Reads a moving shard's location and the result of its last move from the cluster.
 
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
@@ -8,15 +8,15 @@ use tokio::time::{Instant, sleep, timeout};
 /// How often the bench looks for the end of a move.
 pub(super) const LOOK: Duration = Duration::from_millis(20);
 
-/// For how long it is remembered when writes were acknowledged: a move's end is known much sooner after its switch.
+/// How long write times are kept; a move's end is known much sooner after its cutover.
 pub(super) const REMEMBERED: Duration = Duration::from_secs(10);
 
-/// The end of a move, as the node that drove it has seen it.
+/// A move's cutover, as seen by the node that drove the move.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Switch {
-    /// The source was asked to serve the shard no more.
+    /// When the source was asked to stop serving the shard.
     pub(super) asked: Instant,
-    /// The destination served it.
+    /// When the destination began serving it.
     pub(super) served: Instant,
 }
 
@@ -33,7 +33,7 @@ pub(super) struct MapEntry {
 }
 
 impl MapEntry {
-    /// Whether what was asked for at `epoch` has come about; a node may know older maps for a while.
+    /// Whether the move requested at `epoch` has finished; a node may briefly have an older map.
     fn has_arrived(&self, to: u64, epoch: u64) -> Result<bool> {
         if self.epoch < epoch {
             return Ok(false);
@@ -65,7 +65,7 @@ fn entry_on(map: &Value, shard: u32) -> Option<MapEntry> {
     Some(MapEntry { epoch, owner, target, other: serving.find(|group| *group != owner), moving })
 }
 
-/// Has a shard moved, and returns the epoch of the map that says so.
+/// Starts a shard move and returns the epoch of the map that records it.
 pub(super) async fn start_move(http: &reqwest::Client, node: &str, shard: u32, to: u64) -> Result<u64> {
     let asking = http.post(format!("{node}/v1/cluster/shards/{shard}/move"));
     let body = json!({ "to": to }).to_string();
@@ -94,8 +94,8 @@ pub(super) async fn arrival(
     Ok(())
 }
 
-/// When the move of a shard was decided that was asked for at `epoch` or later, as the node says that drove it; `None`
-/// where none does, because its driver was followed by another.
+/// The cutover of the move requested at `epoch` or later, from the node that drove it; `None` if no node reports it because
+/// the driver changed.
 pub(super) async fn switch(
     http: &reqwest::Client,
     nodes: &[String],

@@ -1,4 +1,4 @@
-//! What the rounds came to: medians and spreads for each system, ratios within rounds, and plots of both.
+//! Aggregates the rounds: medians and spreads per system, ratios within rounds, and plots.
 
 use crate::measure::Measured;
 use crate::plot::{Line, Plot, Point};
@@ -30,7 +30,7 @@ const RATIO_COLUMNS: [(&str, usize); 7] = [
     ("CPU/OP", 21),
 ];
 
-/// What was spent so far.
+/// Cumulative resource usage.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Spent {
     /// By the system's processes.
@@ -39,7 +39,7 @@ pub(super) struct Spent {
     pub(super) disk_bytes: Option<u64>,
 }
 
-/// What one system came to in one round.
+/// One system's results in one round.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Sample {
     pub(super) ops_per_s: f64,
@@ -90,7 +90,7 @@ const FIGURES: [Figure; 4] = [
 struct Setting {
     workload: &'static str,
     in_flight: u32,
-    /// For each system its rounds; none where it does not speak the workload's language.
+    /// Each system's rounds; empty if it does not support the workload.
     samples: Vec<Vec<Sample>>,
 }
 
@@ -150,7 +150,7 @@ impl Comparison {
         Ok(said)
     }
 
-    /// Our figures by those of each other system, round by round.
+    /// The ratios of flotilla's results to each other system's, per round.
     pub(super) fn ratios(&self) -> Result<(Table, Vec<Said>)> {
         let mut table = Table::new(RATIO_COLUMNS.to_vec());
         let mut said = Vec::new();

@@ -10,7 +10,7 @@ use crate::servers::{Program, START_TIME, Servers};
 use anyhow::{Context, Result};
 use std::path::Path;
 
-/// Its history of a long run of puts is to fit in: by default it would refuse writes beyond 2 GiB.
+/// Large enough for the history of a long put run; by default etcd rejects writes beyond 2 GiB.
 const QUOTA_BYTES: &str = "8589934592";
 
 /// What to do where it is missing.
@@ -20,7 +20,7 @@ const ADVICE: &str = "install etcd 3.4 or newer (on Debian: etcd-server), name i
 #[derive(Debug)]
 pub(super) struct Cluster {
     pub(super) pids: Vec<u32>,
-    /// Where they answer clients, `host:port`.
+    /// The client addresses, as `host:port`.
     clients: Vec<String>,
 }
 
@@ -59,7 +59,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Where the leader answers, and its version.
+    /// The leader's address and version.
     async fn leader(&self) -> Result<(&str, String)> {
         let mut leader = None;
         for address in &self.clients {

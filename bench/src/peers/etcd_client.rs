@@ -49,7 +49,7 @@ impl Kv {
         Ok(())
     }
 
-    /// Whether the key is there; linearizable, as everything that is not asked for otherwise.
+    /// Whether the key exists, by a linearizable read.
     pub(super) async fn get(&self, key: &str) -> Result<bool> {
         let request = RangeRequest { key: key.into(), serializable: false };
         let answer: RangeResponse = unary(&self.channel, "/etcdserverpb.KV/Range", request).await?;

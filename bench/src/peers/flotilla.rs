@@ -6,10 +6,10 @@ use crate::cluster::{Cluster, NODES, worker_threads};
 use anyhow::{Context, Result};
 use client::{Client, GroupId};
 
-/// The group that holds the keys: a cluster is born with one beside the controller's.
+/// The group that holds the keys: a new cluster has one besides the controller.
 const GROUP: GroupId = GroupId(1);
 
-/// One client for all workers, as an application has: what many of them ask at the same time travels together.
+/// One client for all workers, as in an application, so that concurrent requests are batched.
 pub(super) async fn connect(cluster: &Cluster) -> Result<Doors> {
     let client = Client::connect(cluster.http.iter().map(String::as_str)).await?;
     let cluster = client.cluster().await?;

@@ -1,5 +1,5 @@
-//! Single requests over plain HTTP/1.1, the same way to each system: connections that are kept, one request on its way on
-//! each, nothing gathered.
+//! Single requests over plain HTTP/1.1, the same for each system: persistent connections, one request in flight on each, no
+//! batching.
 
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
@@ -45,8 +45,7 @@ impl Gateway {
 pub(super) struct Connection {
     gateway: Gateway,
     sender: SendRequest<Full<Bytes>>,
-    /// What reads and writes, in the task that asks: another one would have to be woken twice for each request. `None`
-    /// once it has ended.
+    /// The connection's I/O, polled by the requesting task to save two wakeups per request. `None` once it has closed.
     wire: Option<Box<http1::Connection<TokioIo<TcpStream>, Full<Bytes>>>>,
 }
 

@@ -1,5 +1,4 @@
-//! One Redis that appends every write to its log and syncs that before it answers: no replicas, so that what it
-//! acknowledged is on one disk.
+//! One Redis that syncs each write to its log before replying. It has no replicas, so acknowledged data is on one disk.
 
 use super::CONNECTIONS;
 use super::store::{Doors, Native};
@@ -11,7 +10,7 @@ use anyhow::{Context, Result};
 use std::path::Path;
 use std::time::Duration;
 
-/// How long a connection may take to be made, and an answer to come: a slow disk is measured, not given up.
+/// Connect and response timeouts, long enough to measure a slow disk.
 const CONNECT_TIME: Duration = Duration::from_secs(5);
 const ANSWER_TIME: Duration = Duration::from_secs(30);
 

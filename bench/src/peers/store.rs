@@ -1,4 +1,4 @@
-//! A way into one of the systems, and who carries operations out through it.
+//! Connections to a compared system, and the worker that uses them.
 
 use super::etcd_client::Kv;
 use super::http::{Connection, Gateway};
@@ -10,18 +10,18 @@ use client::Client;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-/// The ways into one system.
+/// The clients of one system.
 pub(super) struct Doors {
     /// Through its own client; workers are spread over these.
     pub(super) natives: Vec<Native>,
     /// Over plain HTTP, where it speaks that.
     pub(super) http: Option<Gateway>,
-    /// What it is.
+    /// A description of the system.
     pub(super) about: String,
 }
 
 impl Doors {
-    /// The way in for one of several workers; `None` where there is no such.
+    /// A worker's connection; `None` if the system lacks the protocol.
     pub(super) async fn store(&self, http: bool, worker: u32) -> Result<Option<Store>> {
         if !http {
             let index = usize::try_from(worker)? % self.natives.len();
@@ -78,7 +78,7 @@ impl Native {
     }
 }
 
-/// One worker's way in.
+/// One worker's connection.
 pub(super) enum Store {
     Native(Native),
     Http(Connection),

@@ -1,4 +1,4 @@
-//! What is done together: transactions, leases that are kept alive, and changes that many hear of.
+//! Coordination workloads: transactions, lease renewals and watch fan-out.
 
 use super::etcd_client;
 use super::store::Native;
@@ -11,13 +11,13 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// How many hear of each change.
+/// The number of watchers of each change.
 const WATCHERS: u32 = 100;
 
 /// How long leases last that are kept alive.
 const TTL: Duration = Duration::from_secs(60);
 
-/// What the keys begin with whose changes are heard.
+/// The prefix of the watched keys.
 const PREFIX: &str = "peers-watch/";
 
 /// Does one of these things, again and again.
@@ -25,7 +25,7 @@ pub(super) enum TogetherWorker {
     /// Writes two keys in one transaction, its own ones.
     Transact(Native, [String; 2]),
     KeepAlive(Kept),
-    /// Changes its own key, and waits until all have heard of it.
+    /// Changes its own key and waits until all watchers have received the change.
     Tell(Native, usize, Arc<Audience>),
 }
 
@@ -43,7 +43,7 @@ pub(super) async fn keeping_alive(natives: &[Native], workers: u32) -> Result<Ve
         .await
 }
 
-/// Workers whose changes all watchers hear.
+/// Workers whose changes go to all watchers.
 pub(super) async fn telling(natives: &[Native], workers: u32) -> Result<Vec<TogetherWorker>> {
     let audience = Audience::gather(natives, workers).await?;
     let pairs = natives.iter().cycle().zip(0..usize::try_from(workers)?);
@@ -56,9 +56,9 @@ pub(super) enum Kept {
     Etcd(etcd_client::Lease),
 }
 
-/// Those who hear of changes.
+/// The watchers.
 pub(super) struct Audience {
-    /// By worker, how many have heard of its last change. Closed when one of them hears no more.
+    /// Per worker, how many watchers have received its last change. Closed when a watch fails.
     heard: Arc<Vec<Semaphore>>,
     _listening: JoinSet<()>,
 }
@@ -75,7 +75,7 @@ impl Kept {
 }
 
 impl Audience {
-    /// Has all watch the keys of so many workers, through the system's own clients.
+    /// Starts the watchers of the workers' keys, using the system's native clients.
     async fn gather(natives: &[Native], workers: u32) -> Result<Arc<Self>> {
         let heard: Arc<Vec<Semaphore>> = Arc::new((0..workers).map(|_| Semaphore::new(0)).collect());
         let mut listening = JoinSet::new();
@@ -111,7 +111,7 @@ async fn hear_etcd(mut watch: etcd_client::Watch, heard: &[Semaphore]) {
     heard.iter().for_each(Semaphore::close);
 }
 
-/// Another one has heard of the change of a key.
+/// Counts one delivery of a key's change.
 fn note(key: &[u8], heard: &[Semaphore]) {
     let worker =
         std::str::from_utf8(key).ok().and_then(|key| key.strip_prefix(PREFIX)?.parse::<usize>().ok());
@@ -133,7 +133,7 @@ impl Worker for TogetherWorker {
             Self::Tell(native, worker, audience) => {
                 native.put(&format!("{PREFIX}{worker}"), b"x").await?;
                 let heard = &audience.heard[*worker];
-                heard.acquire_many(WATCHERS).await.context("a watcher hears no more")?.forget();
+                heard.acquire_many(WATCHERS).await.context("a watch has failed")?.forget();
             }
         }
         Ok(0)

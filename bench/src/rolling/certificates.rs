@@ -1,5 +1,5 @@
-//! The nodes' certificates, made by `flotilla cert`, and how one authority takes another's place while the nodes run, as
-//! docs/reference/security.md has it.
+//! Generates node certificates with `flotilla cert` and rotates the authority on running nodes, as described in
+//! docs/reference/security.md.
 
 use super::command;
 use crate::cluster::{Cluster, NODES};
@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use client::Credentials;
 use std::path::{Path, PathBuf};
 
-/// What a node says once it has taken certificates in: of itself, and on SIGHUP.
+/// What a node logs after reloading certificates, automatically or on SIGHUP.
 const TAKEN: [&str; 2] = ["certificates were read again", "tls has changed"];
 
 /// Two authorities, with a certificate of each for every node, and what the nodes have of them.
@@ -16,7 +16,7 @@ const TAKEN: [&str; 2] = ["certificates were read again", "tls has changed"];
 pub(super) struct Certificates {
     /// Their folders, the older first.
     authorities: [PathBuf; 2],
-    /// Both authorities in one file, for whom both are good.
+    /// A bundle of both authorities.
     both: PathBuf,
     /// Each node's own folder.
     nodes: Vec<PathBuf>,
@@ -43,7 +43,7 @@ impl Certificates {
         Ok(Self { authorities, both, nodes })
     }
 
-    /// Has a cluster that was not started yet know itself by the older authority. Whom it serves trusts both.
+    /// Configures a cluster, before its start, with the older authority. Clients trust both.
     ///
     /// # Errors
     /// The nodes' files cannot be written.
@@ -68,7 +68,7 @@ impl Certificates {
     /// Puts the newer authority in the older one's place, in three steps, each on all nodes before the next begins.
     ///
     /// # Errors
-    /// A node did not take its files, or does not show what it was given.
+    /// A node did not reload its files or does not present the new certificate.
     pub(super) async fn exchange(&self, cluster: &mut Cluster, servers: &mut Servers) -> Result<()> {
         let [older, newer] = &self.authorities;
         let alone = newer.join("authority.pem");
@@ -92,7 +92,7 @@ impl Certificates {
         cluster.until_ready(servers, START_TIME).await
     }
 
-    /// Gives a node its files: whom it trusts, and what `signer` has made for it.
+    /// Installs a node's trusted authorities and its certificate from `signer`.
     fn install(&self, node: usize, trusted: &Path, signer: &Path) -> Result<()> {
         let name = format!("n{}", node + 1);
         let files = [
@@ -107,7 +107,7 @@ impl Certificates {
     }
 }
 
-/// How often a node has said in its log that it took certificates in.
+/// Counts the certificate reloads in a node's log.
 fn taken(log: &Path) -> Result<usize> {
     let said = std::fs::read_to_string(log).with_context(|| log.display().to_string())?;
     Ok(said.lines().filter(|line| TAKEN.iter().any(|taken| line.contains(taken))).count())

@@ -1,4 +1,4 @@
-//! Whether each node tells of every key what its client knows. Nodes are asked over HTTP: a client would go to the leaders.
+//! Verifies every key through every node. It uses HTTP, because the client would go to the leaders.
 
 use super::known::Known;
 use super::troubles::Troubles;
@@ -10,7 +10,7 @@ use reqwest::StatusCode;
 /// Reads every key once through each node.
 ///
 /// # Errors
-/// There can be no requests. What a node does not tell, or tells wrongly, is among the troubles.
+/// The HTTP client cannot be built. Failed and wrong reads are part of the result.
 pub(super) async fn through_all_nodes(cluster: &Cluster, keys: &[(String, Known)]) -> Result<Troubles> {
     let pages = cluster.pages()?;
     let readings = cluster.http.iter().map(async |node| {

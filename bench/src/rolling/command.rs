@@ -1,4 +1,4 @@
-//! Commands of flotilla that do one thing and end.
+//! Runs one-shot flotilla commands.
 
 use anyhow::{Context, Result, ensure};
 use std::ffi::OsStr;
@@ -11,10 +11,10 @@ use tokio::time::timeout;
 /// How long one may take.
 const TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Runs `program` to its end. Nothing of our environment reaches it, where other nodes than ours may be named.
+/// Runs `program` to completion with an empty environment, since ours may name other nodes.
 ///
 /// # Errors
-/// It cannot be started, does not end in time, or fails: with what it said.
+/// The program cannot start, times out or fails; includes its stderr.
 pub(super) async fn run(program: &Path, arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> Result<()> {
     let mut command = Command::new(program);
     command.args(arguments).env_clear().stdin(Stdio::null()).process_group(0).kill_on_drop(true);

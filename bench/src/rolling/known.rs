@@ -1,4 +1,4 @@
-//! What the only writer of a key knows of its value.
+//! The values that a key may have, as tracked by its only writer.
 
 /// How long values are.
 pub(super) const VALUE_BYTES: usize = 256;
@@ -8,13 +8,13 @@ pub(super) fn value(write: u64) -> String {
     format!("{write:0width$}", width = VALUE_BYTES)
 }
 
-/// See the module. Values go by the numbers of their writes.
+/// A key's possible values, identified by write number.
 #[derive(Clone, Debug)]
 pub(super) struct Known {
     /// The last write that was acknowledged.
     last: u64,
-    /// Those since whose outcome is unknown: each may have taken effect, or still will. The next write that is acknowledged
-    /// rules them out, because the cluster takes none of a session's earlier ones after it.
+    /// Later writes with an unknown outcome. The next acknowledged write rules them out, because the cluster accepts none of
+    /// a session's earlier writes after it.
     unsettled: Vec<u64>,
 }
 
@@ -27,7 +27,7 @@ impl Known {
         self.unsettled.push(write);
     }
 
-    /// Holds what a read has found against it; `None` stands for an absent key.
+    /// Checks the result of a read; `None` means an absent key.
     ///
     /// # Errors
     /// What was found instead of what must be there.

@@ -1,4 +1,4 @@
-//! What one stage came to: as a table's row, and as an object.
+//! The results of one stage, as a table row and a JSON object.
 
 use super::seen::Seen;
 use crate::report::{Table, figure};

@@ -1,5 +1,5 @@
-//! What the clients met in one stage. An operation belongs to one stage alone: the next begins once none is under way, which
-//! holds the clients up for as long as the slowest operation takes.
+//! Client statistics per stage. Each operation belongs to one stage: the next starts once none is in flight, which blocks
+//! clients until the slowest finishes.
 
 use super::troubles::Troubles;
 use crate::tally::Tally;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio::time::Instant;
 
-/// See the module.
+/// Latencies and failures of one stage.
 #[derive(Debug)]
 pub(super) struct Seen {
     began: Instant,
@@ -31,7 +31,7 @@ impl Seen {
 #[derive(Debug)]
 pub(super) struct Current(RwLock<Option<Mutex<Seen>>>);
 
-/// An operation's share of a stage, which does not end before this is dropped.
+/// Keeps the current stage open during one operation.
 #[derive(Debug)]
 pub(super) struct Pass<'c>(RwLockReadGuard<'c, Mutex<Seen>>);
 
@@ -46,7 +46,7 @@ impl Current {
         RwLockReadGuard::try_map(self.0.read().await, Option::as_ref).ok().map(Pass)
     }
 
-    /// Ends the stage once no operation is under way, and begins another where there is one. Returns what was met.
+    /// Ends the stage once no operation is in flight, starts the next if there is one, and returns the statistics.
     pub(super) async fn next(&self, has_next: bool) -> Result<Seen> {
         let mut current = self.0.write().await;
         let next = has_next.then(Seen::new).transpose()?.map(Mutex::new);
@@ -58,7 +58,7 @@ impl Current {
 }
 
 impl Pass<'_> {
-    /// Notes an operation that took so long, and why it failed where it did.
+    /// Records an operation's latency and its error, if any.
     pub(super) fn note(&self, took: Duration, done: Result<(), String>) -> Result<()> {
         let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         seen.tally.record(took, 0)?;

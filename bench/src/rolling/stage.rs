@@ -1,4 +1,4 @@
-//! What is done to a cluster while its clients go on. Each stage holds what it needs, and leaves all nodes ready.
+//! The changes applied to a cluster under load. Each stage leaves all nodes ready.
 
 use super::certificates::Certificates;
 use super::command;
@@ -8,7 +8,7 @@ use anyhow::Result;
 use std::fmt;
 use std::path::Path;
 
-/// See the module.
+/// One rolling change.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Stage<'a> {
     /// Nothing, for comparison.
@@ -19,7 +19,7 @@ pub(super) enum Stage<'a> {
     Upgrade(&'a Path),
     /// Each node is exchanged for this older release.
     Back(&'a Path),
-    /// The cluster is told, by a command of this program, that no node will go back any more.
+    /// Finishes the upgrade with this program, which rules out a rollback.
     Finish(&'a Path),
     /// Each node gets certificates of another authority, while it runs.
     Certificates(&'a Certificates),
@@ -38,10 +38,10 @@ impl Stage<'_> {
         }
     }
 
-    /// Carries it out, one node after the other.
+    /// Applies the change to one node at a time.
     ///
     /// # Errors
-    /// A node did not do as it was told, or was not ready in time.
+    /// A node failed the change or was not ready in time.
     pub(super) async fn carry_out(&self, cluster: &mut Cluster, servers: &mut Servers) -> Result<()> {
         match self {
             Self::Quiet => Ok(()),

@@ -1,11 +1,11 @@
-//! What went wrong for the clients: counted, with the first of it in words.
+//! Counts client failures and keeps the first messages.
 
 use anyhow::{Result, ensure};
 
-/// How many are told in words.
+/// The number of messages kept.
 const TOLD_MAX: usize = 10;
 
-/// See the module.
+/// A failure count with the first messages.
 #[derive(Debug, Default)]
 pub(super) struct Troubles {
     pub(super) count: u64,
@@ -19,7 +19,7 @@ impl Troubles {
         self.tell(what);
     }
 
-    /// Adds others, which came about then.
+    /// Merges other failures, prefixing their messages with `when`.
     pub(super) fn take(&mut self, others: Self, when: &str) {
         self.count += others.count;
         others.told.into_iter().for_each(|what| self.tell(format!("{when}: {what}")));
@@ -32,7 +32,7 @@ impl Troubles {
     }
 
     /// # Errors
-    /// There are any.
+    /// Fails if any failure was recorded.
     pub(super) fn verdict(self) -> Result<()> {
         let Self { count, told } = self;
         ensure!(

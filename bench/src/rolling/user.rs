@@ -1,4 +1,4 @@
-//! A client that writes and reads keys which nobody else writes, one operation after the other, through all stages.
+//! A client that sequentially writes and reads its own keys through all stages.
 
 use super::known::{Known, value};
 use super::seen::Current;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 /// How many keys each has.
 pub(super) const KEYS: usize = 16;
 
-/// See the module.
+/// A client that checks its reads against its own writes.
 #[derive(Debug)]
 pub(super) struct User {
     client: Client,

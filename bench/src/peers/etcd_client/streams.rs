@@ -1,4 +1,4 @@
-//! What etcd does over streams: leases that are kept alive, and watches.
+//! etcd's streaming calls: lease renewals and watches.
 
 use super::wire::{
     KeepAliveRequest, KeepAliveResponse, LeaseGrantRequest, LeaseGrantResponse, WatchCreateRequest,
@@ -32,7 +32,7 @@ impl Kv {
         let granted: LeaseGrantResponse =
             unary(&self.channel, "/etcdserverpb.Lease/LeaseGrant", request).await?;
         let (ask, asked) = channel(1);
-        // etcd answers the stream's beginning only with the first answer.
+        // etcd sends the stream's headers only with its first response.
         let first = KeepAliveRequest { id: granted.id };
         let more = unfold(asked, async |mut asked| Some((asked.recv().await?, asked)));
         let asked = iter([first]).chain(more);
@@ -46,7 +46,7 @@ impl Kv {
         let mut range_end = prefix.as_bytes().to_vec();
         *range_end.last_mut().context("a prefix has a last byte")? += 1;
         let create_request = Some(WatchCreateRequest { key: prefix.into(), range_end });
-        // The watch ends with what is asked.
+        // The watch ends when the request stream does.
         let asked = iter([WatchRequest { create_request }]).chain(pending());
         let mut watch = Watch(open(&self.channel, "/etcdserverpb.Watch/Watch", asked).await?);
         ensure!(watch.answer().await?.created, "etcd did not begin a watch");
@@ -55,7 +55,7 @@ impl Kv {
 }
 
 impl Lease {
-    /// Has it last all its time again.
+    /// Renews the lease.
     pub(in crate::peers) async fn keep_alive(&mut self) -> Result<()> {
         self.ask.send(KeepAliveRequest { id: self.id }).await?;
         is_alive(&mut self.answers).await
