@@ -1,4 +1,4 @@
-//! Judges a cluster by its nodes' statuses. Pure: statuses go in, findings come out.
+//! Computes a cluster's health from its nodes' statuses, without I/O.
 //!
 //! Nodes disagree. A leader that was cut off still calls itself leader, and a candidate that was cut off keeps raising its
 //! term. So a group serves only while a quorum has recently confirmed the leader of its newest term.
@@ -8,7 +8,7 @@ use proto::GroupId;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the statuses of a cluster's nodes add up to. Its JSON is part of `flotilla status --output json`.
+/// A cluster's health, derived from its nodes' statuses. Its JSON is part of `flotilla status --output json`.
 #[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct ClusterHealth {
@@ -67,7 +67,7 @@ pub struct ReplicaHealth {
     pub lag_entries: Option<u64>,
 }
 
-/// What a node is short of.
+/// A resource shortage on a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shortage {
     /// It refuses new data, for these reasons; there is at least one.

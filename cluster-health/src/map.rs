@@ -1,5 +1,5 @@
-//! What operators see of the controller's map: the JSON of `/v1/cluster/map` and of the changes beside it. Field
-//! names are part of the HTTP API; they may be added to, never renamed.
+//! The JSON of `/v1/cluster/map` and of the routes that change the map. Field names are part of the HTTP API: add fields,
+//! never rename them.
 
 use proto::{
     ClusterMap, GroupId, GroupState, GroupView, MoveState, MoveView, NodeState, NodeView, PlannedMove,
@@ -18,7 +18,7 @@ pub struct MapJson {
     /// Which group serves which shard.
     #[serde(flatten)]
     pub shard_map: ShardMapJson,
-    /// What operators set.
+    /// Cluster-wide settings.
     pub settings: SettingsJson,
     /// All nodes, by id.
     pub nodes: Vec<NodeJson>,
@@ -29,7 +29,7 @@ pub struct MapJson {
     pub controller: Option<GroupJson>,
     /// The moves that have started, by shard.
     pub moves: Vec<MoveJson>,
-    /// The shards that failed to move and are still to, by shard.
+    /// Shards whose move failed and is still pending, ordered by shard.
     pub setbacks: Vec<SetbackJson>,
 }
 
@@ -47,13 +47,13 @@ pub struct ShardMapJson {
 /// What operators set for the whole cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SettingsJson {
-    /// Whether moves rest.
+    /// Whether shard moves are paused.
     pub moves_paused: bool,
-    /// What all copies together may take of one node; none for no limit.
+    /// Bandwidth limit per node for all shard copies together; none for no limit.
     pub copy_bytes_per_second: Option<u64>,
     /// The most moves at once.
     pub moves_max: u32,
-    /// How many replicas a group is to have.
+    /// The target number of replicas per group.
     pub replicas: u32,
     /// How long a node may be silent before it counts as dead.
     pub dead_after_ms: u64,
@@ -73,9 +73,9 @@ pub struct NodeJson {
     /// `up`, `draining` or `dead`.
     #[schemars(extend("enum" = ["up", "draining", "dead"]))]
     pub state: String,
-    /// What fails together with it.
+    /// The node's failure domain.
     pub zone: String,
-    /// How much it can carry, beside the others.
+    /// The node's capacity relative to other nodes.
     pub weight: u32,
 }
 
@@ -87,17 +87,17 @@ pub struct GroupJson {
     /// `serving` or `leaving`.
     #[schemars(extend("enum" = ["serving", "leaving"]))]
     pub state: String,
-    /// Its share of shards, beside the others'.
+    /// The group's share of shards relative to other groups.
     pub weight: u32,
-    /// The nodes where its replicas are to be.
+    /// The nodes assigned to hold its replicas.
     pub replicas: Vec<u64>,
     /// The members with a vote, as last reported.
     pub voters: Vec<u64>,
     /// The members without a vote, as last reported.
     pub learners: Vec<u64>,
-    /// Who leads it, as far as this node knows.
+    /// The leader, as far as this node knows.
     pub leader: Option<u64>,
-    /// Who is to lead it, so that leaders are spread.
+    /// The preferred leader, chosen to balance leadership.
     pub preferred: Option<u64>,
 }
 
@@ -106,9 +106,9 @@ pub struct GroupJson {
 pub struct MoveJson {
     /// The shard.
     pub shard: u32,
-    /// Where it is.
+    /// The source group.
     pub from: u64,
-    /// Where it goes.
+    /// The destination group.
     pub to: u64,
     /// The move's id.
     pub id: u64,
@@ -122,29 +122,29 @@ pub struct MoveJson {
 pub struct SetbackJson {
     /// The shard.
     pub shard: u32,
-    /// How often.
+    /// The number of failures.
     pub count: u32,
-    /// What the last destination said.
+    /// The reason that the last destination reported.
     pub why: String,
 }
 
-/// What a change answers.
+/// The response to a map change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Changed")]
 pub struct ChangedJson {
     /// The epoch of the map after the change.
     pub epoch: u64,
-    /// The groups that were added, where groups were to be.
+    /// The new groups, if the request added groups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<u64>")]
     pub groups: Option<Vec<u64>>,
 }
 
-/// What a change would bring about.
+/// The moves that a change would cause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Plan")]
 pub struct PlanJson {
-    /// The epoch of the map by which it was planned.
+    /// The map epoch that the plan is based on.
     pub epoch: u64,
     /// The moves, by shard.
     pub moves: Vec<PlannedMoveJson>,
@@ -155,9 +155,9 @@ pub struct PlanJson {
 pub struct PlannedMoveJson {
     /// The shard.
     pub shard: u32,
-    /// Where it is.
+    /// The source group.
     pub from: u64,
-    /// Where it would go.
+    /// The destination group.
     pub to: u64,
 }
 

@@ -44,7 +44,7 @@ impl Sample {
     }
 }
 
-/// A text up to its closing quote, and what follows that.
+/// Parses a label value up to its closing quote; also returns the remaining text.
 fn quoted(text: &str) -> Option<(String, &str)> {
     let mut value = String::new();
     let mut characters = text.char_indices();
@@ -88,7 +88,7 @@ impl Metrics {
         })
     }
 
-    /// The samples of a histogram that are to be kept, as one.
+    /// Merges the histogram's samples that `keep` accepts.
     pub fn histogram(&self, name: &str, keep: impl Fn(&Sample) -> bool) -> Histogram {
         let series = format!("{name}_bucket");
         let mut times = Histogram::default();
@@ -101,7 +101,7 @@ impl Metrics {
     }
 }
 
-/// How long things took: for each bound in seconds, ascending, how many took at most that. The last has no end.
+/// Cumulative latency buckets: each upper bound in seconds, ascending, with its count. The last is unbounded.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Histogram(Vec<(f64, f64)>);
 
@@ -119,7 +119,7 @@ impl Histogram {
         others.0.iter().for_each(|(bound, count)| self.add(*bound, *count));
     }
 
-    /// What came after `earlier`; all of it where the node has started in between and counts anew.
+    /// The observations since `earlier`; all of them if the node restarted and reset its counters.
     pub fn since(&self, earlier: &Self) -> Self {
         if self.count() < earlier.count() {
             return self.clone();
@@ -134,13 +134,13 @@ impl Histogram {
         self.0.last().map_or(0.0, |(_, count)| *count)
     }
 
-    /// How long the fastest `share` took at most, as evenly spread within a bucket; none where nothing was counted.
+    /// The `share` quantile, interpolated linearly within a bucket; `None` without observations.
     pub fn quantile(&self, share: f64) -> Option<Duration> {
         let rank = share * self.count();
         let mut lower = (0.0, 0.0);
         for (bound, count) in &self.0 {
             if *count > 0.0 && *count >= rank {
-                // Of those beyond the last bound only that is known.
+                // The last bucket has only a lower bound.
                 let width = if bound.is_finite() { bound - lower.0 } else { 0.0 };
                 let within = (rank - lower.1) / (count - lower.1).max(1.0);
                 return Duration::try_from_secs_f64(lower.0 + within * width).ok();
@@ -160,7 +160,7 @@ impl Histogram {
 mod tests {
     use super::*;
 
-    /// Whatever stands in labels, a sample is read as it was written; other lines are none.
+    /// Samples parse with any label text; other lines are skipped.
     #[test]
     fn samples() {
         let page = "# HELP a What {it} is.\na{route=\"/v1/kv/{key}\",x=\"q\\\"\\\\\\n,}\"} 7\na 2 1700000000\nb{le=\"1\"\nc\nd x\n";
@@ -174,7 +174,7 @@ mod tests {
         assert_eq!((metrics.sum("a"), metrics.sum("b")), (Some(9.0), None));
     }
 
-    /// Histogram of several routes and nodes add up, and what came before is taken off, but for a node that counts anew.
+    /// Histograms of several routes and nodes merge, and earlier counts are subtracted unless the node restarted.
     #[test]
     fn quantiles() {
         let page = |fast: u32, slow: u32| {

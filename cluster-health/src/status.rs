@@ -1,5 +1,4 @@
-//! What a node tells about the cluster and itself: the JSON of `/v1/cluster` and `/v1/status`. Field names are
-//! part of the HTTP API; they may be added to, never renamed.
+//! The JSON of `/v1/cluster` and `/v1/status`. Field names are part of the HTTP API: add fields, never rename them.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -8,12 +7,12 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Cluster")]
 pub struct ClusterView {
-    /// The cluster's name, fixed when it is born.
+    /// The cluster's name, fixed at bootstrap.
     pub cluster: String,
-    /// The version of the map that this is told by; 0 where the node has not heard of one yet.
+    /// The epoch of the node's shard map; 0 if it has none yet.
     #[serde(default)]
     pub epoch: u64,
-    /// How many shards there are, fixed when it is born.
+    /// The number of shards, fixed at bootstrap.
     pub shards: u32,
     /// What this node accepts.
     pub limits: ClusterLimits,
@@ -25,7 +24,7 @@ pub struct ClusterView {
     pub shard_groups: Vec<(u32, u32, u64)>,
 }
 
-/// How large things may be, in bytes.
+/// Size limits, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterLimits {
     /// The longest key.
@@ -45,14 +44,14 @@ pub struct ClusterNode {
     pub http: String,
 }
 
-/// Who leads a group.
+/// A group's leader and replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterGroup {
     /// The group's id.
     pub id: u64,
     /// The leader's node, as far as this node knows.
     pub leader: Option<u64>,
-    /// The term that this belongs to.
+    /// The Raft term.
     pub term: u64,
     /// Whether the group serves, as far as this node knows; see [`GroupStatus::serving`]. Of a group of which it
     /// has no replica it knows only whether it has heard of a leader.
@@ -80,16 +79,16 @@ pub struct NodeStatus {
     /// Milliseconds since the node started.
     #[serde(default)]
     pub uptime_ms: u64,
-    /// The time of day by the node's clock, in milliseconds since 1970; 0 where a node of an earlier build does not tell.
+    /// The node's wall clock in Unix milliseconds; 0 if an older build does not report it.
     #[serde(default)]
     pub clock_ms: u64,
     /// Bytes that the data directory takes.
     #[serde(default)]
     pub disk_bytes: u64,
-    /// The room on the disk of that directory; none where it has no end, or nothing is set aside on it.
+    /// Free space on that directory's disk; none if it is unlimited or nothing is reserved.
     #[serde(default)]
     pub disk_room: Option<DiskRoomStatus>,
-    /// Why the node takes no new data; empty as long as it does.
+    /// Why the node rejects new data; empty if it accepts data.
     #[serde(default)]
     pub refuses_data: Vec<String>,
     /// Bytes of memory that the process takes (its resident set).
@@ -97,7 +96,7 @@ pub struct NodeStatus {
     pub memory_rss_bytes: u64,
     /// The replicas on this node, by group.
     pub groups: Vec<GroupStatus>,
-    /// The moves that this node drives, as the leader of where they go, by shard.
+    /// The moves that this node drives as the destination's leader, by shard.
     #[serde(default)]
     pub moves: Vec<MoveStatus>,
     /// The last moves that ended here, the latest last.
@@ -106,7 +105,7 @@ pub struct NodeStatus {
     /// Leases that are alive in shards that this node leads, 100 at most of each group.
     #[serde(default)]
     pub leases: Vec<LeaseStatus>,
-    /// What is watched at this node, 100 at most.
+    /// Watches on this node, at most 100.
     #[serde(default)]
     pub watches: Vec<WatchStatus>,
 }
@@ -123,9 +122,9 @@ impl NodeStatus {
 pub struct LeaseStatus {
     /// Its number.
     pub lease: u64,
-    /// How long it lasts each time that it is kept alive, in milliseconds.
+    /// The TTL in milliseconds.
     pub ttl_ms: u64,
-    /// How long it lasts from now on, in milliseconds.
+    /// The remaining time in milliseconds.
     pub left_ms: u64,
 }
 
@@ -134,24 +133,24 @@ pub struct LeaseStatus {
 pub struct WatchStatus {
     /// The name of their space.
     pub space: String,
-    /// The key, or what all of them begin with. Bytes that are no text are replaced.
+    /// The key or prefix. Invalid UTF-8 is replaced.
     pub key: String,
-    /// Whether it is all that begin so.
+    /// Whether `key` is a prefix.
     pub is_prefix: bool,
-    /// How many watch.
+    /// The number of watchers.
     pub watchers: u64,
 }
 
-/// The room on a node's disk, in bytes.
+/// A node's disk space, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskRoomStatus {
-    /// What is free, and what the node has set aside.
+    /// Free space, including the node's reserve.
     pub room_bytes: u64,
-    /// What of it is not given to new data: for the next snapshot, and for the log to go on.
+    /// The part withheld from new data, for the next snapshot and the log.
     pub needed_bytes: u64,
-    /// What the disk holds in all.
+    /// The disk's capacity.
     pub total_bytes: u64,
-    /// Whether it is time to make room.
+    /// Whether space is running low.
     pub low: bool,
 }
 
@@ -160,9 +159,9 @@ pub struct DiskRoomStatus {
 pub struct MoveStatus {
     /// The shard.
     pub shard: u32,
-    /// Where it is.
+    /// The source group.
     pub from: u64,
-    /// Where it goes.
+    /// The destination group.
     pub to: u64,
     /// The move's id.
     pub id: u64,
@@ -171,7 +170,7 @@ pub struct MoveStatus {
         "waiting", "copying", "paused", "freezing", "activating", "giving up", "reporting",
     ]))]
     pub phase: String,
-    /// Bytes of the present copy that this node took in.
+    /// Bytes of the current copy received by this node.
     pub copied_bytes: u64,
     /// About how many bytes of it are left; 0 before that is known.
     pub remaining_bytes: u64,
@@ -186,13 +185,13 @@ pub struct MoveStatus {
 pub struct EndedMoveStatus {
     /// The shard.
     pub shard: u32,
-    /// Where it was.
+    /// The source group.
     pub from: u64,
-    /// Where it was to go.
+    /// The destination group.
     pub to: u64,
     /// The move's id.
     pub id: u64,
-    /// Why it was given up; none where the shard arrived.
+    /// Why the move was aborted; none if it succeeded.
     pub aborted: Option<String>,
     /// Bytes that this node took in with the last copy.
     pub copied_bytes: u64,
@@ -214,17 +213,18 @@ pub struct EndedMoveStatus {
 pub struct GroupStatus {
     /// The group's id.
     pub id: u64,
-    /// What this replica is to the group.
+    /// The replica's Raft role.
     pub role: Role,
     /// The replica's term.
     pub term: u64,
     /// The leader's node, as far as this replica knows.
     pub leader: Option<u64>,
-    /// Whether the group serves, as far as this replica knows: it has recovered, holds the shards that the group is
-    /// born with, and a quorum confirmed the leader of late. A leader that lost its quorum goes on being a leader, and so do followers that hear of no other.
+    /// Whether the group serves, as far as this replica knows: it has recovered, holds the group's initial shards, and a
+    /// quorum recently confirmed the leader. A leader that lost its quorum keeps its role, as do followers that learn of no
+    /// other leader.
     pub serving: bool,
-    /// How many milliseconds ago this replica was known to be as fresh as a leader that a quorum confirmed; on the
-    /// leader, when that was. None where it never was since the start.
+    /// Milliseconds since this replica was last known to be as fresh as a quorum-confirmed leader; on the leader, since that
+    /// confirmation. None if this has not happened since startup.
     pub lag_ms: Option<u64>,
     /// The last index in the log.
     pub last_index: u64,
@@ -246,7 +246,7 @@ pub struct GroupStatus {
     pub sessions: u64,
 }
 
-/// What a replica is to its group.
+/// A replica's Raft role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
