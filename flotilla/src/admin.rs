@@ -1,8 +1,7 @@
-//! What `flotilla shard`, `group` and `node` share: which node to ask, and what becomes of an answer that did
-//! not come.
+//! Shared code of `flotilla shard`, `group` and `node`: choosing a node, and handling missing responses.
 //!
-//! A change is sent to one node and never said again: only a node that could not be connected to is passed over for
-//! the next, because nothing can have reached it.
+//! A change is sent to one node and never retried. The next node is tried only after a failed connect, when nothing can have
+//! been sent.
 
 use kvserver::service::{ChangedJson, MapJson};
 use reqwest::{Method, StatusCode};
@@ -23,54 +22,53 @@ use tokio::time::{Instant, sleep, timeout};
 pub(crate) const EXIT_CODES: &str = "Exit codes:
   0  done
   1  refused or failed, without effect
-  2  the command line is wrong, or a value in it that no cluster would take
+  2  the command line is wrong, or contains an invalid value
   5  the change may or may not have happened: look at `flotilla shard map` before trying again";
 
-/// How much longer than the node is waited for its answer, which knows the outcome.
+/// Extra wait beyond the node's own timeout, since its response has the outcome.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// How long a connection may take to be made before the next node is tried: one that swallows everything is not to take
-/// the time of those behind it.
+/// Connect timeout per node, so that an unresponsive node does not use up the others' time.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// How often is looked while something is waited for.
+/// Poll interval while waiting.
 const WAIT_PACE: Duration = Duration::from_millis(100);
 
-/// The code of a question about an epoch that the map has not come to.
+/// Error code for a request about a future epoch.
 const EPOCH_AHEAD: &str = "epoch_ahead";
 
-/// No answer is longer.
+/// Maximum response size.
 const ANSWER_BYTES_MAX: u64 = 16 << 20;
 
-/// Which nodes to ask, and how.
+/// Connection and output options.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AdminArgs {
     #[command(flatten)]
     pub(crate) nodes: Nodes,
-    /// What results look like
+    /// Output format
     #[arg(long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
-    /// How long one request may take: 500ms, 10s (or 10), 1m; at most 1m
+    /// Timeout per request: 500ms, 10s (or 10), 1m; at most 1m
     #[arg(long, global = true, value_name = "TIME", default_value = "10s", value_parser = parse_timeout)]
     timeout: Duration,
-    /// Refuse the change unless the map is at this epoch, as `shard map` and `shard plan` tell it
+    /// Reject the change unless the map is at this epoch, as shown by `shard map` and `shard plan`
     #[arg(long, global = true, value_name = "EPOCH")]
     expect: Option<u64>,
 }
 
 impl AdminArgs {
-    /// What it takes to ask `nodes` something for another command.
+    /// Arguments for another command's requests to `nodes`.
     pub(crate) fn asking(nodes: Nodes, timeout: Duration) -> Self {
         Self { nodes, output: OutputFormat::Text, timeout, expect: None }
     }
 
-    /// The same without `--expect`, for the questions that follow a change.
+    /// A copy without `--expect`, for the reads that follow a change.
     pub(crate) fn without_expect(&self) -> Self {
         Self { nodes: self.nodes.clone(), expect: None, ..*self }
     }
 }
 
-/// What the commands for operators take: which nodes to ask, and for what.
+/// An operator command: connection options and a subcommand.
 #[derive(Debug, clap::Args)]
 #[command(about = None, long_about = None, after_help = EXIT_CODES)]
 pub(crate) struct AdminCommand<C: clap::Subcommand> {
@@ -80,7 +78,6 @@ pub(crate) struct AdminCommand<C: clap::Subcommand> {
     pub(crate) command: C,
 }
 
-/// A request.
 pub(crate) struct Asking {
     method: Method,
     path: String,
@@ -101,7 +98,7 @@ impl Asking {
         Self { method: Method::PUT, path: path.into(), query: String::new(), body: Some(body) }
     }
 
-    /// The same with a parameter.
+    /// Adds a query parameter.
     pub(crate) fn with(self, name: &str, value: impl Display) -> Self {
         Self { query: format!("{}&{name}={value}", self.query), ..self }
     }
@@ -111,7 +108,7 @@ impl Asking {
     }
 }
 
-/// Asks the first node that can be reached, and says what it answered: `text` of it, or its JSON.
+/// Sends the request to the first reachable node and prints the response as `text` or JSON.
 pub(crate) async fn ask<T: DeserializeOwned>(
     args: &AdminArgs,
     asking: Asking,
@@ -121,23 +118,23 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     show(args, &answer, || Ok(text(&told(&asking, &answer)?)))
 }
 
-/// What the first node answers that can be reached.
+/// Returns the response of the first reachable node.
 pub(crate) async fn fetch<T: DeserializeOwned>(args: &AdminArgs, asking: Asking) -> Result<T, Failure> {
     told(&asking, &send(args, &asking).await?)
 }
 
-/// Asks for something that is answered without a word, and says what was `done`.
+/// Sends a request whose response is empty, and prints `done`.
 pub(crate) async fn ask_for_nothing(args: &AdminArgs, asking: Asking, done: &str) -> Result<(), Failure> {
     send(args, &asking).await?;
     show(args, "{}", || Ok(format!("{done}\n")))
 }
 
-/// Asks for a change of the map, and says what was `done` with the epoch that it made.
+/// Requests a map change, and prints `done` with the new epoch.
 pub(crate) async fn change(args: &AdminArgs, asking: Asking, done: &str) -> Result<(), Failure> {
     ask(args, asking, |changed: &ChangedJson| format!("{done} (epoch {})\n", changed.epoch)).await
 }
 
-/// Says `json`, or what stands for it in words.
+/// Prints `json` or its text form.
 pub(crate) fn show(
     args: &AdminArgs,
     json: &str,
@@ -149,10 +146,8 @@ pub(crate) fn show(
     }
 }
 
-/// Asks the nodes until the map is as `missing` wants it, which says what is lacking while it is not, and
-/// until the controller knows no later map than the node that told this one: a node may be behind the change
-/// that the caller waits for. A question that changes nothing is repeated after any failure, as long as there
-/// is time.
+/// Polls until `missing` reports no unmet condition and the controller has no later map: a node may lag behind the awaited
+/// change. Reads are retried after any failure until the deadline.
 pub(crate) async fn wait(
     args: &AdminArgs,
     time_max: Duration,
@@ -162,7 +157,7 @@ pub(crate) async fn wait(
     wait_or(args, time_max, missing, timed_out).await
 }
 
-/// As [`wait`]; `timed_out` words the failure from what was missing last.
+/// Like [`wait`]; `timed_out` builds the error from the last unmet condition.
 pub(crate) async fn wait_or(
     args: &AdminArgs,
     time_max: Duration,
@@ -191,7 +186,7 @@ pub(crate) async fn wait_or(
     }
 }
 
-/// Whether the controller's map has come beyond `epoch`: it refuses to tell of epochs to come.
+/// Whether the controller's map is past `epoch`. The controller rejects requests for future epochs.
 async fn later_map(args: &AdminArgs, epoch: u64) -> Result<bool, Failure> {
     let asking = Asking::get("/v1/cluster/map").with("epoch", epoch.saturating_add(1));
     match exchange(args, &asking).await? {
@@ -202,7 +197,7 @@ async fn later_map(args: &AdminArgs, epoch: u64) -> Result<bool, Failure> {
 }
 
 fn told<T: DeserializeOwned>(asking: &Asking, answer: &str) -> Result<T, Failure> {
-    serde_json::from_str(answer).map_err(|error| unknown(asking, format!("answer makes no sense: {error}")))
+    serde_json::from_str(answer).map_err(|error| unknown(asking, format!("invalid response: {error}")))
 }
 
 async fn send(args: &AdminArgs, asking: &Asking) -> Result<String, Failure> {
@@ -212,7 +207,6 @@ async fn send(args: &AdminArgs, asking: &Asking) -> Result<String, Failure> {
     }
 }
 
-/// What a node said.
 enum Told {
     Answer(String),
     Refusal { code: String, failure: Failure },
@@ -220,7 +214,7 @@ enum Told {
 
 async fn exchange(args: &AdminArgs, asking: &Asking) -> Result<Told, Failure> {
     if args.expect.is_some() && asking.method == Method::GET {
-        return Err(Failure::Usage("--expect is for what would change the map".into()));
+        return Err(Failure::Usage("--expect applies only to commands that change the map".into()));
     }
     let credentials = credentials::own();
     let http = credentials
@@ -242,7 +236,7 @@ async fn exchange(args: &AdminArgs, asking: &Asking) -> Result<Told, Failure> {
         match patiently(&node, args.timeout, request.send()).await {
             Ok(response) => return answer(asking, &node, response).await,
             Err(error) => match Cause::misfit(&http, &node, &error).await {
-                // The node could not read what it was asked.
+                // The node could not parse the request.
                 Some(cause) => return Err(Failure::Failed(format!("{node}: {}", cause.advised()))),
                 None if error.is_connect() => unreached.push(format!("{node}: {}", cause::chain(error))),
                 None => return Err(unknown(asking, format!("{node}: {}", cause::chain(error)))),
@@ -252,7 +246,7 @@ async fn exchange(args: &AdminArgs, asking: &Asking) -> Result<Told, Failure> {
     Err(Failure::Failed(format!("no node answered: {}; {NO_ANSWER_ADVICE}", unreached.join("; "))))
 }
 
-/// Says on stderr which node has not answered yet, where that takes a while.
+/// Warns on stderr if the node is slow to respond.
 async fn patiently<T>(node: &str, time_max: Duration, asked: impl Future<Output = T>) -> T {
     let mut asked = pin!(asked);
     match timeout(NOTICE, &mut asked).await {
@@ -289,7 +283,7 @@ async fn answer(asking: &Asking, node: &str, response: reqwest::Response) -> Res
     Ok(Told::Refusal { code, failure })
 }
 
-/// What was only asked has no outcome to be unknown.
+/// Only a change can have an unknown outcome; a read just fails.
 fn unknown(asking: &Asking, why: String) -> Failure {
     let changes = asking.method != Method::GET && !asking.path.ends_with("/plan");
     match changes {
@@ -304,7 +298,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    /// A node that answers once, with `status` and a refusal without effect; what becomes of a change there.
+    /// The result of a change at a node that rejects it with `status`.
     async fn refusal(status: u16) -> Failure {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let node = listener.local_addr().expect("a bound address").to_string();
@@ -324,7 +318,7 @@ mod tests {
         failure
     }
 
-    /// What a node refuses as wrong in itself is the command line's fault; what the cluster does not allow now is not.
+    /// An invalid request is a usage error; a conflict with the cluster's state is not.
     #[tokio::test]
     async fn wrong_requests_are_wrong_command_lines() {
         assert!(matches!(refusal(400).await, Failure::Usage(_)));

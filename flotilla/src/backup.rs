@@ -1,4 +1,4 @@
-//! `flotilla backup`: a copy of everything that a cluster holds, as it was at one moment, while it goes on working.
+//! `flotilla backup`: a consistent point-in-time copy of a running cluster.
 
 mod base;
 mod catching_up;
@@ -50,24 +50,24 @@ pub(crate) use space_list::RESTORE_SPACE;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long one question to a replica may take: copies of others end where nobody asks for them for a minute.
+/// Timeout of one request to a replica. Other replicas drop their copies after a minute without requests.
 const ASK_TIME: Duration = Duration::from_secs(10);
 
-/// How nice the command is to other processes: as `nice` has it. No nicer, for writes wait while it takes the last changes.
+/// The command's `nice` value. Not higher, because writes wait while it copies the last changes.
 const NICENESS: i32 = 10;
 
-const HELP: &str = "The folder shows the cluster as it was at one moment: transactions are in it whole or not at all, and so is whatever was
-written before something else that is in it. It holds all spaces with their limits, all keys with their values and versions,
-how long keys stay that go by themselves, and the last numbers of sequences; also the services' keys, and tokens as the cluster
-keeps them. `flotilla restore` brings all that into any cluster.
+const HELP: &str = "The folder is a snapshot of the cluster at one instant: it has each transaction whole or not at all, and for any write
+that it has, all earlier ones. It holds all spaces with their limits, all keys with their values and versions,
+the keys' TTLs and leases, and the last numbers of sequences; also the services' keys, and tokens as the cluster
+keeps them. `flotilla restore` loads all of it into any cluster.
 
-Writes go on meanwhile, but for some milliseconds at the end. The folder appears only when it is complete.
+Writes continue, except for a few milliseconds at the end. The folder appears only when it is complete.
 
-With --dated and --keep 7 the seven latest stay, and those on which they build. With --since last each builds on the one before it,
-and a whole one is made when as many as are kept build on each other, or thirty where nothing is said. Dated backups
+With --dated and --keep 7 the latest seven are kept, and those they build on. With --since last each builds on the one before it,
+and a full backup is taken when the chain reaches the --keep count, or thirty without --keep. Dated backups
 are numbered, so a wrong clock does not change which are the latest; `flotilla backup list` shows the order.
 
-Where the cluster requires tokens, the command needs one with the role backup or admin.
+If the cluster requires tokens, the command needs one with the role backup or admin.
 
 Exit codes:
   0  done
@@ -75,31 +75,31 @@ Exit codes:
   2  the command line is wrong
   129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
 
-/// Copy everything that a cluster holds, while it goes on working.
+/// Back up a running cluster.
 #[derive(Debug, Args)]
 #[command(after_help = HELP, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 // `check` and `list` read only files.
 #[command(mut_arg("nodes", |nodes| nodes.global(false)))]
 pub(crate) struct BackupArgs {
-    /// The folder to make
+    /// The folder to create
     #[arg(required = true)]
     folder: Option<PathBuf>,
-    /// Only what has changed since this backup; `last` for the latest in the folder, with --dated
+    /// Copy only the changes since this backup; with --dated, `last` means the folder's latest
     #[arg(long, value_name = "FOLDER")]
     since: Option<PathBuf>,
-    /// Make a folder within the folder, named by the nodes' time, as 2026-12-21T03-00-00Z
+    /// Create a subfolder named after the nodes' time, such as 2026-12-21T03-00-00Z
     #[arg(long)]
     dated: bool,
-    /// Remove all but so many of the latest dated backups, once the new one is complete
+    /// Keep only this many dated backups, once the new one is complete
     #[arg(long, value_name = "COUNT", requires = "dated", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
-    /// The most bytes a second that are copied from the nodes, and then written to the folder [default: 16MiB, and more where
-    /// keys are written too fast for that]
+    /// Limit in bytes per second for copying from the nodes and for writing the folder [default: 16MiB, and more where keys
+    /// are written too fast for that]
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     rate: Option<u64>,
     #[command(flatten)]
     nodes: Nodes,
-    /// What results look like
+    /// Output format
     #[arg(long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
     #[command(subcommand)]
@@ -108,12 +108,12 @@ pub(crate) struct BackupArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Read a backup and all on which it builds, and name every file that is damaged or missing
+    /// Verify a backup and those it builds on, and list damaged or missing files
     Check {
         /// The backup's folder
         folder: PathBuf,
     },
-    /// Show the dated backups of a folder in the order in which they were taken, the newest last
+    /// List a folder's dated backups in the order taken, newest last
     List {
         /// The folder that was given with --dated
         folder: PathBuf,
@@ -124,8 +124,7 @@ fn parse_rate(text: &str) -> Result<u64, String> {
     parse_bytes(text).and_then(|rate| if rate > 0 { Ok(rate) } else { Err("must be above 0".to_owned()) })
 }
 
-/// Leaves the processors to others before all, as to nodes on this machine. Threads begin with what holds for those that start
-/// them: so this comes before the runtime.
+/// Lowers the CPU priority in favour of local nodes. Threads inherit it, so call this before starting the runtime.
 pub(crate) fn step_back() {
     let lowered = getpriority_process(None).and_then(|niceness| match niceness < NICENESS {
         true => setpriority_process(None, NICENESS),
@@ -136,7 +135,7 @@ pub(crate) fn step_back() {
     }
 }
 
-/// Carries the command out.
+/// Runs the command.
 pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
     let work = async {
@@ -199,7 +198,7 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
     Ok(args.output.write(text, json!({"folder": place.to_string_lossy(), "keys": keys, "bytes": bytes}))?)
 }
 
-/// Fills `draft` with what `base` does not hold, and completes it.
+/// Writes everything that `base` lacks to `draft`, and completes it.
 async fn make(
     args: &BackupArgs,
     source: SourceCluster,
@@ -250,8 +249,8 @@ async fn make(
     Ok(manifest)
 }
 
-/// Writes what was copied, but for what is in `base`; all of it where that turns out to be damaged and may be done without. `step`
-/// hears now and then how many bytes were written since.
+/// Writes the copy, omitting what `base` holds. Falls back to a full backup if `base` is damaged and optional. `step`
+/// periodically receives the bytes written since its last call.
 async fn write(
     copied: &mut Copied,
     base: &mut Option<Base>,
@@ -272,15 +271,15 @@ async fn write(
     }
 }
 
-/// The entries of backups that build on each other, the latest first.
+/// Merges a chain of backups, given latest first.
 pub(crate) fn merged(chain: &[Backup]) -> Result<Merge<PartReader>, Failure> {
     Merge::new(chain.iter().map(Backup::read).collect())
 }
 
-/// All spaces as they are now; of all nodes, those that were `named` on the command line are asked first.
+/// The current spaces. The nodes `named` on the command line are queried first.
 ///
 /// # Errors
-/// Where no node is sure.
+/// If no node has a confirmed list.
 pub(crate) async fn spaces(client: &Client, named: &Nodes) -> Result<Vec<SpaceJson>, Failure> {
     Ok(space_list::latest(client, named).await?)
 }
@@ -288,7 +287,7 @@ pub(crate) async fn spaces(client: &Client, named: &Nodes) -> Result<Vec<SpaceJs
 /// Reads `backups` to their last byte.
 ///
 /// # Errors
-/// Names every file that is not what was written.
+/// Lists every damaged file.
 pub(crate) async fn verify(backups: &[Backup]) -> Result<(), Failure> {
     let progress = bar(None, "files");
     let mut damaged = Vec::new();

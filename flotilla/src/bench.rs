@@ -8,15 +8,15 @@ use std::time::Duration;
 
 const EXIT_CODES: &str = "Exit codes:
   0  measured
-  1  no node answered, or an operation failed: what was printed before it holds, and no more
+  1  no node answered, or an operation failed: only the results printed before it are valid
   2  the command line is wrong";
 
 const ROLLING_EXIT_CODES: &str = "Exit codes:
   0  no operation failed, and no write was lost
-  1  one did or was, and is named; or a node did not do as it was told
+  1  one did or was, and is named; or a node did not start or stop as requested
   2  the command line is wrong";
 
-/// The exit codes after a signal, and what it has done to the servers or keys.
+/// Help text for the exit codes after a signal.
 const SERVERS_GO: &str =
     "129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it, and with it the servers that it had started";
 const KEYS_GO: &str =
@@ -39,10 +39,10 @@ const ROLLING_EXAMPLES: &str = "Examples:
   flotilla bench rolling --dir /var/tmp
   flotilla bench rolling --dir /var/tmp --from ~/flotilla-0.1/flotilla --back";
 
-/// How long the cluster may take to answer before anything is measured.
+/// Timeout for the first connection to the cluster.
 const CONNECT_TIME: Duration = Duration::from_secs(10);
 
-/// Measure a running cluster, on keys of its own that are removed at the end, or clusters that are started for it
+/// Benchmark a running cluster (on temporary keys), or clusters started for the purpose
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct BenchArgs {
@@ -54,32 +54,32 @@ pub(crate) struct BenchArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Keep so many operations in flight, or begin so many a second: throughput, latencies, and what the servers spent
+    /// Run a load at a fixed concurrency or rate: throughput, latency and server resource use
     #[command(after_help = format!("{LOAD_EXAMPLES}\n\n{EXIT_CODES}\n  {KEYS_GO}"))]
     Load(bench::LoadArgs),
-    /// Move a shard to and fro while clients use it: how long they wait, and whether others notice
+    /// Move a shard back and forth under load: client wait times, and the effect on other shards
     #[command(after_help = format!("{EXIT_CODES}\n  {KEYS_GO}"))]
     Move(bench::MoveArgs),
-    /// Have many watch keys that change: how soon they hear of it
+    /// Run many watchers on changing keys: notification latency
     #[command(after_help = format!("{EXIT_CODES}\n  {KEYS_GO}"))]
     Watch(bench::WatchArgs),
-    /// Transactions beside puts, leases that are kept alive, numbers of sequences
+    /// Measure transactions alongside puts, lease renewals and sequences
     #[command(after_help = format!("{EXIT_CODES}\n  {KEYS_GO}"))]
     Agree(bench::AgreeArgs),
-    /// Start flotilla, etcd and Redis on this machine and measure them in turns; --nodes is not asked
+    /// Start flotilla, etcd and Redis on this machine and benchmark each in turn; ignores --nodes
     #[command(after_help = format!("{PEERS_EXAMPLES}\n\n{EXIT_CODES}\n  {SERVERS_GO}"))]
     Peers(bench::PeersArgs),
-    /// Start flotilla on this machine again and again, with larger values, more keys, groups or clients: how throughput,
-    /// memory and recovery grow; --nodes is not asked
+    /// Start local clusters with larger values and more keys, groups or clients: how throughput, memory and recovery scale;
+    /// ignores --nodes
     #[command(after_help = format!("{GROWTH_EXAMPLES}\n\n{EXIT_CODES}\n  {SERVERS_GO}"))]
     Growth(bench::GrowthArgs),
-    /// Start flotilla on this machine, then restart one node after the other, upgrade them and give them new certificates,
-    /// under clients that check what they have written; --nodes is not asked
+    /// Start a local cluster, then restart, upgrade and rotate certificates node by node while clients verify their writes;
+    /// ignores --nodes
     #[command(after_help = format!("{ROLLING_EXAMPLES}\n\n{ROLLING_EXIT_CODES}\n  {SERVERS_GO}"))]
     Rolling(bench::RollingArgs),
 }
 
-/// Measures.
+/// Runs the benchmark.
 pub(crate) async fn run(args: BenchArgs) -> Result<(), Failure> {
     let starts_servers = matches!(args.command, Command::Peers(_) | Command::Growth(_) | Command::Rolling(_));
     let nodes = if starts_servers { Vec::new() } else { running_cluster(&args).await? };
@@ -97,8 +97,7 @@ pub(crate) async fn run(args: BenchArgs) -> Result<(), Failure> {
     ended(run, if starts_servers { "no server is left" } else { "its keys are removed" })
 }
 
-/// The nodes of the cluster to measure. Where none answers, it says so like every command, before it measures
-/// anything.
+/// The nodes of the cluster to measure. Fails with the usual error if none responds.
 async fn running_cluster(args: &BenchArgs) -> Result<Vec<String>, Failure> {
     let nodes = args.nodes.seeds()?.iter().map(|node| credentials::own().url(node, "")).collect();
     drop(args.nodes.connect_with_timeout(CONNECT_TIME).await?);
@@ -106,13 +105,13 @@ async fn running_cluster(args: &BenchArgs) -> Result<Vec<String>, Failure> {
     Ok(nodes)
 }
 
-/// This very program, of which servers are started.
+/// The path of this program, used to start servers.
 fn executable() -> Result<PathBuf, Failure> {
     std::env::current_exe()
         .map_err(|error| Failure::Failed(format!("cannot find this program's file: {error}")))
 }
 
-/// How a run came to its end. A closed pipe is a quiet one.
+/// Converts a run's outcome. A closed pipe exits quietly.
 fn ended(run: anyhow::Result<bench::Ended<Signal>>, tidied: &str) -> Result<(), Failure> {
     match run {
         Ok(bench::Ended::Measured) => Ok(()),

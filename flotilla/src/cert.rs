@@ -1,4 +1,4 @@
-//! `flotilla cert`: an authority of one's own, and a certificate for each node, in one command.
+//! `flotilla cert`: creates a private certificate authority and a certificate for each node.
 
 mod host;
 
@@ -21,16 +21,16 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// The name of every authority that this makes; its key tells them apart.
+/// The name of every generated authority; their keys distinguish them.
 const AUTHORITY: &str = "flotilla";
 
-/// How long an authority lasts.
+/// The authority's validity period.
 const AUTHORITY_YEARS: i64 = 10;
 
-/// Make an authority of one's own and a certificate for each node, or new certificates where the authority is there.
+/// Create a certificate authority and a certificate for each node; an existing authority is reused.
 ///
-/// FOLDER then has authority.pem, which everybody trusts; authority-key.pem, which makes certificates and belongs on no node; and for
-/// each node NAME.pem and NAME-key.pem.
+/// FOLDER then holds authority.pem, which nodes and clients trust; authority-key.pem, which signs certificates and belongs
+/// on no node; and NAME.pem and NAME-key.pem for each node.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   flotilla cert certs n1=10.0.0.1 n2=10.0.0.2 n3=db3.example.com,10.0.0.3
@@ -39,12 +39,12 @@ const AUTHORITY_YEARS: i64 = 10;
 
 Exit codes: 0 done, 1 a file cannot be written, 2 wrong command line.")]
 pub(crate) struct CertArgs {
-    /// Where to keep the files; made where it is not there
+    /// The folder for the files; created if missing
     folder: PathBuf,
-    /// A node: the name of its files, and by which hosts others reach it
+    /// A node: the name of its files, and the hosts at which it is reached
     #[arg(value_name = "NAME=HOST,HOST", required = true, value_parser = parse_node)]
     nodes: Vec<Node>,
-    /// How long the certificates last: 90d, 2160h
+    /// Validity period of the certificates: 90d, 2160h
     #[arg(long, value_name = "TIME", default_value = "365d", value_parser = parse_time)]
     lasts: Duration,
 }
@@ -74,7 +74,7 @@ pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Failure> {
     for node in &args.nodes {
         let key = KeyPair::generate().map_err(failed)?;
         let mut params = CertificateParams::new(node.hosts.clone())
-            .map_err(|error| Failure::Usage(format!("{}: no host of a certificate: {error}", node.name)))?;
+            .map_err(|error| Failure::Usage(format!("{}: invalid certificate host: {error}", node.name)))?;
         params.distinguished_name = named(&node.name);
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -96,7 +96,7 @@ pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The folder's authority, made where there is none.
+/// Loads the folder's authority, or creates one.
 fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
     let failed = |error: rcgen::Error| Failure::Failed(format!("cannot make an authority: {error}"));
     let (path, key_path) = (folder.join("authority.pem"), folder.join("authority-key.pem"));
@@ -128,8 +128,8 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
     Ok(Issuer::new(params, key))
 }
 
-/// Refuses a key that makes certificates which nobody takes who trusts the authority beside it. That file may be elsewhere, and may
-/// name others as well, while one authority follows another.
+/// Rejects a key that does not match the authority certificate beside it. That file may be absent, or list several
+/// authorities during a rotation.
 fn check_pair(path: &Path, key_path: &Path, key: &KeyPair) -> Result<(), Failure> {
     let text = match fs::read(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
@@ -139,7 +139,7 @@ fn check_pair(path: &Path, key_path: &Path, key: &KeyPair) -> Result<(), Failure
     let known = known.map_err(|error| {
         Failure::Failed(format!("{} has a certificate that cannot be read: {error}", path.display()))
     })?;
-    // A certificate has its public key in the same bytes as the key itself tells it.
+    // A certificate contains the raw bytes of its public key.
     let own = key.public_key_raw();
     match known.iter().any(|certificate| certificate.windows(own.len()).any(|bytes| bytes == own)) {
         true => Ok(()),
@@ -157,7 +157,7 @@ fn named(name: &str) -> DistinguishedName {
     names
 }
 
-/// From a day ago on, for clocks differ, and to the second for as long as it is to last.
+/// Sets the validity period: from a day ago, to allow for clock skew, until exactly `lasts` from now.
 fn lasting(params: &mut CertificateParams, lasts: Duration) {
     let now = i64::try_from(SystemClock.now_ms() / 1_000).unwrap_or_default();
     let now = Timestamp::from_second(now).unwrap_or_default();
@@ -182,7 +182,7 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
 mod tests {
     use super::*;
 
-    /// An authority goes on with its own key, also beside the certificate of another, and not with that one's key.
+    /// An authority accepts its own key, also when listed beside another authority, and rejects the other's key.
     #[test]
     fn keys_belong_to_their_authority() {
         let folders = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
@@ -199,7 +199,7 @@ mod tests {
         assert!(refused.contains("does not belong"), "{refused}");
     }
 
-    /// A node's hosts may stand apart, and one that is wrong is named.
+    /// A node's hosts may be separated by spaces, and an invalid host is named.
     #[test]
     fn nodes_are_read() {
         let node = parse_node("n1=a, 10.0.0.1,[::1]").expect("a node");
@@ -215,7 +215,7 @@ mod tests {
         }
     }
 
-    /// A certificate is good for as long as it was asked for, and not until a midnight before that.
+    /// A certificate is valid for the requested time, not rounded to a midnight.
     #[test]
     fn certificates_last_to_the_second() {
         let now = || i64::try_from(SystemClock.now_ms() / 1_000).expect("a time of day");

@@ -1,6 +1,6 @@
-//! The configuration of one node: one struct, read from a file, then the environment, then flags. Each setting is declared
-//! once, with [`proto::settings!`], here or in the component that uses it; a service declares its own. This owns what must
-//! hold between settings. It reads no environment itself: `main` hands that in.
+//! A node's configuration, read from a file, then the environment, then flags. Each setting is declared once, with
+//! [`proto::settings!`], here or in the component or service that uses it. This module validates constraints between
+//! settings. It does not read the environment: `main` passes it in.
 
 mod access;
 mod audit;
@@ -120,7 +120,7 @@ proto::settings! {
 }
 
 impl Config {
-    /// Checks what the types cannot say. The message starts with the path of the offending field.
+    /// Validates the settings. The message starts with the path of the offending field.
     pub(crate) fn validate(&self) -> Result<(), Failure> {
         self.check().map_err(Failure::Usage)
     }
@@ -163,8 +163,8 @@ impl Config {
             ensure(self.insecure || is_safe || is_loopback(host), &field, || {
                 format!(
                     "is {address}, which other machines may reach: say tls.mode = \"required\" and access.tokens = \
-                     \"required\", so that nobody listens and nobody asks who may not. Or listen on 127.0.0.1, or say \
-                     insecure = true (--insecure) if the network keeps strangers out"
+                     \"required\", to encrypt and authenticate connections. Or listen on 127.0.0.1, or say \
+                     insecure = true (--insecure) if the network is trusted"
                 )
             })?;
         }
@@ -198,7 +198,7 @@ impl Config {
         paths
     }
 
-    /// A node is among the first or joins them later, and in either case others must be able to reach it.
+    /// A node is either a founding member or joins later; either way it must be reachable.
     fn check_join(&self) -> Result<(), String> {
         let (joins, is_first) = (!self.join.is_empty(), !self.members.0.is_empty());
         ensure(!(joins && is_first), "join", || {
@@ -215,21 +215,21 @@ impl Config {
             ("http_advertise", &self.http_advertise, &self.http_listen),
         ] {
             if !told.is_empty() {
-                ensure(!is_first, field, || "must be left out where members say it".into())?;
+                ensure(!is_first, field, || "must be left out when members lists this node".into())?;
                 let (_, port) = split(told).map_err(|why| format!("{field} {why}"))?;
                 ensure(port > 0, field, || "needs a port that others can connect to, not 0".into())?;
             } else if !is_first {
                 let (host, _) = split(listen)?;
                 ensure(!is_unspecified(host), field, || {
-                    format!("must be said: nobody can reach this node at {listen}, where it listens")
+                    format!("must be set: others cannot reach this node at {listen}, where it listens")
                 })?;
             }
         }
         self.check_reach()
     }
 
-    /// A node that others on the network would look for on their own machines never hears from them: it would join, be
-    /// given replicas, and be found dead.
+    /// Rejects a loopback or unspecified address when peers are on other machines: the node would join, receive replicas and
+    /// be declared dead.
     fn check_reach(&self) -> Result<(), String> {
         let own = self.own_address();
         let others = self.members.0.iter().filter(|(id, _)| id.0 != self.node);
@@ -245,19 +245,19 @@ impl Config {
             ensure(!is_loopback(host) && !is_unspecified(host), &field, || {
                 format!(
                     "must be an address of this node that others reach, not {address}: they are on other machines, \
-                     as {other} is. Listen where they can connect to ({listen}), and say here by what address"
+                     as {other} is. Listen where they can connect to ({listen}), and set that address here"
                 )
             })?;
         }
         Ok(())
     }
 
-    /// Where others look for this node.
+    /// The address at which others reach this node.
     pub(crate) fn own_address(&self) -> Address {
         self.members.0.get(&NodeId(self.node)).cloned().unwrap_or_else(|| self.advertised())
     }
 
-    /// Where others reach this node, where `members` does not say.
+    /// This node's address if `members` does not list it.
     fn advertised(&self) -> Address {
         let or = |told: &String, listen: &String| if told.is_empty() { listen } else { told }.clone();
         Address {
@@ -298,7 +298,7 @@ impl From<&Config> for NodeConfig {
     }
 }
 
-/// `field` and `what` where `holds` does not.
+/// Fails with `field` and `what` unless `holds`.
 fn ensure(holds: bool, field: &str, what: impl FnOnce() -> String) -> Result<(), String> {
     if holds { Ok(()) } else { Err(format!("{field} {}", what())) }
 }
@@ -308,13 +308,13 @@ fn split(address: &str) -> Result<(&str, u16), String> {
     proto::split_address(address).ok_or_else(|| format!("must be host:port, not \"{address}\""))
 }
 
-/// Whether `host` is no address but stands for all of a machine's.
+/// Whether `host` is the wildcard address.
 fn is_unspecified(host: &str) -> bool {
     host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())
 }
 
-/// Whether nobody but this machine can connect to `host`. Names other than `localhost` count as reachable: what
-/// they resolve to is not this file's to promise.
+/// Whether only this machine can connect to `host`. Names other than `localhost` count as reachable, since they may resolve
+/// to anything.
 fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
@@ -329,13 +329,13 @@ mod tests {
         config.validate().expect_err("a bad setting").to_string()
     }
 
-    /// The defaults hold together.
+    /// The defaults are valid.
     #[test]
     fn defaults_are_valid() {
         Config::default().validate().expect("valid defaults");
     }
 
-    /// Two configurations differ in the settings that were changed, in whichever section; those that SIGHUP applies are left out.
+    /// Changed settings are listed from any section, except those that SIGHUP applies.
     #[test]
     fn differences_are_named() {
         let mut other = Config { node: 7, log: "debug".into(), ..Config::default() };
@@ -348,7 +348,7 @@ mod tests {
         assert!(other.changes_needing_restart(&other).is_empty());
     }
 
-    /// A bad value is refused by the path of its field.
+    /// An invalid value is rejected with its field's path.
     #[test]
     fn validation_names_the_field() {
         let cases = [
@@ -404,8 +404,8 @@ mod tests {
         }
     }
 
-    /// A node that would tell others an address that is nobody's, or that each takes for itself, is refused with what to
-    /// say instead, whether it is alone, among the first, or joins; on one machine loopback is as good as any.
+    /// An unspecified or loopback advertised address is rejected with advice, for single, founding and joining nodes;
+    /// loopback is fine on one machine.
     #[test]
     fn others_can_reach_a_node() {
         let with = |change: &dyn Fn(&mut Config)| {
@@ -445,7 +445,7 @@ mod tests {
         .expect("others reach it");
     }
 
-    /// Beyond loopback a node listens only where it was told so in so many words.
+    /// Listening beyond loopback needs an explicit setting.
     #[test]
     fn open_addresses_need_insecure() {
         for open in ["0.0.0.0:7101", "[::]:7101", "10.0.0.7:7101", "db.example:7101"] {

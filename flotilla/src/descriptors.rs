@@ -1,5 +1,5 @@
-//! How many files and sockets this process may have open, and how the node's own ports keep to that. All clients share the
-//! descriptors by demand, beside a reserve for the disk and for peers: see [`ConnectionKind`].
+//! The process's open-file limit, and how the node's listeners stay within it. Clients share descriptors on demand, apart
+//! from a reserve for the disk and peers: see [`ConnectionKind`].
 
 use futures_util::future::BoxFuture;
 use kvserver::NodeConfig;
@@ -9,11 +9,10 @@ use service_host::{ConnectionKind, descriptor_reserve};
 use std::io;
 use std::sync::Arc;
 
-/// Of what is set aside, one part in so many is for connections that other nodes make to this one. It makes as many
-/// itself.
+/// The reserve divided by this is for inbound peer connections. The node opens as many outbound.
 const PEERS_SHARE: usize = 4;
 
-/// Raises the limit as far as this process may, and says how many it is.
+/// Raises the soft limit to the hard limit and returns the result.
 pub(crate) fn raise() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let count = |limit: Option<u64>| limit.map_or(usize::MAX, |limit| limit.try_into().unwrap_or(usize::MAX));
@@ -29,11 +28,11 @@ pub(crate) fn raise() -> usize {
     }
 }
 
-/// Has a node that may open `limit` files and sockets serve as many connections as leave the rest of it enough.
+/// Caps the node's connections so that `limit` descriptors leave enough for the rest.
 pub(crate) fn share(limit: usize, node: &mut NodeConfig) {
     let reserve = descriptor_reserve(limit);
     let peers = (reserve / PEERS_SHARE).max(1);
-    // Besides those that are served, some wait.
+    // Waiting connections also hold descriptors.
     let clients = (limit - reserve).saturating_sub(kvserver::http::WAITING_MAX).max(limit / 4).max(1);
     let (wanted, connections) = (node.http.connections_max, node.http.connections_max.min(clients));
     node.http.connections_max = connections;
@@ -47,8 +46,8 @@ pub(crate) fn share(limit: usize, node: &mut NodeConfig) {
     }
 }
 
-/// The network of a node's HTTP API. It refuses a client that would take a reserved descriptor, which the bound of [`share`]
-/// cannot rule out: services and the process's other nodes draw on the same ones.
+/// The network of a node's HTTP API. It rejects a client that would take a reserved descriptor, which [`share`] cannot rule
+/// out: services and the process's other nodes use the same pool.
 #[derive(Debug)]
 pub(crate) struct ApiNetwork(pub(crate) Arc<dyn Network>);
 
@@ -86,7 +85,7 @@ mod tests {
     use super::*;
     use crate::config::Config;
 
-    /// Whatever the limit, connections leave the disk its share; a usual limit bounds nothing.
+    /// At any limit, connections leave descriptors for the disk; a typical limit caps nothing.
     #[test]
     fn the_disk_comes_first() {
         for limit in [0, 1, 20, 64, 256, 1_024, 4_096, 8_320, 20_000, 1 << 20, usize::MAX] {

@@ -1,5 +1,5 @@
-//! `flotilla dev`: a whole cluster in one process on loopback, to try things out and to watch it fail and recover. Owns
-//! where its data lives and that nothing of it is left behind; each node runs as under `flotilla server`.
+//! `flotilla dev`: a whole cluster in one process on loopback, for experiments and failure injection. Manages and cleans up
+//! the data directory; each node runs as under `flotilla server`.
 //!
 //! ```text
 //!   console ── Playground ──▶ fleet ── orders ──▶ driver, one a node ──▶ node
@@ -38,11 +38,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// Runs a whole cluster in this process, on loopback, to try things out.
+/// Run a whole cluster in this process, on loopback, to try things out.
 ///
-/// Node 1 answers HTTP on --port + 1, node 2 on --port + 2, and so on, also to a browser; services that open a port have
-/// those from --port + 11 on, and the nodes talk to each other on --port + 101 and so on. Without --data, everything
-/// lives in a fresh temporary directory that is removed at the end.
+/// Node 1 serves HTTP and the console on --port + 1, node 2 on --port + 2, and so on. Services listen from --port + 11, and
+/// peers from --port + 101. Without --data, the data is kept in a temporary directory that is removed on exit.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   flotilla dev                            three nodes on 127.0.0.1:7101 to 7103
@@ -51,26 +50,26 @@ use tokio::task::JoinSet;
   flotilla dev --only redis               Redis on 127.0.0.1:7171 to 7173, and no other port of a service
   flotilla dev --nodes 5 --groups 4 --data ./dev-data
 
-Ctrl-C stops all nodes and exits with 0; a second Ctrl-C exits at once. The end of the terminal is a first Ctrl-C, unless
-this was started with nohup. A directory given with --data is kept, and goes on where it stopped when it is given again.
-Exit codes: 0 stopped as told, 1 a node could not start or had to stop, 2 wrong command line.")]
+Ctrl-C stops all nodes and exits with 0; a second Ctrl-C exits at once. Closing the terminal counts as a first Ctrl-C, unless
+this was started with nohup. A directory given with --data is kept, and the cluster resumes from it on the next start.
+Exit codes: 0 stopped on request, 1 a node could not start or had to stop, 2 wrong command line.")]
 pub(crate) struct DevArgs {
-    /// How many nodes.
+    /// Number of nodes.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
-    /// How many data groups the shards are spread over.
+    /// Number of data groups.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     groups: u32,
-    /// The port below node 1's.
+    /// Base port; node 1 uses the next one.
     #[arg(long, value_name = "PORT", default_value_t = 7100, value_parser = clap::value_parser!(u16).range(1..=65400))]
     port: u16,
-    /// Keeps the data in this directory, created where absent.
+    /// Keep the data in this directory, which is created if missing.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Shows all requests to a collector of traces, as http://127.0.0.1:4318.
+    /// Send traces of all requests to this collector, such as http://127.0.0.1:4318.
     #[arg(long, value_name = "URL")]
     traces: Option<String>,
-    /// Runs only these services and those that they need, on their usual ports [default: all].
+    /// Run only these services and their dependencies, on their usual ports [default: all].
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = services::names())]
     only: Vec<String>,
 }
@@ -84,17 +83,17 @@ impl DevArgs {
         format!("127.0.0.1:{}", self.port + PEER_PORTS_ABOVE + node)
     }
 
-    /// What rides on node `node`.
+    /// The services of node `node`.
     fn services(&self, node: u16) -> Services {
         services::settings(self.port + node, &self.only)
     }
 
-    /// A cluster to play with has few requests, and each is worth a look.
+    /// A dev cluster has few requests, so all are sampled.
     fn traces(&self) -> Traces {
         Traces { endpoint: self.traces.clone().unwrap_or_default(), share: 1.0, ..Traces::default() }
     }
 
-    /// Refuses a port that is taken before anything is made.
+    /// Fails if a port is in use, before anything is created.
     pub(crate) fn check_ports(&self) -> Result<(), Failure> {
         let of_node = |node| {
             let services = self.services(node);
@@ -125,15 +124,15 @@ impl DevArgs {
     }
 }
 
-/// Runs the cluster until a signal or until a node must stop. The process may open so many `files`; `log` has its last
-/// lines. The caller drops what this leaves in `place` after the runtime.
+/// Runs the cluster until a signal or a node failure. `files` is the open-file limit, and `log` holds recent log lines. The
+/// caller drops `place` after the runtime.
 pub(crate) async fn run(
     args: DevArgs,
     place: &mut Option<DevDirectory>,
     files: usize,
     log: Arc<LogTail>,
 ) -> Result<ExitCode, Failure> {
-    // Before there is anything to tidy away.
+    // Before there is anything to clean up.
     let mut signals = Signals::catch()?;
     let place = place.insert(DevDirectory::prepare(&args)?);
     let (_, drivers) = crew(&args, place.path(), files, &log)?;
@@ -148,7 +147,7 @@ pub(crate) async fn run(
         running.spawn(driver.drive(node, ending.clone()));
     }
     tokio::select! {
-        // A node that ends unasked has failed; its neighbours are stopped in good order below.
+        // A node that exits on its own has failed; shut the others down gracefully.
         Some(ended) = running.join_next() => {
             end.send_replace(true);
             let reason = ended_alone(ended);
@@ -172,12 +171,12 @@ pub(crate) async fn run(
 fn ended_alone(ended: Result<Result<(), Failure>, tokio::task::JoinError>) -> Failure {
     match ended {
         Ok(Err(error)) => error,
-        Ok(Ok(())) => Failure::Failed("a node stopped although no signal and no order said so".into()),
+        Ok(Ok(())) => Failure::Failed("a node stopped unexpectedly".into()),
         Err(error) => Failure::Failed(format!("a node's task ended: {error}")),
     }
 }
 
-/// The nodes to play with, and the driver of each. None runs yet.
+/// Creates the playground and a driver for each node, without starting any.
 fn crew(
     args: &DevArgs,
     data: &Path,
@@ -207,8 +206,8 @@ fn crew(
     Ok((playground, drivers))
 }
 
-/// Starts every node, waits until each answers and every group has a leader, and says `greeting`. On an error those that
-/// run are stopped again.
+/// Starts all nodes, waits until they respond and every group has a leader, and prints `greeting`. On error, stops the
+/// started nodes.
 async fn start(drivers: Vec<Driver>, greeting: &str) -> Result<Vec<(Driver, Running)>, Failure> {
     let mut nodes = Vec::new();
     let outcome = start_each(drivers, &mut nodes).await.and_then(|()| say(greeting));
@@ -234,7 +233,7 @@ async fn start_each(drivers: Vec<Driver>, nodes: &mut Vec<(Driver, Running)>) ->
     Ok(())
 }
 
-/// What is said once all is ready: the first line for people and for programs, the others for people.
+/// The ready message. Programs may parse its first line.
 fn greeting(args: &DevArgs, data: &Path) -> String {
     let nodes = 1..=args.nodes;
     let urls: Vec<String> = nodes.clone().map(|node| format!("http://{}", args.http(node))).collect();

@@ -1,5 +1,5 @@
-//! `flotilla doctor`: what is wrong, and what to do. Owns the asking; what the answers mean is `cluster`'s to say of nodes
-//! that run, and `machine`'s of the one that this is.
+//! `flotilla doctor`: finds problems and suggests fixes. This module collects the data; `cluster` evaluates running nodes,
+//! and `machine` the local machine.
 
 mod balance;
 mod certificates;
@@ -26,18 +26,17 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// How often a node is asked for the time: the quickest answer says it best.
+/// Clock samples per node; the fastest response is the most accurate.
 const CLOCK_LOOKS: usize = 3;
 
-/// How long a node may take to answer that is to run on this machine.
+/// Timeout for the node on this machine.
 const OWN_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// Looks at clocks, disks, ports, settings, files and memory, and says what to do.
+/// Check clocks, disks, ports, settings, files and memory, and suggest fixes.
 ///
-/// Asks the nodes of a cluster that runs. With --machine it looks at this machine instead, as the node would meet it that
-/// `flotilla server` starts here with the same environment and --config: before its first start, or beside it.
-/// With /etc/flotilla/flotilla.toml it examines the node as the systemd unit starts it: with the variables in
-/// /etc/default/flotilla, and as the user flotilla.
+/// Checks the nodes of a running cluster. With --machine it checks this machine instead, for the node that `flotilla server`
+/// would start with the same environment and --config, whether or not it is running. With /etc/flotilla/flotilla.toml it
+/// checks the node as the systemd unit starts it: with the variables in /etc/default/flotilla, and as the user flotilla.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   flotilla doctor                                 the cluster of `flotilla dev`
@@ -45,21 +44,21 @@ const OWN_TIME_MAX: Duration = Duration::from_secs(2);
   flotilla doctor --machine                       this machine, for the node of the systemd unit
   flotilla doctor --machine --config node.toml    this machine, before a node starts on it
 
-Exit codes: 0 nothing is bad, though there may be warnings, 1 something is, or no node answered, 2 wrong command line or
+Exit codes: 0 no bad finding (warnings are possible), 1 a bad finding, or no node answered, 2 wrong command line or
 configuration.")]
 pub(crate) struct DoctorArgs {
     #[command(flatten)]
     nodes: Nodes,
-    /// Look at this machine, for a node that is to run on it.
+    /// Check this machine's fitness to run a node.
     #[arg(long, conflicts_with = "nodes")]
     pub(crate) machine: bool,
     /// That node's configuration file (TOML) [default: /etc/flotilla/flotilla.toml if it exists]
     #[arg(long, value_name = "FILE", requires = "machine")]
     pub(crate) config: Option<std::path::PathBuf>,
-    /// Any of its settings, by the path that it has in the file; may be repeated.
+    /// Override a setting, by its path in the file; may be repeated.
     #[arg(long, value_name = "FIELD=VALUE", requires = "machine")]
     pub(crate) set: Vec<String>,
-    /// What the findings look like.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: OutputFormat,
     /// How long to wait for each node: 500ms, 2s (or 2), 1m; at most 1m
@@ -75,7 +74,7 @@ pub(crate) async fn of_cluster(args: DoctorArgs) -> Result<ExitCode, Failure> {
     let addresses: BTreeSet<String> = members.chain(surveyor.seeds.iter().cloned()).collect();
     let mut findings = formation::of_cluster(&unready(addresses).await?);
     let survey = match survey {
-        // Before a cluster has formed, its nodes know no token and answer nothing else.
+        // Before a cluster has formed, its nodes know no tokens and reject other requests.
         Err(_) if !findings.is_empty() => return tell(&findings, args.output),
         survey => survey?,
     };
@@ -88,13 +87,13 @@ pub(crate) async fn of_cluster(args: DoctorArgs) -> Result<ExitCode, Failure> {
     tell(&findings, args.output)
 }
 
-/// Examines this machine for the node of a configuration; it may open so many `files`.
+/// Examines this machine for the configured node; `files` is the open-file limit.
 pub(crate) async fn of_machine(
     LoadedConfig { config, warnings, files: sources, unit }: LoadedConfig<'_>,
     files: usize,
     output: OutputFormat,
 ) -> Result<ExitCode, Failure> {
-    // Where it listens everywhere, it is asked on this machine's own address.
+    // Reach a wildcard listener through loopback.
     let address = config.http_listen.replace("0.0.0.0:", "127.0.0.1:").replace("[::]:", "[::1]:");
     let running = Surveyor::new(&address.clone().into(), OWN_TIME_MAX)?.reader.status(&address).await.ok();
     let mut findings: Vec<Finding> = warnings
@@ -127,7 +126,7 @@ fn tell(findings: &[Finding], output: OutputFormat) -> Result<ExitCode, Failure>
     Ok(if is_bad { ExitCode::from(1) } else { ExitCode::SUCCESS })
 }
 
-/// What a node answers beside its status.
+/// Reads a node's metrics, limits and clock offset.
 async fn answers(reader: &HttpReader, address: &str) -> Answers {
     let metrics = reader.metrics(address).await.unwrap_or_default();
     let limits = reader.get::<ClusterView>(address, "/v1/cluster").await.ok().map(|view| view.limits);
@@ -141,12 +140,11 @@ async fn answers(reader: &HttpReader, address: &str) -> Answers {
     Answers { clock, metrics, limits }
 }
 
-/// By how much a clock is ahead that showed `told` between `before` and `after` by this machine's; none where the node did
-/// not tell.
+/// The offset of a clock that read `told` between the local times `before` and `after`; `None` if the node reported no time.
 fn ahead(before: u64, told: u64, after: u64) -> Option<Ahead> {
     let [before, told_ms, after] = [before, told, after].map(|ms| i64::try_from(ms).unwrap_or(i64::MAX));
     let took = after.saturating_sub(before).max(0);
-    // Either clock shows whole milliseconds.
+    // Both clocks round to milliseconds.
     let within_ms = took / 2 + 1;
     (told > 0).then(|| Ahead { ms: told_ms.saturating_sub(before).saturating_sub(took / 2), within_ms })
 }
@@ -155,7 +153,7 @@ fn ahead(before: u64, told: u64, after: u64) -> Option<Ahead> {
 mod tests {
     use super::*;
 
-    /// A clock is read off the middle of the time that its answer took.
+    /// A clock is compared with the midpoint of the request.
     #[test]
     fn clocks() {
         assert_eq!(ahead(1_000, 1_010, 1_020), Some(Ahead { ms: 0, within_ms: 11 }));

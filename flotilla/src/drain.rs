@@ -1,4 +1,4 @@
-//! `flotilla node drain --wait`: follows the map until a node holds no replica, and says what holds the drain up.
+//! `flotilla node drain --wait`: polls the map until a node holds no replica, and reports what blocks the drain.
 
 use crate::admin::{self, AdminArgs};
 use kvserver::service::{GroupJson, MapJson};

@@ -1,4 +1,4 @@
-//! What becomes of a node's traces: they go to the collector that its settings name, until the node has stopped.
+//! Exports a node's traces to the configured collector until the node stops.
 
 use bytes::Bytes;
 use kvserver::NodeConfig;
@@ -12,28 +12,28 @@ use std::time::Duration;
 use traces::Tracer;
 use traces::export::{Collector, Exporter, HttpCollector, Resource};
 
-/// How long a node that has stopped waits for its last traces to be taken.
+/// How long a stopped node waits to flush its last traces.
 const LAST_TRACES_TIME: Duration = Duration::from_secs(1);
 
-/// Where traces go, and of which requests there are some.
+/// The trace collector and sampling settings.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Destination {
-    /// Where the collector takes them.
+    /// The collector's URL.
     pub(crate) url: Url,
-    /// What it calls the cluster.
+    /// The cluster's service name in traces.
     pub(crate) service: String,
-    /// The part of the requests without a context that are traced, from 0 to 1.
+    /// Sampling ratio for requests without a trace context, from 0 to 1.
     pub(crate) share: f64,
 }
 
-/// The way to a collector; nothing where none is named.
+/// The running exporter, if a collector is configured.
 pub(crate) struct Exporting(Option<Exporter>);
 
 impl Exporting {
-    /// What traces the requests of the node of `config`, and what sends that away.
+    /// Creates the node's tracer and starts its exporter.
     ///
     /// # Errors
-    /// Where this process cannot send anything by HTTP.
+    /// If the HTTP client cannot be created.
     pub(crate) fn start(
         destination: Option<Destination>,
         config: &NodeConfig,
@@ -49,7 +49,7 @@ impl Exporting {
         Ok((tracer, Self(Some(exporter))))
     }
 
-    /// Sends the last traces, where that is soon done.
+    /// Flushes the last traces, within a short timeout.
     pub(crate) async fn stop(self) {
         if let Some(exporter) = self.0 {
             exporter.stop(LAST_TRACES_TIME).await;
@@ -62,17 +62,17 @@ fn collector(url: Url) -> Result<HttpCollector, reqwest::Error> {
     Ok(HttpCollector::new(client, url))
 }
 
-/// Asks the collector at `url` whether it would take traces: it is handed none, which it answers all the same.
+/// Checks that the collector at `url` accepts traces, by posting an empty batch.
 ///
 /// # Errors
-/// Why it would not.
+/// If it is unreachable or rejects the request.
 pub(crate) async fn try_out(url: Url) -> Result<(), String> {
     let collector = collector(url).map_err(|error| error.to_string())?;
     let answer = collector.take(Bytes::new()).await?;
     if (200..300).contains(&answer.status) { Ok(()) } else { Err(format!("it answers {}", answer.status)) }
 }
 
-/// How a collector tells nodes and clusters apart.
+/// The resource attributes that identify the node and cluster.
 fn resource(service: String, config: &NodeConfig) -> Resource {
     vec![
         ("service.name", service),

@@ -1,4 +1,4 @@
-//! `flotilla group …`: groups that share the shards among them.
+//! `flotilla group …`: manages the groups that serve the shards.
 
 use crate::admin::{self, AdminCommand, Asking};
 use clap::Subcommand;
@@ -16,24 +16,24 @@ const LEAD_EXIT_CODES: &str = "Exit codes:
 /// The subcommand.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Add groups, which then take their share of shards over
+    /// Add groups, which then take over their share of the shards
     Add {
-        /// How many [default: 1]
+        /// Number of groups to add [default: 1]
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
         count: Option<u32>,
-        /// These, in place of a number: groups that are leaving stay after all, others must be above all that were
+        /// Add these groups instead of a count: a group being removed stays; new ids must be above all earlier ones
         #[arg(long, value_name = "GROUP,GROUP", value_delimiter = ',', value_parser = parse_group, conflicts_with = "count")]
         ids: Option<Vec<u64>>,
-        /// Their share of shards, beside the others'
+        /// Their relative share of the shards
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
         weight: u32,
     },
-    /// Give a group another share of shards, beside the others'
+    /// Change a group's relative share of the shards
     Weight {
         /// The group, as g2 or 2
         #[arg(value_parser = parse_group)]
         group: u64,
-        /// The share: a group of 2 has twice the shards of a group of 1
+        /// The weight: a group of weight 2 gets twice the shards of one of weight 1
         #[arg(value_parser = clap::value_parser!(u32).range(1..))]
         weight: u32,
     },
@@ -50,7 +50,7 @@ pub(crate) enum Command {
         #[arg(value_parser = parse_node)]
         node: u64,
     },
-    /// Move all shards off a group, then end it
+    /// Move all shards off a group, then remove it
     Remove {
         /// The group, as g2 or 2
         #[arg(value_parser = parse_group)]
@@ -58,7 +58,7 @@ pub(crate) enum Command {
     },
 }
 
-/// Carries the command out.
+/// Runs the command.
 pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
     let AdminCommand { admin, command } = asked;
     match command {

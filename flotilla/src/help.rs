@@ -1,4 +1,4 @@
-//! The first level of the command line, and `flotilla --help`, which lists the commands in their groups.
+//! The top-level command line, and `flotilla --help`, which lists the commands by group.
 
 use clap::{Args, Command};
 use service_cli::{CliCommand, Invocation};
@@ -6,7 +6,7 @@ use service_cli::{CliCommand, Invocation};
 const ABOUT: &str = "A fault-tolerant, sharded key/value store that runs as one binary";
 
 const DETAILS: &str = "flotilla replicates keys over the nodes of a cluster with Raft: a write that was acknowledged is on the disks of
-a majority, a read sees every write acknowledged before it, and the cluster goes on while a majority of its nodes does.";
+a majority, a read sees every write acknowledged before it, and the cluster stays available while a majority of its nodes is up.";
 
 const FIRST_STEPS: &str = "Start here:
   flotilla dev                                    a cluster of three on this machine, until Ctrl-C

@@ -1,5 +1,4 @@
-//! Hostile bytes: any configuration, wherever it stands, is taken or refused with a reason, within the memory
-//! that its bytes pay for.
+//! Fuzz tests: a configuration from any layer is accepted or rejected with a reason, within memory proportional to its size.
 
 #[path = "../../proto/tests/hostile/damage.rs"]
 pub(crate) mod damage;
@@ -15,11 +14,10 @@ use proptest::sample::select;
 use service_cli::Failure;
 use std::io::Write;
 
-/// What loading takes, of which the list of all fields is the most, and what it takes for each byte of the
-/// file: a value of three bytes is a name and a value in several trees.
+/// Memory bound for loading: a fixed part, mostly the list of fields, and a part per byte for the parsed trees.
 const BOUND: Bound = Bound { own: 1 << 20, each: 1 << 10 };
 
-/// Loads what stands in a file; refusals name the file, or nothing could be done about them.
+/// Loads a file and asserts that any error names it.
 fn load_file(bytes: &[u8]) -> Result<Config, String> {
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
     file.write_all(bytes).expect("written");
@@ -34,7 +32,7 @@ fn load_file(bytes: &[u8]) -> Result<Config, String> {
     }
 }
 
-/// A configuration that is taken is one of a node, and the same when it is checked again.
+/// Asserts that an accepted configuration validates again and converts to a node's.
 fn taken(config: Config) -> Config {
     config.validate().expect("it was valid");
     drop(NodeConfig::from(&config));
@@ -50,7 +48,7 @@ fn samples() -> Vec<Vec<u8>> {
     [&sample(), members, joins, sections].map(|text| text.as_bytes().to_vec()).into()
 }
 
-/// Samples are taken, and so is nothing at all.
+/// The samples and an empty file are accepted.
 #[test]
 fn samples_are_taken() {
     for sample in [vec![], sample().into_bytes()].into_iter().chain(samples()) {
@@ -60,7 +58,7 @@ fn samples_are_taken() {
     }
 }
 
-/// What has no bottom is refused before the stack ends, and what is long within the memory that it pays for.
+/// Deep nesting is rejected before the stack overflows, and long input within the memory bound.
 #[test]
 fn depth_and_length_are_refused() {
     const COUNT: usize = 100_000;
@@ -83,7 +81,7 @@ fn depth_and_length_are_refused() {
     }
 }
 
-/// Numbers that people think of.
+/// Boundary values.
 fn number() -> impl Strategy<Value = i64> {
     let bounds =
         [0, 1, 2, 7, 100, 1 << 16, 1 << 20, i64::from(i32::MAX), i64::from(u32::MAX), 1 << 40, i64::MAX];
@@ -102,7 +100,7 @@ fn number_fields() -> Vec<String> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Files of any bytes, good ones that were damaged, and what is made of TOML's parts.
+    /// Random bytes, damaged samples and random TOML tokens.
     #[test]
     fn any_file(
         any in prop::collection::vec(any::<u8>(), 0..200),
@@ -121,7 +119,7 @@ proptest! {
         }
     }
 
-    /// Numbers of any size are taken or refused, whichever fields hold them: no sum of them goes wrong.
+    /// Any numbers in any fields are accepted or rejected without overflow.
     #[test]
     fn any_numbers(numbers in prop::collection::vec((select(number_fields()), number()), 1..6)) {
         let lines: Vec<String> = numbers.iter().map(|(field, number)| format!("{field}={number}")).collect();
@@ -131,7 +129,7 @@ proptest! {
         }
     }
 
-    /// Variables and flags that say anything, well or badly named.
+    /// Variables and flags with any names and values.
     #[test]
     fn any_variable_or_flag(
         name in select(vec!["NODE", "MEMBERS", "JOIN", "RAFT_LOG_BYTES_KEPT", "INSECURE", "CLUSTER", ""]),

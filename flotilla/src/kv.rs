@@ -1,7 +1,6 @@
 //! `flotilla kv …`: keys and values from the command line, through the same client that applications use.
 //!
-//! This owns the arguments and the way from a command to its exit code.
-//! It never prints an error itself: `main` prints the [`Failure`] that comes back.
+//! Defines the arguments and dispatches the commands. It prints no errors: `main` prints the returned [`Failure`].
 
 mod export;
 mod format;
@@ -38,14 +37,14 @@ const EXIT_CODES: &str = "Exit codes:
 pub(crate) struct KvArgs {
     #[command(flatten)]
     nodes: Nodes,
-    /// What results look like
+    /// Output format
     #[arg(long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
-    /// How long one call may take, retries included: 500ms, 10s (or 10), 2m; at most 5m. Longer over slow lines: a node is waited
-    /// for a fifth of it, two seconds at least, and a second for each 256 KiB that is sent
+    /// Timeout per call, including retries: 500ms, 10s (or 10), 2m; at most 5m. Raise it on slow links: each node gets a
+    /// fifth of it, at least two seconds, plus a second per 256 KiB sent
     #[arg(long, global = true, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
     timeout: Duration,
-    /// The space of the keys, as `flotilla space list` shows it
+    /// The space to use, as listed by `flotilla space list`
     #[arg(long, global = true, value_name = "NAME", default_value = "default")]
     space: String,
     #[command(subcommand)]
@@ -59,12 +58,12 @@ enum Command {
         /// The key
         #[arg(value_parser = key_parser())]
         key: OsString,
-        /// Have any replica answer that has the writes of these tokens, as --output json and the header Flotilla-Token tell
-        /// them; with commas between them
+        /// Read from any replica that has the writes of these comma-separated tokens, as given by --output json and the
+        /// Flotilla-Token header
         #[arg(long, value_name = "TOKEN,TOKEN")]
         token: Option<String>,
     },
-    /// Set a key, whatever it was
+    /// Set a key's value
     Put {
         /// The key
         #[arg(value_parser = key_parser())]
@@ -74,15 +73,15 @@ enum Command {
         #[command(flatten)]
         stay: single::StayArgs,
     },
-    /// Write a value under a prefix and the next number, as jobs/0000000042, and print the key
+    /// Write a value under a prefix and its next sequence number, such as jobs/0000000042, and print the key
     Next {
-        /// What the key begins with, as jobs/
+        /// The key prefix, such as jobs/
         #[arg(value_parser = key_parser())]
         prefix: OsString,
         #[command(flatten)]
         value: single::ValueArgs,
     },
-    /// Add to the end of a value; an absent key counts as empty
+    /// Append to a value; a missing key counts as empty
     Append {
         /// The key
         #[arg(value_parser = key_parser())]
@@ -90,36 +89,36 @@ enum Command {
         #[command(flatten)]
         value: single::ValueArgs,
     },
-    /// Set a key only if it is at a version
+    /// Set a key only if it has a given version (compare and set)
     Cas {
         /// The key
         #[arg(value_parser = key_parser())]
         key: OsString,
-        /// The version that the key must be at; 0: it must not exist
+        /// The expected version; 0 means that the key must not exist
         #[arg(long)]
         version: u64,
         #[command(flatten)]
         value: single::ValueArgs,
     },
-    /// Remove a key, or all that start alike
+    /// Delete a key, or all keys with a prefix
     #[command(after_help = removal::HELP)]
     Del(removal::Args),
     /// List keys and values in byte order: key, tab, value
     Scan {
-        /// Only keys that start so
+        /// Only keys with this prefix
         #[arg(long, default_value = "")]
         prefix: OsString,
         /// Only keys at or after this one
         #[arg(long, default_value = "")]
         start: OsString,
-        /// The most keys to list
+        /// Maximum number of keys to list
         #[arg(long)]
         limit: Option<u64>,
-        /// Leave the values out
+        /// Omit the values
         #[arg(long)]
         keys_only: bool,
     },
-    /// Carry out a transaction
+    /// Run a transaction
     #[command(long_about = transaction::ABOUT)]
     Txn(single::ValueArgs),
     /// Grant leases, and keep them alive
@@ -128,22 +127,22 @@ enum Command {
     /// Print changes as they happen
     #[command(long_about = watch::ABOUT)]
     Watch(watch::Args),
-    /// Show who changed a key last, and when
+    /// Show who last changed a key, and when
     #[command(long_about = who::ABOUT)]
     Who {
         /// The key
         #[arg(value_parser = key_parser())]
         key: OsString,
     },
-    /// Put every line of a file
+    /// Import keys and values from a file
     #[command(long_about = import::ABOUT)]
     Import(import::ImportArgs),
-    /// Write keys and values to a file
+    /// Export keys and values to a file
     #[command(long_about = export::ABOUT)]
     Export(export::ExportArgs),
 }
 
-/// A key as it was typed. None is empty.
+/// Parses a non-empty key, keeping its bytes.
 fn key_parser() -> impl TypedValueParser<Value = OsString> {
     OsStringValueParser::new().try_map(|key: OsString| match key.is_empty() {
         true => Err("a key has at least one byte"),
@@ -183,7 +182,7 @@ pub(crate) async fn run(args: KvArgs) -> Result<(), Failure> {
     }
 }
 
-/// An argument's bytes as they were typed, UTF-8 or not.
+/// An argument's raw bytes, UTF-8 or not.
 fn bytes(argument: OsString) -> Vec<u8> {
     argument.into_encoded_bytes()
 }
@@ -243,8 +242,7 @@ mod tests {
         assert_eq!(parse("kv get k --timeout 500ms").unwrap().timeout, Duration::from_millis(500));
     }
 
-    /// Who allows a call more time waits longer for each node, so that what a slow line carries is not cut short and sent
-    /// again; who allows little is not left with less than an answer takes.
+    /// The timeout per attempt grows with `--timeout`, so that slow transfers are not resent, and has a minimum.
     #[test]
     fn attempts_follow_the_timeout() {
         for (timeout, attempt) in [("500ms", 2_000), ("10s", 2_000), ("60s", 12_000), ("5m", 60_000)] {
@@ -256,7 +254,7 @@ mod tests {
         }
     }
 
-    /// What makes no sense is refused before the command asks any node.
+    /// Invalid command lines are rejected before any node is contacted.
     #[test]
     fn senseless_lines_are_refused() {
         for line in [

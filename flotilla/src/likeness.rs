@@ -1,8 +1,8 @@
-//! What a mistyped name may have meant, of those that there are.
+//! "Did you mean" suggestions for mistyped names.
 
 use strsim::levenshtein as distance;
 
-/// The candidate that `name` most likely meant, where one is near enough to be worth saying.
+/// The candidate closest to `name` by edit distance, if it is close enough.
 pub(crate) fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let far = 2.max(name.len() / 3);
     let ranked = candidates.into_iter().map(|candidate| (distance(name, candidate), candidate));
@@ -13,7 +13,7 @@ pub(crate) fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a s
 mod tests {
     use super::*;
 
-    /// A slip of the fingers finds the name that was meant; another word finds nothing.
+    /// A typo finds the intended name; an unrelated word finds nothing.
     #[test]
     fn nearest_name() {
         let names = ["heartbeat_interval_ms", "http_listen", "peer_listen"];

@@ -1,6 +1,5 @@
-//! The log of a running node: one line an event, on stderr, so that stdout stays with the answers; its last lines are
-//! kept in memory, for the console. This owns what is logged by default, and the change of that while the process runs.
-//! `filter` reads what people say of it; the other crates decide what there is to log.
+//! Logging: one line per event on stderr, with the last lines kept in memory for the console. Defines the default filters
+//! and changes the filter at run time; `filter` parses the user's setting.
 
 mod fields;
 mod filter;
@@ -17,19 +16,18 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// For a node: what we say ourselves, and what libraries say when something is wrong. openraft's lines are dumps of its own types,
-/// and it logs every call that a clean stop cuts off as an error; whatever matters of them reaches us as an error, and we log it.
+/// A node's default: our own events, and libraries' warnings. openraft is off: it dumps its own types and logs every call
+/// cut off by a clean stop as an error. Its real errors reach us, and we log them.
 pub(crate) const NODE_FILTER: &str =
     "warn,flotilla=info,kvserver=info,raftstore=info,service=info,traces=info,openraft=off";
 
-/// For all nodes in one process, which start one after the other and stop together: as [`NODE_FILTER`], without their
-/// word on peers that are not there yet or not any more, on how many clients each may serve of those that it shares the
-/// process's files with, and on doors and leaders, which are listed once for all.
+/// The default for `flotilla dev`: [`NODE_FILTER`] without the messages on absent peers, connection caps, listeners and
+/// leaders, which are noise when all nodes share a process.
 pub(crate) const DEV_FILTER: &str = "warn,flotilla=info,flotilla::descriptors=error,kvserver=info,raftstore=info,raftstore::host=warn,\
     service=info,service_host::door=warn,traces=info,\
     raftstore::transport::reach=error,raftstore::group::leader_log::follower=off,openraft=off";
 
-/// For commands that ask a cluster: only what is wrong, since their answer stands on stdout.
+/// The default for client commands: only warnings and errors.
 pub(crate) const COMMAND_FILTER: &str = "warn";
 
 type Change = dyn Fn(EnvFilter) -> Result<(), tracing_subscriber::reload::Error> + Send + Sync;
@@ -37,19 +35,19 @@ type Change = dyn Fn(EnvFilter) -> Result<(), tracing_subscriber::reload::Error>
 /// How many lines the tail keeps.
 const TAIL_LINES_MAX: usize = 2_000;
 
-/// The log, once it was started.
+/// A handle to the running log.
 pub(crate) struct Log {
     change: Box<Change>,
     tail: Arc<LogTail>,
 }
 
-/// Starts logging what `filter` names, or `default` where that is empty; in colours where the terminal shows them.
+/// Starts logging with `filter`, or `default` if it is empty.
 pub(crate) fn start(filter: &str, default: &str, in_colours: bool) -> Result<Log, Failure> {
     let builder = tracing_subscriber::fmt()
         .fmt_fields(EscapedFields)
         .with_env_filter(parse(filter, default)?)
         .with_writer(std::io::stderr)
-        // Those go to stderr with eprintln!, which panics once nobody reads there.
+        // Internal errors use `eprintln!`, which panics if stderr is closed.
         .log_internal_errors(false)
         .with_ansi(in_colours)
         .with_filter_reloading();
@@ -61,15 +59,15 @@ pub(crate) fn start(filter: &str, default: &str, in_colours: bool) -> Result<Log
 }
 
 impl Log {
-    /// The last lines, as they come.
+    /// The buffer of recent lines.
     pub(crate) fn tail(&self) -> Arc<LogTail> {
         self.tail.clone()
     }
 
-    /// Logs what `filter` names from now on, or `default` where that is empty.
+    /// Replaces the filter with `filter`, or `default` if it is empty.
     pub(crate) fn change(&self, filter: &str, default: &str) -> Result<(), Failure> {
         let changed = (self.change)(parse(filter, default)?);
-        changed.map_err(|error| Failure::Failed(format!("cannot change the log: {error}")))
+        changed.map_err(|error| Failure::Failed(format!("cannot change the log filter: {error}")))
     }
 }
 

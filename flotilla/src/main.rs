@@ -1,6 +1,5 @@
-//! flotilla: one binary to run a cluster and to use it. `main` owns the command line's first level, the process's
-//! environment, the runtime and the exit code; each command lives in its own module and gets what it needs handed
-//! in.
+//! flotilla: one binary to run and use a cluster. `main` handles the top-level command line, the environment, the runtime
+//! and the exit code; each command has its own module and is passed what it needs.
 
 mod admin;
 mod backup;
@@ -49,11 +48,11 @@ use std::io::IsTerminal;
 use std::os::unix::process::CommandExt;
 use std::process::{self, ExitCode};
 
-/// A binary that people run keeps every guarantee: build it with `-p flotilla`, apart from the simulator.
+/// Release binaries must not contain mutations: build with `-p flotilla`, separately from the simulator.
 const _: () = assert!(!raftstore::mutation::COMPILED || cfg!(debug_assertions), "built with mutations");
 
-/// What a shard that left or a log that was applied took goes back to the system: glibc's allocator keeps it. Tests
-/// count allocations with one of their own.
+/// Returns freed memory to the system, as after a shard moves away; glibc's allocator keeps it. Tests use a counting
+/// allocator.
 #[cfg(not(test))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -99,8 +98,8 @@ fn commands() -> Vec<CliCommand> {
     commands
 }
 
-/// Variables whose names or values are not UTF-8 cannot be ours, except to be refused; those that every program reads are passed
-/// over then. An empty one counts as unset.
+/// The flotilla and OpenTelemetry variables. A non-UTF-8 value is an error for ours, and skipped for OpenTelemetry's. Empty
+/// counts as unset.
 fn environment() -> Result<Vec<(String, String)>, Failure> {
     let mut ours = Vec::new();
     for (name, value) in std::env::vars_os() {
@@ -153,7 +152,7 @@ fn start_log(invocation: &Invocation, default: &'static str) -> Result<logging::
     logging::start(filter.unwrap_or_default(), default, in_colours())
 }
 
-/// Whether the log goes to a terminal that shows colours, and its user wants them.
+/// Whether to colour the log: stderr is a colour terminal and `NO_COLOR` is unset.
 fn in_colours() -> bool {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
     let has_colours = variable("TERM").is_some_and(|terminal| terminal != "dumb");
@@ -164,7 +163,7 @@ fn run_dev(args: dev::DevArgs, invocation: Invocation) -> Result<ExitCode, Failu
     let log = start_log(&invocation, logging::DEV_FILTER)?;
     running::close_files();
     args.check_ports()?;
-    // Dropped last: nothing writes there any more once the runtime is gone.
+    // Dropped after the runtime, when nothing writes there any more.
     let mut place = None;
     match block_on(0, dev::run(args, &mut place, descriptors::raise(), log.tail()))? {
         // Nothing supervises it.
@@ -186,11 +185,11 @@ fn examine(args: doctor::DoctorArgs, invocation: Invocation) -> Result<ExitCode,
     block_on(0, doctor::of_machine(loaded, files, args.output))?
 }
 
-/// Runs a node. What it logs is one of its settings, which it may reload.
+/// Runs a node. Its log filter is a reloadable setting.
 fn serve(args: server::ServerArgs, invocation: Invocation) -> Result<ExitCode, Failure> {
     let Invocation { log, token_file, ca_file, environment, .. } = invocation;
     let Some(origin) = server::origin(&args, log, environment)? else { return Ok(ExitCode::SUCCESS) };
-    // Standard input is read to its end: another process finds no settings there, and would be another node.
+    // Standard input has been consumed, so a re-executed process would find no settings.
     let can_begin_anew = origin.file.as_deref().is_none_or(|file| file.as_os_str() != "-");
     let (config, warnings) = origin.load()?;
     let log = logging::start(&config.log, logging::NODE_FILTER, in_colours())?;
@@ -199,7 +198,7 @@ fn serve(args: server::ServerArgs, invocation: Invocation) -> Result<ExitCode, F
         [(token_file, "--token-file", "access.first_token_file"), (ca_file, "--ca-file", "tls.authority")]
     {
         if file.is_some() {
-            tracing::warn!("{flag} is for commands that ask a cluster, and a server ignores it: set {field}");
+            tracing::warn!("{flag} is for client commands, and a server ignores it: set {field}");
         }
     }
     running::close_files();
@@ -213,8 +212,7 @@ fn serve(args: server::ServerArgs, invocation: Invocation) -> Result<ExitCode, F
     }
 }
 
-/// Has the same program take this process's place, with the same arguments and environment; returns only where that
-/// fails. `why` is for that case.
+/// Re-executes this program with the same arguments and environment. Returns only on failure, with `why` in the error.
 fn begin_anew(why: &str) -> Failure {
     let program = std::env::current_exe().ok().filter(|program| program.exists());
     let mut command = process::Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
@@ -230,7 +228,7 @@ fn begin_anew(why: &str) -> Failure {
 mod tests {
     use super::*;
 
-    /// The command line's definition contradicts itself nowhere.
+    /// The command line's definition passes clap's checks.
     #[test]
     fn command_line_is_well_formed() {
         help::definition(&commands()).debug_assert();

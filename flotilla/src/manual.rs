@@ -1,4 +1,4 @@
-//! What shells and `man` know of the command line, made of what it says of itself.
+//! Generates shell completions and man pages from the command line's definition.
 
 use clap::Command;
 use clap_complete::Shell;
@@ -6,24 +6,24 @@ use service_cli::Failure;
 use service_cli::terminal::say;
 use std::path::PathBuf;
 
-/// Prints what has a shell complete commands and options.
+/// Print a shell completion script.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   flotilla completions bash > /usr/share/bash-completion/completions/flotilla
   source <(flotilla completions bash)             in this shell alone")]
 pub(crate) struct CompletionsArgs {
-    /// For which shell.
+    /// The shell.
     #[arg(value_enum)]
     shell: Shell,
 }
 
-/// Writes the manual: a page for each command, as `man` reads them.
+/// Write a man page for each command.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   mkdir -p ~/.local/share/man/man1 && flotilla man ~/.local/share/man/man1
   man flotilla-kv-put")]
 pub(crate) struct ManArgs {
-    /// The directory to write them into; it must be there.
+    /// The output directory, which must exist.
     #[arg(value_name = "DIR")]
     directory: PathBuf,
 }

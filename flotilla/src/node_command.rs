@@ -1,4 +1,4 @@
-//! `flotilla node …`: lists the nodes, and empties, keeps or forgets them.
+//! `flotilla node …`: lists, drains and removes nodes.
 
 use crate::admin::{self, AdminCommand, Asking};
 use crate::drain;
@@ -14,7 +14,7 @@ use std::time::Duration;
 /// The subcommand.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show the nodes on the map, where they are, and whether they count as dead
+    /// List the nodes with their addresses and states
     List,
     /// Move all replicas off a node
     Drain {
@@ -28,21 +28,21 @@ pub(crate) enum Command {
         #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = parse_wait, requires = "wait")]
         time_max: Duration,
     },
-    /// Take a drain back
+    /// Cancel a drain
     Undrain {
         /// The node, as n2 or 2
         #[arg(value_parser = parse_node)]
         node: u64,
     },
-    /// Forget a node that holds no replica
+    /// Remove a node that holds no replica
     Remove {
         /// The node, as n2 or 2
         #[arg(value_parser = parse_node)]
         node: u64,
     },
-    /// Say how long any node may be silent before it counts as dead and its replicas are rebuilt on others
+    /// Set how long a node may be silent before it counts as dead and its replicas are rebuilt elsewhere
     DeadAfter {
-        /// How long: 30s (or 30), 10m; at least 5s
+        /// The timeout: 30s (or 30), 10m; at least 5s
         #[arg(value_parser = parse_silence)]
         time: Duration,
     },
@@ -57,7 +57,7 @@ fn parse_silence(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Carries the command out.
+/// Runs the command.
 pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
     let AdminCommand { admin, command } = asked;
     let (asking, done) = match command {
@@ -87,7 +87,7 @@ pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
     admin::change(&admin, asking, &done).await
 }
 
-/// To the millisecond where it is not whole seconds.
+/// Formats in milliseconds unless the time is whole seconds.
 fn silence(ms: u64) -> String {
     if ms.is_multiple_of(1_000) { human_time(ms) } else { format!("{ms}ms") }
 }
@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(text, want);
     }
 
-    /// Times are said as exactly as they were given, and what no cluster takes is refused.
+    /// Times are printed as precisely as given, and too short ones are rejected.
     #[test]
     fn silences() {
         for (text, said) in [("30s", "30s"), ("5500ms", "5500ms"), ("10m", "10m0s")] {

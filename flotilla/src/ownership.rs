@@ -13,7 +13,7 @@ use std::path::Path;
 pub(crate) const NEW_ID_ADVICE: &str = "a data directory keeps its first node id: if the cluster never formed, the directory holds no \
                                         keys and can be removed";
 
-/// Refuses a directory that this process may not write to, or cannot make.
+/// Fails if this process cannot write to or create the data directory.
 pub(crate) fn check(node: NodeId, data: &Path) -> Result<(), Failure> {
     let folder = data.ancestors().find(|folder| folder.exists()).unwrap_or(Path::new("."));
     if access(folder, Access::WRITE_OK | Access::EXEC_OK) != Err(Errno::ACCESS) {

@@ -79,7 +79,7 @@ impl PeerCheck {
         observations
     }
 
-    /// What `observations` mean.
+    /// Derives absent peers and likely mistakes from `observations`.
     pub(crate) fn diagnose(&self, observations: &[PeerProbe], situation: PeerCheckContext) -> PeerDiagnosis {
         let mut diagnosis = PeerDiagnosis::default();
         for observation in observations {

@@ -1,7 +1,7 @@
 //! What `/readyz` waits for beyond the node's replicas: the cluster's tokens, and the endpoints of the services.
 //!
-//! These conditions hold back the first 200 after a start, and no later one. Each wait ends by itself or names its cause: services
-//! that an unfinished upgrade holds back and doors that the access settings keep shut are not waited for.
+//! These conditions delay only the first 200 after a start. Each wait ends by itself or names its cause. Services held back
+//! by an unfinished upgrade, and listeners closed by the access settings, are not awaited.
 
 use access::{Authenticator, Mode};
 use service_host::{PartStatus, Services};
@@ -18,7 +18,7 @@ const LOADING_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The answer of `/readyz`, shared between the node's front end and the task that starts its services.
 pub(crate) struct Readiness {
-    /// What is missing beside the replicas; `None` for good once nothing is.
+    /// The unmet condition besides the replicas; `None` permanently once all are met.
     missing: Mutex<Option<String>>,
     /// Why the replicas were not ready when their peers were last probed.
     explanation: Mutex<Option<String>>,
@@ -43,7 +43,7 @@ impl Readiness {
         *lock(&self.explanation) = explanation;
     }
 
-    /// Notes what is `missing` beside the replicas; returns whether nothing is, now or before.
+    /// Records the unmet condition; returns whether all have been met, now or earlier.
     pub(crate) fn update(&self, missing: Option<String>) -> bool {
         let mut known = lock(&self.missing);
         if known.is_some() {

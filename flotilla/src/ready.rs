@@ -1,5 +1,5 @@
-//! `flotilla ready`: whether nodes serve, as an exit code. Owns the asking again until they do or the time is over;
-//! what keeps a node from serving, it says itself at `/readyz`.
+//! `flotilla ready`: polls `/readyz` until all nodes are ready or the timeout expires, and reports the result as an exit
+//! code.
 
 use service_cli::arguments::parse_wait;
 use service_cli::readyz::{http_client, probe};
@@ -10,13 +10,13 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// The pause before the command asks a node again.
+/// The poll interval.
 const PACE: Duration = Duration::from_millis(100);
 
-/// Waits until every one of the given nodes is ready.
+/// Wait until all given nodes are ready.
 ///
-/// A node is ready while its own replicas serve, once its tokens and endpoints work. This is the health check of a container that runs a node, and what a
-/// script asks that has started some.
+/// A node is ready while its replicas serve, once its tokens and endpoints work. Use this as a container's health check, or
+/// in scripts that start nodes.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   flotilla ready --timeout 1m                     the three nodes of `flotilla dev`
@@ -26,7 +26,7 @@ Exit codes: 0 all are ready, 1 one is not, with the reason, 2 wrong command line
 pub(crate) struct ReadyArgs {
     #[command(flatten)]
     nodes: Nodes,
-    /// How long to wait for them: 500ms, 2s (or 2), 10m
+    /// How long to wait: 500ms, 2s (or 2), 10m
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_wait)]
     timeout: Duration,
 }
@@ -49,16 +49,16 @@ pub(crate) async fn run(args: ReadyArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Asks until the node is ready.
+/// Polls until the node is ready.
 ///
 /// # Errors
-/// What it lacked when the time was over.
+/// Why it was not ready at the deadline.
 async fn ready(http: &reqwest::Client, node: &str, until: Instant) -> Result<(), String> {
     let mut missing = "did not answer in time".to_owned();
     while let Ok(asked) = timeout_at(until, probe(http, node)).await {
         match asked {
             Ok(()) => return Ok(()),
-            // Time alone changes nothing there.
+            // Waiting does not fix this.
             Err(cause) if cause.remedy.is_some() => return Err(cause.advised()),
             Err(cause) => missing = cause.why,
         }
@@ -81,7 +81,7 @@ mod tests {
     const LEADERLESS: &str = "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 29\r\nconnection: close\r\n\r\n\
                               {\"detail\":\"g1 has no leader\"}";
 
-    /// A node that gives each of `answers` once, then goes away; its address.
+    /// Starts a stub node that gives each of `answers` once, and returns its address.
     async fn node(answers: Vec<&'static str>) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("a bound address").to_string();
@@ -105,7 +105,7 @@ mod tests {
         assert_eq!(run(args).await.expect("it is ready"), ExitCode::SUCCESS);
     }
 
-    /// Every node has to be ready, and of one that is not, its own reason is told.
+    /// Every node must be ready; an unready node's own reason is reported.
     #[tokio::test]
     async fn every_node_counts() {
         let (well, ill) = (node(vec![READY]).await, node(vec![LEADERLESS]).await);

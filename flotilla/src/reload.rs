@@ -1,6 +1,6 @@
-//! What a running server does on SIGHUP, which is sent to have settings read again, after a log was rotated, and by a
-//! terminal that closes: it reads its configuration once more, and goes on whatever that says. Owns what can change
-//! while a node runs, which is the log's level, the audited spaces and how the node encrypts; the rest is named as what the next start will bring.
+//! Reloads the configuration on SIGHUP, which log rotation and a closing terminal also send; the server keeps running even
+//! if it is invalid. The log filter, audited spaces and TLS settings take effect; other changes are logged as needing a
+//! restart.
 
 use crate::config::{self, Config, Layers};
 use crate::logging::{Log, NODE_FILTER};
@@ -17,30 +17,30 @@ use tls::Tls;
 use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep};
 
-/// How often is looked whether certificates have changed.
+/// Poll interval for changed certificate files.
 const CERTIFICATES_PACE: Duration = Duration::from_secs(5);
 
-/// How often is said again what is wrong with them.
+/// How often a certificate problem is logged again.
 const REMINDER: Duration = Duration::from_secs(600);
 
-/// Where a configuration comes from: the file can change, what the process was started with cannot.
+/// The sources of the configuration; only the file can change.
 #[derive(Debug)]
 pub(crate) struct Origin {
     pub(crate) file: Option<PathBuf>,
-    /// The variables that are ours, none of them empty.
+    /// Our non-empty variables.
     pub(crate) environment: Vec<(String, String)>,
     /// `field=value`, in order.
     pub(crate) flags: Vec<String>,
 }
 
 impl Origin {
-    /// The configuration as it is said now, and warnings about variables that are no settings.
+    /// Loads the current configuration, with warnings.
     pub(crate) fn load(&self) -> Result<(Config, Vec<String>), Failure> {
         let layers = Layers { environment: self.environment.clone(), flags: &self.flags };
         config::load(self.file.as_deref(), &layers)
     }
 
-    /// What goes before the file where it speaks of the log.
+    /// The flag or variable that overrides the file's `log`, if any.
     fn log_is_fixed_by(&self) -> Option<&'static str> {
         if self.flags.iter().any(|flag| flag.starts_with("log=")) {
             return Some("--log");
@@ -49,22 +49,22 @@ impl Origin {
     }
 }
 
-/// The settings that a server runs with, and the log that follows them.
+/// Applies configuration changes to a running server.
 pub(crate) struct Reload {
     origin: Origin,
     running: Config,
     log: Log,
     tls: Arc<Tls>,
     audited_spaces: Arc<AuditedSpaces>,
-    /// What was last said to be wrong with certificates, and when.
+    /// The last certificate problem logged, and when.
     trouble: Option<(String, Instant)>,
 }
 
 impl Reload {
-    /// `running` is what `origin` said at the start.
+    /// `running` is the configuration at startup.
     ///
     /// # Errors
-    /// Where a certificate or its key cannot be used.
+    /// If a certificate or key is unusable.
     pub(crate) fn new(origin: Origin, running: Config, log: Log) -> Result<Self, Failure> {
         let tls = Tls::new(running.tls.mode, running.tls.settings());
         let refused = |error: tls::Error| Failure::Usage(format!("tls: {error}{}", read_hint(&error.path)));
@@ -76,18 +76,18 @@ impl Reload {
         Ok(reload)
     }
 
-    /// How the node encrypts, from one moment to the next.
+    /// The live TLS state.
     pub(crate) fn tls(&self) -> Arc<Tls> {
         self.tls.clone()
     }
 
-    /// The spaces of `audit.writes`, from one moment to the next.
+    /// The live set of spaces in `audit.writes`.
     pub(crate) fn audited_spaces(&self) -> Arc<AuditedSpaces> {
         self.audited_spaces.clone()
     }
 
-    /// Reads the configuration again at each SIGHUP from now on. Signals that programs are sent for a like purpose mean
-    /// nothing here, and must not end a node.
+    /// Reloads on each SIGHUP. SIGUSR1 and SIGUSR2, which other programs use for this, are caught so that they do not kill
+    /// the node.
     pub(crate) fn on_hangup(mut self) -> Result<impl Future<Output = ()>, Failure> {
         let mut hangup = catch(SignalKind::hangup())?;
         let (mut first, mut second) =
@@ -114,7 +114,7 @@ impl Reload {
         })
     }
 
-    /// Takes certificates in that have changed since.
+    /// Reloads certificate files that have changed.
     fn refresh(&mut self) {
         let before = self.tls.expires();
         let refreshed = self.tls.refresh();
@@ -131,11 +131,11 @@ impl Reload {
         self.tell_of_certificates(refreshed.err());
     }
 
-    /// Says what is wrong with the certificates, when that is new and now and then: why those in the files were not taken, and why
-    /// others refuse the one that is shown.
+    /// Logs certificate problems when new, and periodically after that: why the files were not loaded, and why others would
+    /// reject the current certificate.
     fn tell_of_certificates(&mut self, untaken: Option<tls::Error>) {
         let untaken =
-            untaken.map(|error| format!("certificates were not taken, those before go on: {error}"));
+            untaken.map(|error| format!("certificates were not taken, keeping the previous ones: {error}"));
         let refused = self.tls.flaw().map(|flaw| format!("others refuse this node's certificate {flaw}"));
         let trouble: Vec<String> = untaken.into_iter().chain(refused).collect();
         let trouble = trouble.join("; ");
@@ -160,7 +160,7 @@ impl Reload {
         match self.origin.load() {
             Ok((config, _)) => self.take(config),
             Err(error) => {
-                tracing::error!("SIGHUP: the configuration was not taken, the one before goes on: {error}");
+                tracing::error!("SIGHUP: the configuration was not taken, keeping the previous one: {error}");
             }
         }
     }
@@ -171,7 +171,7 @@ impl Reload {
             self.running.audit = config.audit.clone();
             tracing::info!(spaces = config.audit.writes.join(","), "SIGHUP: audit.writes has changed");
         }
-        // Said while it can be seen: before the log falls silent, or after it has found its voice.
+        // Log while info is enabled: before the filter changes, or else after.
         let speaks = tracing::enabled!(tracing::Level::INFO);
         if speaks {
             self.tell(&config);
@@ -190,7 +190,9 @@ impl Reload {
             }
             Ok(false) => {}
             Err(error) => {
-                return tracing::error!("SIGHUP: certificates were not taken, those before go on: {error}");
+                return tracing::error!(
+                    "SIGHUP: certificates were not taken, keeping the previous ones: {error}"
+                );
             }
         }
         self.running.tls = config.tls;
@@ -198,8 +200,7 @@ impl Reload {
     }
 
     fn tell(&self, config: &Config) {
-        let shown =
-            |log: &str| if log.is_empty() { "what a node says of itself".to_owned() } else { log.to_owned() };
+        let shown = |log: &str| if log.is_empty() { "default".to_owned() } else { log.to_owned() };
         let (before, log) = (shown(&self.running.log), shown(&config.log));
         match (self.origin.log_is_fixed_by(), before == log) {
             (Some(by), _) => {

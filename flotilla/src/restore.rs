@@ -1,8 +1,7 @@
-//! `flotilla restore`: brings what a backup holds into a cluster, whatever its shape.
+//! `flotilla restore`: loads a backup into a cluster of any layout.
 //!
-//! What is put is put once more where a restore goes on after it was broken off; a note in a space of its own
-//! says how far it had come, and which command may go on. Must not write anything before every file was found
-//! to be what was written, and must leave no space open that was closed.
+//! A resumed restore may repeat some puts; a checkpoint in its own space records the progress and which command may
+//! continue. It must write nothing before all files are verified, and must not leave a restricted space unrestricted.
 
 mod clock;
 mod note;
@@ -36,30 +35,29 @@ use std::time::Duration;
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
-/// How long the rules of spaces may take to be put back where a restore is broken off, and the end of one
-/// that is all but done.
+/// How long to wait after an interruption for spaces' rules to be reinstated, or for a nearly complete restore to finish.
 const CLOSING_TIME: Duration = Duration::from_secs(10);
 
-const HELP: &str = "All files are read first, and nothing is written where one of them is damaged. A backup that holds only what has changed brings
-those with it on which it builds.
+const HELP: &str = "All files are verified first, and nothing is written if one is damaged. An incremental backup is restored together with
+the backups it builds on.
 
-The cluster may have other nodes, groups and shards than the one of which the backup is. One that holds keys is refused, unless
---into-existing says that the backup's keys are to take the place of those of the same name; what else is there stays. Its tokens
-stay as they are then. A new cluster gets the backup's, beside those that it has.
+The cluster may have other nodes, groups and shards than the original. A cluster that holds keys is refused, unless
+--into-existing is given: then the backup's keys replace those of the same name, and other keys stay. Its tokens
+stay unchanged. A new cluster gets the backup's tokens in addition to its own.
 
 With --space only that space is restored, with its limits, access, sequences and TTLs; the cluster's other spaces and its tokens
 are not touched. The space must be missing or empty, unless --into-existing is given. --as restores it under another name.
 
-A restore that was broken off goes on where it was when it is started again. Keys have the versions of new keys, and those that go
-by themselves have as much time left as they had.
+An interrupted restore resumes when it is started again. Restored keys get the versions of new keys, and expiring keys
+keep their remaining TTL.
 
 Exit codes:
   0  done
-  1  failed: start it again to go on
+  1  failed: run it again to resume
   2  the command line is wrong
-  129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it: start it again to go on";
+  129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it: run it again to resume";
 
-/// Bring what a backup holds into a cluster.
+/// Restore a backup into a cluster.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(crate) struct RestoreArgs {
@@ -71,17 +69,17 @@ pub(crate) struct RestoreArgs {
     /// Restore that space under this name
     #[arg(long = "as", value_name = "NAME", requires = "space")]
     new_name: Option<String>,
-    /// Write into a cluster that holds keys; with --space, into a space that does
+    /// Allow restoring into a non-empty cluster or, with --space, a non-empty space
     #[arg(long)]
     into_existing: bool,
     #[command(flatten)]
     nodes: Nodes,
-    /// What results look like
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: OutputFormat,
 }
 
-/// Carries the command out.
+/// Runs the command.
 pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
     let mut opened = None;
@@ -105,8 +103,7 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     }
 }
 
-/// Has the restore be over. A first signal does not break that off, for whoever started the command again
-/// would be refused: the cluster holds keys.
+/// Finishes the restore. The first signal does not abort this, since a rerun would be rejected: the cluster holds keys.
 async fn end(spaces: &Spaces, signals: &mut Signals) -> Result<(), Failure> {
     let unended = |why: &dyn Display| {
         format!(
@@ -128,7 +125,7 @@ async fn end(spaces: &Spaces, signals: &mut Signals) -> Result<(), Failure> {
     Err(Failure::Interrupted(signal, unended(&format!("ended by {signal}"))))
 }
 
-/// Puts the rules of spaces back that a restore has opened, or says how that is done.
+/// Reinstates the rules of spaces that the restore lifted, or logs how to do so.
 async fn close(spaces: &mut Spaces, signals: &mut Signals) {
     tokio::select! {
         () = spaces.close() => {}
@@ -143,7 +140,7 @@ async fn close(spaces: &mut Spaces, signals: &mut Signals) {
     }
 }
 
-/// Restores everything, but for the end of the restore, and gives back what is said then.
+/// Runs the restore except for its last step, and returns the summary.
 async fn restore(args: &RestoreArgs, opened: &mut Option<Spaces>) -> Result<String, Failure> {
     let chain = Backup::open(&args.folder)?.with_earlier()?;
     let manifest = &chain[0].manifest;
@@ -165,7 +162,7 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<Spaces>) -> Result<Stri
         there = backup::spaces(&client, &args.nodes).await?;
         noted = note::read(&client, &there).await?;
         if has_begun && !args.into_existing {
-            // Another restore may have come to its end since the first look. None does from here on.
+            // Another restore may have finished since the first check. None can from here on.
             full = refuse_full(&client, &own, &there, selection).await.err();
         }
     }
@@ -175,7 +172,7 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<Spaces>) -> Result<Stri
     let is_new = before.is_new && !args.into_existing;
     let is_wanted = |space: &&SpaceJson| match space.name.as_str() {
         note::SPACE => false,
-        // The tokens of a cluster that exists are its own: the backup may have some that were revoked since.
+        // An existing cluster keeps its own tokens: the backup may hold revoked ones.
         access::SPACE => is_new,
         _ => true,
     };
@@ -193,8 +190,7 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<Spaces>) -> Result<Stri
         clock::restore(&chain, &client, is_new).await?;
     }
     numbers::raise(&chain, &client, &wanted).await?;
-    // What clients of a new cluster have written meanwhile stays. So do the tokens that it has: one of them
-    // may be that by which this is done.
+    // Keep what clients have written to a new cluster meanwhile, and its tokens, one of which this command may be using.
     let expect = if is_new { Expect::Absent } else { Expect::Any };
     let selected_keys = put_keys(&chain, &client, (&wanted, &own), expect, (&mut note, &run)).await?;
     spaces.settle(&wanted).await?;
@@ -205,8 +201,7 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<Spaces>) -> Result<Stri
     })
 }
 
-/// Notes that a restore has begun where none was, and says whether it is this one: another command may be
-/// quicker.
+/// Records the start of a restore; returns false if another command did so first.
 async fn begin(
     args: &RestoreArgs,
     (chain, id): (&[Backup], &str),
@@ -215,7 +210,7 @@ async fn begin(
 ) -> Result<bool, Failure> {
     let manifest = &chain[0].manifest;
     let before = Before { is_new: !args.into_existing, ..Before::default() };
-    // What admins do is numbered, as this restore: it comes behind what the backup tells of them.
+    // Audit records are numbered, and this restore's must follow the backup's.
     let has_audit =
         before.is_new && args.space.is_empty() && there.iter().any(|space| space.name == access::SPACE);
     let audited = manifest.spaces.iter().filter(|space| has_audit && space.name == access::SPACE);
@@ -224,8 +219,8 @@ async fn begin(
     note::begin(client, id, &before).await
 }
 
-/// Refuses a cluster that holds keys, or with a `selection`, keys in those spaces. Each space is looked into, because the number of
-/// keys that nodes tell leaves groups out that do not answer.
+/// Fails if the cluster, or the `selection`, holds keys. Scans each space, because the nodes' key counts omit groups that do
+/// not respond.
 async fn refuse_full(
     client: &Client,
     own: &Own,
@@ -234,7 +229,7 @@ async fn refuse_full(
 ) -> Result<(), Failure> {
     let is_asked = |space: &&SpaceJson| match selection {
         Some(selection) => selection.writes_to(&space.name),
-        // A cluster has tokens from its first moment on.
+        // A cluster has tokens from the start.
         None => ![access::SPACE, note::SPACE].contains(&space.name.as_str()),
     };
     for SpaceJson { name, .. } in spaces.iter().filter(is_asked) {
@@ -252,9 +247,8 @@ async fn refuse_full(
     Ok(())
 }
 
-/// Writes the backup's keys from where `note` stands on, where `expect` holds of them. It is told now and
-/// then how far they have come, and at the end: so that nothing else is done where another run has gone on.
-/// Returns how many keys the backup has in the `wanted` spaces.
+/// Writes the backup's keys from the checkpoint on, subject to `expect`. Updates `note` periodically and at the end, which
+/// fails if another run has taken over. Returns the backup's key count in the `wanted` spaces.
 async fn put_keys(
     chain: &[Backup],
     client: &Client,

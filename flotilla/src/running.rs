@@ -1,5 +1,4 @@
-//! One node from its start to its end, as `server` and `dev` run it. Owns what is said when a node cannot start
-//! and the order of stopping; which signals stop it, the callers decide.
+//! A node's lifecycle under `server` and `dev`: startup errors and shutdown order. The callers decide which signals stop it.
 
 use crate::descriptors::ApiNetwork;
 use crate::exporting::Exporting;
@@ -28,10 +27,10 @@ use tls::Tls;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// How long a node that failed may take to close what it can; its state is on disk already.
+/// Shutdown timeout for a failed node; its state is already on disk.
 const FAILED_STOP_DEADLINE: Duration = Duration::from_secs(2);
 
-/// How long services may take to stop before their node does, where it has so long itself.
+/// Shutdown timeout for services, capped by the node's own.
 const SERVICES_STOP_DEADLINE: Duration = Duration::from_secs(1);
 
 /// How often a node that starts checks whether it is ready.
@@ -41,18 +40,17 @@ const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const LOW_PORT_ADVICE: &str =
     "a port below 1024 needs CAP_NET_BIND_SERVICE, and under the systemd unit also PrivateUsers=no";
 
-/// How often is looked whether a full disk has room again, and how much a start takes.
+/// Poll interval for a full disk, and the free space that a start needs.
 const FULL_PACE: Duration = Duration::from_secs(1);
 const START_BYTES: u64 = 4 << 20;
 
-/// Has the files of this process readable for its user alone: nodes keep keys and values in them.
+/// Sets the umask so that only this user can read the node's files.
 pub(crate) fn close_files() {
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
 }
 
-/// Refuses addresses that cannot be listened on, with what to do (`advice`), before anything is made: a
-/// directory must not remember a node that could not be born. [`start`] notices another process that takes
-/// one of them in between.
+/// Fails with `advice` if an address cannot be bound, before a data directory is created for a node that cannot start.
+/// [`start`] handles an address taken in between.
 pub(crate) fn check_addresses(addresses: &[(NodeId, &str)], advice: &str) -> Result<(), Failure> {
     let mut listeners = Vec::new();
     for (node, address) in addresses {
@@ -68,7 +66,7 @@ pub(crate) fn check_addresses(addresses: &[(NodeId, &str)], advice: &str) -> Res
     Ok(())
 }
 
-/// A node, and the services that ride on it. Its own is what a [`Node`] can.
+/// A running node and its services. Dereferences to [`Node`].
 pub(crate) struct Running {
     node: Node,
     services: Services,
@@ -95,8 +93,8 @@ impl Running {
         timeout_at(until, self.open_endpoints()).await.or_else(|_| self.readiness.check(Ok(())))
     }
 
-    /// Starts the services, waits until they and the tokens work, and lets `/readyz` say so. Services are left out as long as nodes of
-    /// the first release may be in the cluster, which would stop at what services write.
+    /// Starts the services, waits for them and the tokens, and updates `/readyz`. Services stay off while nodes of the first
+    /// release may be in the cluster, since their writes would stop those nodes.
     async fn open_endpoints(&self) {
         let mut waits = StartupWaits::default();
         loop {
@@ -112,8 +110,7 @@ impl Running {
         }
     }
 
-    /// Stops the services, then the node, which serves them up to their end; each within about `deadline`. The last traces
-    /// go after them.
+    /// Stops the services, then the node, each within about `deadline`, then flushes traces.
     pub(crate) async fn shutdown(self, deadline: Duration) -> Result<(), Fatal> {
         self.services.stop(deadline.min(SERVICES_STOP_DEADLINE)).await;
         let stopped = self.node.shutdown(deadline).await;
@@ -122,8 +119,7 @@ impl Running {
     }
 }
 
-/// Starts a node from `parts` and with its services, or says why it did not and, for an address that is taken, what to do
-/// (`advice`).
+/// Starts a node from `parts` with its services. `advice` goes into the error if an address is in use.
 pub(crate) async fn start(
     config: NodeConfig,
     parts: Parts,
@@ -137,7 +133,7 @@ pub(crate) async fn start(
     let (tracer, exporting) = Exporting::start(surroundings.traces.clone(), &config)?;
     let clock_skew = ClockSkew::default();
     let (hooks, services) = services::mount(&config, surroundings, tracer.clone(), clock_skew.clone())?;
-    // The directory that it was started from may be gone from memory when an operator looks for its data.
+    // An operator may not know the working directory later.
     let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
     let NodeConfig { cluster, http_listen, peer_listen, .. } = &config;
     tracing::info!(%node, cluster, data = %data.display(), clients = http_listen, nodes = peer_listen, "node starts");
@@ -176,7 +172,7 @@ fn start_failure(node: NodeId, error: StartError, data: &Path, advice: &str) -> 
     }
 }
 
-/// Waits until the disk of `data`, of which a node said `why` it was full, may have room for a start.
+/// Waits until the full disk of `data` may have enough space for a start.
 pub(crate) async fn room(data: &Path, why: &str) {
     tracing::error!(data = %data.display(), why, "disk is full: node starts again once there is room");
     loop {
@@ -184,14 +180,13 @@ pub(crate) async fn room(data: &Path, why: &str) {
         match SledDisk::room_in(data) {
             Ok(bytes) if bytes < START_BYTES => {}
             Ok(_) => return,
-            // The start will say it better.
-            Err(error) => return tracing::debug!(%error, "room on the disk is not known"),
+            // The start will report the error better.
+            Err(error) => return tracing::debug!(%error, "cannot determine the free disk space"),
         }
     }
 }
 
-/// Runs `node` until `stop` says so, then stops it gracefully within about `deadline`; or until the node itself must stop,
-/// which is an error that says why.
+/// Runs `node` until `stop` is set, then shuts it down within about `deadline`. Returns an error if the node fails.
 pub(crate) async fn until_stopped(
     node: Running,
     mut stop: watch::Receiver<bool>,
@@ -202,7 +197,7 @@ pub(crate) async fn until_stopped(
         failure = node.failure() => Some(failure),
         never = announce(&node) => match never {},
         never = waiting::report(&node, &node.readiness, &node.peer_check, &node.tls) => match never {},
-        // A sender that is gone asks for the same.
+        // A dropped sender also means stop.
         _ = stop.wait_for(|stop| *stop) => None,
     };
     let Some(failure) = failure else {
@@ -217,7 +212,7 @@ pub(crate) async fn until_stopped(
         Err(_) => tracing::warn!(node = %id, "failed node did not close in time"),
     }
     let why = format!("{id} had to stop: {failure}");
-    // What failed may keep its files for ever: only another process is sure to find the directory free.
+    // A failed node may never release its files: only a new process is sure to find the directory free.
     Err(match failure {
         kvserver::Failure::Full(_) => Failure::Full(why),
         kvserver::Failure::Outdated(_) => Failure::Outdated(why),
@@ -245,7 +240,7 @@ async fn announce(node: &Running) -> Infallible {
         tracing::warn!(node = %id, "services wait for the end of the upgrade, see `flotilla upgrade`");
         upgraded.await;
     }
-    // Where they have begun before, nothing more does.
+    // A no-op if they have started already.
     node.services.start().await;
     std::future::pending().await
 }

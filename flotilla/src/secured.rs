@@ -1,7 +1,6 @@
-//! This machine's network, encrypted as far as the settings say.
+//! The TCP network, with TLS as configured.
 //!
-//! A certificate is held against the name by which a node is known, and not against the address that the name stands for today:
-//! so the name goes along where addresses are looked up.
+//! Certificates are verified against a node's name rather than its resolved address, so resolution keeps the name.
 
 use futures_util::future::BoxFuture;
 use kvserver::service::{MetricKind, MetricsText};
@@ -11,10 +10,10 @@ use std::io;
 use std::sync::Arc;
 use tls::{Accepted, Audience, Explained, Tls, explained};
 
-/// Stands between an address and the name that it was found under.
+/// Separates a resolved address from its host name.
 const FOUND_UNDER: char = '@';
 
-/// See the module.
+/// A TCP network with optional TLS.
 #[derive(Debug)]
 pub(crate) struct Secured {
     pub(crate) tcp: TcpNetwork,
@@ -22,7 +21,7 @@ pub(crate) struct Secured {
     pub(crate) audience: Audience,
 }
 
-/// Tells the node's page of metrics from when on and until when the certificates are good that it shows.
+/// Writes the metrics for the validity period of the node's certificates.
 pub(crate) fn metrics(tls: &Tls, into: &mut MetricsText) {
     let name = "flotilla_certificate_expires_timestamp_seconds";
     let help = "When the first of the certificates that the node shows expires, in seconds since 1970; +Inf without any.";

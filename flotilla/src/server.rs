@@ -1,4 +1,4 @@
-//! `flotilla server`: one node in the foreground, from a configuration to a signal.
+//! `flotilla server`: runs one node in the foreground until a signal.
 
 use crate::config::{self, Config};
 use crate::descriptors;
@@ -28,23 +28,23 @@ use tls::Audience;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long a node may take to hand its leaderships over and finish what it was asked.
+/// How long a node may take to transfer leadership and finish its requests.
 const STOP_DEADLINE: Duration = Duration::from_secs(6);
 
-/// How long seeds may take to say where other nodes are served.
+/// Timeout for asking the seeds for their peer address.
 const DIRECTIONS_TIME: Duration = Duration::from_secs(1);
 
-/// What to do about an address that is taken.
+/// Advice for an address that is in use.
 const TAKEN_ADDRESS_ADVICE: &str = "stop what listens there, or choose another address with --peer-listen, --http-listen or --set services.….listen";
 
 /// Marks the error about the data directory of another node or cluster, of which a failed start keeps only the text.
 const FOREIGN_DATA: &str = "data directory belongs to";
 
-/// Runs one node of a cluster until SIGINT or SIGTERM.
+/// Run one node of a cluster until SIGINT or SIGTERM.
 ///
 /// Settings are read from the file, then from environment variables (FLOTILLA_HTTP_LISTEN sets http_listen,
-/// FLOTILLA_RAFT_HEARTBEAT_INTERVAL_MS sets raft.heartbeat_interval_ms), then from flags; the last one said holds.
-/// Every setting can be given in each of the three ways.
+/// FLOTILLA_RAFT_HEARTBEAT_INTERVAL_MS sets raft.heartbeat_interval_ms), then from flags; the last one wins. Every setting
+/// can be given in all three ways.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   flotilla server --sample-config > node.toml     a configuration with every field explained
@@ -53,45 +53,45 @@ const FOREIGN_DATA: &str = "data directory belongs to";
   flotilla server --config node.toml --set raft.heartbeat_interval_ms=200
 
 The first SIGINT or SIGTERM hands leadership over, finishes requests and exits with 0; a second one exits at once. SIGHUP
-has the configuration file read again: what it says of the log and of TLS holds at once, and what needs a restart is
-named there.
-Exit codes: 0 stopped as told, 1 failed and may be restarted, 2 wrong command line or configuration, 3 a restart cannot
+reloads the configuration file: log and TLS settings apply at once, and settings that need a restart are
+logged.
+Exit codes: 0 stopped on request, 1 failed and may be restarted, 2 wrong command line or configuration, 3 a restart cannot
 help: the node was removed, its cluster refuses it, or its data directory is foreign, damaged or not writable.")]
 pub(crate) struct ServerArgs {
     /// The configuration file (TOML); - for standard input.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Prints a configuration with every field at its default and explained, and exits.
+    /// Print a sample configuration with every setting's default and description, and exit.
     #[arg(long)]
     sample_config: bool,
     /// This node's id, as n2 or 2.
     #[arg(long, value_name = "ID")]
     node: Option<String>,
-    /// The directory of this node's data.
+    /// This node's data directory.
     #[arg(long, value_name = "DIR")]
     data: Option<String>,
-    /// Where to listen for other nodes.
+    /// Listen address for other nodes.
     #[arg(long, value_name = "HOST:PORT")]
     peer_listen: Option<String>,
-    /// Where to listen for clients.
+    /// Listen address for clients.
     #[arg(long, value_name = "HOST:PORT")]
     http_listen: Option<String>,
-    /// All members of the cluster: 1=PEER_HOST:PORT/HTTP_HOST:PORT,2=…
+    /// The cluster's founding members: 1=PEER_HOST:PORT/HTTP_HOST:PORT,2=…
     #[arg(long, value_name = "ID=PEER/HTTP,…")]
     members: Option<String>,
-    /// A cluster that runs, to be joined: peer addresses of any of its nodes.
+    /// Join a running cluster through the peer addresses of any of its nodes.
     #[arg(long, value_name = "HOST:PORT,…")]
     join: Option<String>,
-    /// Listens beyond loopback although there is neither encryption nor authentication.
+    /// Allow listening beyond loopback without encryption and authentication.
     #[arg(long)]
     insecure: bool,
-    /// Any setting, by the path it has in the file; may be repeated.
+    /// Override a setting, by its path in the file; may be repeated.
     #[arg(long, value_name = "FIELD=VALUE")]
     set: Vec<String>,
 }
 
 impl ServerArgs {
-    /// What the flags set, as `field=value`; the named ones last, so that they hold.
+    /// The flags as `field=value`; dedicated flags come last, so that they override `--set`.
     fn settings(&self) -> Vec<String> {
         let named = [
             ("node", &self.node),
@@ -108,8 +108,7 @@ impl ServerArgs {
     }
 }
 
-/// Where the configuration of the node to run comes from; `None` where only a sample was asked for, which is printed.
-/// `log` is what the command line says of the log, `environment` the process's.
+/// The node's configuration sources; `None` after printing the sample. `log` is the value of `--log`.
 pub(crate) fn origin(
     args: &ServerArgs,
     log: Option<String>,
@@ -124,8 +123,8 @@ pub(crate) fn origin(
     Ok(Some(Origin { file: args.config.clone(), environment, flags }))
 }
 
-/// Runs the node until a signal, or until it must stop. The process may open so many `files`. Where the disk was full,
-/// [`Failure::Full`] comes once there is room for another process.
+/// Runs the node until a signal or a failure; `files` is the open-file limit. After a full disk, returns [`Failure::Full`]
+/// once there is space to restart.
 pub(crate) async fn serve(
     config: Config,
     reload: Reload,
@@ -193,7 +192,7 @@ async fn serve_once(
             Err(error) => return Err(direct(error, &config.join).await),
         },
         signal = signals.recv() => {
-            tracing::info!(%signal, "told to stop before the start was over");
+            tracing::info!(%signal, "stopping on a signal during startup");
             return Ok(ExitCode::SUCCESS);
         }
     };
@@ -218,7 +217,7 @@ async fn serve_once(
     }
 }
 
-/// Who may ask a node.
+/// The node's authentication settings.
 fn access_of(config: &Config, id: NodeId, audited_spaces: Arc<AuditedSpaces>) -> Access {
     let mode = config.access.tokens;
     let own = (mode != Mode::Off).then(|| fresh_token(&format!("{NODE_PREFIX}{}", id.0)));
@@ -232,8 +231,7 @@ fn access_of(config: &Config, id: NodeId, audited_spaces: Arc<AuditedSpaces>) ->
     }
 }
 
-/// The token that an operator gives a new cluster. Its file may go once the cluster has taken it in, which a node that has run
-/// before does not wait for.
+/// Reads the first admin token. A node that has run before tolerates a missing file.
 pub(crate) fn first_token(config: &Config) -> Result<Option<Token>, Failure> {
     let file = &config.access.first_token_file;
     if file.as_os_str().is_empty() {
@@ -253,8 +251,7 @@ pub(crate) fn first_token(config: &Config) -> Result<Option<Token>, Failure> {
     Ok(Some(token))
 }
 
-/// Adds to the error of a node that could not join the right address, where its seeds are clients' addresses
-/// that it took for nodes': the node there knows it.
+/// If a join failed because the seeds are client addresses, adds the right peer address to the error.
 async fn direct(error: Failure, seeds: &[String]) -> Failure {
     let (kind, why): (fn(String) -> Failure, _) = match error {
         Failure::Failed(why) => (Failure::Failed, why),
@@ -283,7 +280,7 @@ fn ended_alone(ended: Result<Result<(), Failure>, tokio::task::JoinError>) -> Re
 mod tests {
     use super::*;
 
-    /// The file of a first token may be removed once a node has run with it; a new node wants it.
+    /// Only a new node requires the first token's file.
     #[test]
     fn a_first_token_is_wanted_once() {
         let folder = tempfile::tempdir().expect("a folder");

@@ -1,4 +1,4 @@
-//! The place of the [catalog](service_catalog)'s services in a node.
+//! Mounts the [catalog](service_catalog)'s services in a node.
 
 mod in_process;
 
@@ -18,31 +18,30 @@ use tls::Tls;
 use tokio::sync::oneshot;
 use traces::Tracer;
 
-/// What a node's services are given beside the node itself.
+/// The settings and dependencies of a node's services.
 #[derive(Clone)]
 pub(crate) struct Surroundings {
-    /// By the services' names.
+    /// By service name.
     pub(crate) settings: BTreeMap<String, Settings>,
-    /// The settings that single services have, by the services' names.
+    /// Service-specific settings, by service name.
     pub(crate) custom_settings: BTreeMap<String, Vec<CustomSetting>>,
     /// The last lines of this process's log.
     pub(crate) log: Arc<LogTail>,
     /// In `flotilla dev`.
     pub(crate) playground: Option<Arc<dyn Playground>>,
-    /// Who may ask.
+    /// Authentication.
     pub(crate) access: Access,
-    /// What is encrypted.
+    /// The node's TLS state.
     pub(crate) tls: Arc<Tls>,
     /// Where traces go, if anywhere.
     pub(crate) traces: Option<Destination>,
 }
 
-/// What has the services' routes served by the node of `config`; the services come through the receiver, once the node
-/// has started, and begin where they are told to. What they ask of the node is traced by `tracer`, and
-/// `clock_skew` tells how far the node's clock is off.
+/// Creates the hooks that serve the services' routes in the node. The receiver yields the services, not yet started, once
+/// the node is up. `tracer` traces their requests, and `clock_skew` reports the node's clock skew.
 ///
 /// # Errors
-/// Where this process cannot ask other nodes by HTTP.
+/// If the HTTP client cannot be created.
 pub(crate) fn mount(
     config: &NodeConfig,
     surroundings: Surroundings,
@@ -56,7 +55,7 @@ pub(crate) fn mount(
         Some(token) => Credentials::default().with_token(&token.reveal()).map_err(refused)?,
         None => Credentials::default(),
     };
-    // Whether it is off now or not: SIGHUP may change that.
+    // Even if TLS is off now: SIGHUP may turn it on.
     let credentials = credentials.with_tls(tls.clone()).for_node();
     let client = client::Config { seeds: own_addresses(config), credentials, ..client::Config::default() };
     let http = client::Http::new(&client).map_err(refused)?;
@@ -81,15 +80,15 @@ pub(crate) fn mount(
             .with_clock_skew(clock_skew)
             .with_custom_settings(custom_settings);
         let (services, routes) = Services::assemble_with(environment, context, wanted);
-        // A start that was given up needs no services.
+        // An aborted start needs no services.
         drop(tell.send(services));
         routes
     };
     Ok((ServiceHooks::new(mount), told))
 }
 
-/// Where a node's services ask the node itself. First as others reach it: its certificate may name no other address, and one that
-/// it listens at, as 0.0.0.0, is nobody's name. Then where it listens, should the first lead nowhere from here.
+/// The addresses at which services reach their own node: first the advertised one, which its certificate names, then the
+/// listen address as a fallback.
 fn own_addresses(config: &NodeConfig) -> Vec<String> {
     let known = match &config.join {
         Some(join) => Some(&join.address),
@@ -105,7 +104,7 @@ mod tests {
     use proto::NodeId;
     use raftstore::Address;
 
-    /// Services begin with the address that their node's certificate is for, and not with the one where it listens.
+    /// Services try the advertised address before the listen address.
     #[test]
     fn services_ask_a_node_as_others_do() {
         let address = |http: &str| Address { peer: "db1:7201".to_owned(), http: http.to_owned() };

@@ -1,4 +1,4 @@
-//! `flotilla shard …`: which group serves which shard, and what would or shall move.
+//! `flotilla shard …`: shows the shard map, and plans and controls moves.
 
 use crate::admin::{self, AdminArgs, AdminCommand, Asking};
 use clap::{Args, Subcommand};
@@ -12,9 +12,9 @@ use std::time::Duration;
 /// The subcommand.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show which group serves which shards, and what moves
+    /// Show which group serves each shard, and the moves in progress
     Map {
-        /// Which group served which shards at this epoch
+        /// Show the assignment at this epoch
         #[arg(long, value_name = "EPOCH")]
         epoch: Option<u64>,
     },
@@ -23,7 +23,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         of: PlanOf,
     },
-    /// Move a shard to another group; it stays there until shards are next balanced
+    /// Move a shard to another group; it stays there until the next rebalance
     Move {
         /// The shard, as s7 or 7
         #[arg(value_parser = parse_shard)]
@@ -32,7 +32,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "GROUP", value_parser = parse_group)]
         to: u64,
     },
-    /// Leave a shard where it is, also where its move has begun
+    /// Cancel a shard's move, even if it has begun
     Cancel {
         /// The shard, as s7 or 7
         #[arg(value_parser = parse_shard)]
@@ -40,40 +40,40 @@ pub(crate) enum Command {
     },
     /// Wait until no shard moves are pending and no group is leaving
     Wait {
-        /// How long: 30s (or 30), 10m; at most 1440m
+        /// How long to wait: 30s (or 30), 10m; at most 1440m
         #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = parse_wait)]
         time_max: Duration,
     },
-    /// Bring the shards to where balance wants them, those that were moved by hand as well
+    /// Rebalance all shards, including those moved by hand
     Rebalance,
-    /// Let copies rest until they are resumed; a shard that is about to change hands still does
+    /// Pause shard copying; a move that is about to complete still does
     Pause,
-    /// Let copies go on
+    /// Resume shard copying
     Resume,
-    /// Say how fast shards may move
+    /// Limit how fast shards move
     Throttle {
-        /// The most moves at once
+        /// Maximum concurrent moves
         #[arg(long, value_name = "COUNT")]
         moves_max: u32,
-        /// The most bytes a second that all copies together may take of one node; without this option there is no limit (a cluster begins with 8 MiB a second)
+        /// Maximum bytes per second for all copies on one node; omit it for no limit (a new cluster has 8 MiB per second)
         #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
         copy_bytes_per_second: Option<u64>,
     },
 }
 
-/// One of the two.
+/// The change to plan; exactly one option is required.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct PlanOf {
-    /// So many groups more
+    /// Plan adding this many groups
     #[arg(long, value_name = "COUNT")]
     add_groups: Option<u32>,
-    /// This group less
+    /// Plan removing this group
     #[arg(long, value_name = "GROUP", value_parser = parse_group)]
     remove_group: Option<u64>,
 }
 
-/// Carries the command out.
+/// Runs the command.
 pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
     let AdminCommand { admin, command } = asked;
     match command {
@@ -118,7 +118,7 @@ async fn set_moves(admin: &AdminArgs, body: Value, done: &str) -> Result<(), Fai
     admin::change(admin, Asking::put("/v1/cluster/moves", body), done).await
 }
 
-/// What moves yet, is to move, or is to end, and what hinders it; `None` where nothing does.
+/// Describes pending moves, leaving groups and failures; `None` if there are none.
 fn unsettled(map: &MapJson) -> Option<String> {
     let due = map.shard_map.shard_runs.iter().filter(|(_, _, owner, target)| owner != target);
     let due: u32 = due.map(|(first, last, ..)| last - first + 1).sum();
@@ -154,7 +154,7 @@ fn shards(map: &ShardMapJson, paused: &str) -> String {
     )
 }
 
-/// Who owns what, and what is on its way.
+/// Formats the shard assignment and the moves in progress.
 fn map(map: &MapJson) -> String {
     let paused = if map.settings.moves_paused { ", moves are paused" } else { "" };
     let mut text = shards(&map.shard_map, paused);
@@ -186,7 +186,7 @@ fn plan(plan: &PlanJson) -> String {
 mod tests {
     use super::*;
 
-    /// The map's table shows ranges, where they go, and what went wrong.
+    /// The table shows ranges, their targets and failed moves.
     #[test]
     fn the_map_as_text() {
         let json = r#"{"epoch":7,"shards":4,"shard_runs":[[0,2,1,1],[3,3,1,2]],
@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(text, want);
     }
 
-    /// A map is settled once nothing moves, is to move, or is to end; until then is said what does, and what hinders it.
+    /// A map is settled once no move is pending and no group is leaving; until then the obstacles are listed.
     #[test]
     fn settled_maps() {
         let lacks = |runs: &str, groups: &str, moves: &str, paused: bool, setbacks: &str| {

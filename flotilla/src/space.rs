@@ -1,4 +1,4 @@
-//! `flotilla space …`: named sets of keys, with limits and permissions of their own.
+//! `flotilla space …`: manages named keyspaces with their own limits and permissions.
 
 use crate::admin::{self, AdminCommand, Asking};
 use crate::kv::{check_terminal, confirm};
@@ -12,50 +12,50 @@ use service_cli::terminal::{self, human_bytes};
 /// The subcommand.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show the spaces, and how much each holds
+    /// List the spaces and their sizes
     List,
     /// Create a space
     Add {
-        /// Its name: lowercase letters, digits, dashes, dots and underscores
+        /// The name: lowercase letters, digits, dashes, dots and underscores
         name: String,
         #[command(flatten)]
         rules: Rules,
     },
-    /// Give a space other limits or another access; what is left out stays
+    /// Change a space's limits or access; omitted options stay unchanged
     Set {
-        /// Its name
+        /// The space's name
         name: String,
         #[command(flatten)]
         rules: Rules,
     },
     /// Remove a space with all its keys
     Remove {
-        /// Its name
+        /// The space's name
         name: String,
-        /// Do not ask; needed where there is no terminal
+        /// Skip the confirmation; required without a terminal
         #[arg(long)]
         yes: bool,
     },
 }
 
-/// What a space lets its callers do, and what it may hold.
+/// A space's access and limits.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Rules {
-    /// What callers may do with its keys; everything, unless told otherwise
+    /// What callers may do with its keys; a new space allows everything
     #[arg(long, value_enum)]
     access: Option<Access>,
-    /// About how many keys it may hold, or none for no limit
+    /// Approximate limit on the number of keys, or none for no limit
     #[arg(long, value_name = "COUNT", value_parser = parse_count)]
     keys_max: Option<Limit>,
-    /// About how many bytes of keys and values it may hold, as 8388608 or 8MiB, or none for no limit
+    /// Approximate limit on the bytes of keys and values, as 8388608 or 8MiB, or none for no limit
     #[arg(long, value_name = "BYTES", value_parser = parse_size)]
     bytes_max: Option<Limit>,
-    /// The longest value, where that is to be less than the nodes take, or none for what they take
+    /// Maximum value size, below the nodes' limit, or none for the nodes' limit
     #[arg(long, value_name = "BYTES", value_parser = parse_size)]
     value_bytes_max: Option<Limit>,
 }
 
-/// A limit, or that there is to be none.
+/// A limit; `None` is unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Limit(Option<u64>);
 
@@ -75,9 +75,9 @@ fn parse_limit(text: &str, parse: impl Fn(&str) -> Result<u64, String>) -> Resul
 enum Access {
     /// Read and write
     Full,
-    /// Read
+    /// Read only
     ReadOnly,
-    /// Neither
+    /// No access
     Closed,
 }
 
@@ -106,7 +106,7 @@ impl Rules {
     }
 }
 
-/// Carries the command out.
+/// Runs the command.
 pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
     let AdminCommand { admin, command } = asked;
     match command {
@@ -132,7 +132,7 @@ pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
     }
 }
 
-/// Where a node takes requests about a space. A name that no space can have might lead elsewhere.
+/// The API path of a space. Rejects invalid names, which could form another path.
 fn path(name: &str) -> Result<String, Failure> {
     match proto::is_space_name(name) {
         true => Ok(format!("/v1/spaces/{name}")),
@@ -157,7 +157,7 @@ fn word(access: AccessJson) -> &'static str {
     }
 }
 
-/// The command line that gives a space without rules those of `space`.
+/// The command line that applies `space`'s rules to an unrestricted space.
 pub(crate) fn command_for(space: &SpaceJson) -> String {
     let limits = [
         ("keys-max", space.keys_max),
@@ -182,7 +182,7 @@ fn limits(space: &SpaceJson) -> String {
 mod tests {
     use super::*;
 
-    /// The table shows what a space holds and what it may.
+    /// The table shows each space's size, access and limits.
     #[test]
     fn spaces_are_listed() {
         let default = SpaceJson { name: "default".into(), keys: 3, bytes: 2_048, ..SpaceJson::default() };
@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(text, golden);
     }
 
-    /// A limit is a number, of bytes with a unit where one is said, or none.
+    /// A limit is a number, optionally with a byte unit, or none.
     #[test]
     fn limits_are_numbers_or_none() {
         let of = |most| Ok(Limit(most));
@@ -209,7 +209,7 @@ mod tests {
         assert!(parse_count("8KiB").is_err() && parse_count("-1").is_err() && parse_size("").is_err());
     }
 
-    /// No name leads to another path than that of a space.
+    /// A name cannot escape the space's path.
     #[test]
     fn names_stay_names() {
         assert_eq!(path("billing").ok().as_deref(), Some("/v1/spaces/billing"));

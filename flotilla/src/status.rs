@@ -1,4 +1,4 @@
-//! `flotilla status`: the cluster at a glance. `survey` asks the nodes, and `summary` prints what the answers add up to.
+//! `flotilla status`: a cluster overview. `survey` queries the nodes, and `summary` prints the result.
 
 pub(crate) mod summary;
 pub(crate) mod survey;
@@ -15,14 +15,13 @@ use std::time::Duration;
 use summary::Summary;
 use survey::Surveyor;
 
-/// Shows nodes, groups, leaders, terms, lags, disk, memory and spaces.
+/// Show nodes, groups, leaders, terms, lag, disk, memory and spaces.
 ///
-/// Asks the given nodes for the cluster's members, then every one of them for its own state: where the
-/// cluster knows it, or where it was given here, as through a tunnel. A node that does not answer in time is
-/// shown as unreachable, and so are its replicas. A group is serving while its leader answers, was confirmed
-/// by a quorum of late and has caught up with what it held before its start; where the leader cannot be
-/// reached from here, by the word of a replica that has just heard from it. It has NO LEADER where no node
-/// that answers knows one, and is NOT SERVING where one answers that has lost its quorum or is not ready yet.
+/// Gets the cluster's members from the given nodes, then each member's status, at its advertised address or the one given
+/// here (such as a tunnel). A node that does not answer in time is shown as unreachable, and so are its replicas. A group is
+/// serving if its leader answers, was recently confirmed by a quorum and has caught up since its start; if the leader is
+/// unreachable from here, a replica that has just heard from it vouches for it. NO LEADER means that no answering node knows
+/// a leader. NOT SERVING means that the leader has lost its quorum or is not ready yet.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   flotilla status
@@ -32,7 +31,7 @@ Exit codes: 0 every group is serving, 1 a group is not or no node answered, 2 wr
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     nodes: Nodes,
-    /// What the answer looks like.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: OutputFormat,
     /// How long to wait for each node: 500ms, 2s (or 2), 1m; at most 1m

@@ -1,4 +1,4 @@
-//! What a node tells the program that started it, where that asked to be told: systemd does, for a unit of `Type=notify`.
+//! Sends readiness notifications to systemd, for a unit of `Type=notify`.
 
 use std::ffi::OsString;
 use std::io;
@@ -6,23 +6,23 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Where to tell it; nowhere for a node that was started by hand.
+/// The notification socket; `None` for a node started by hand.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Supervisor(Option<OsString>);
 
 impl Supervisor {
-    /// `socket` is what the environment has as `NOTIFY_SOCKET`.
+    /// `socket` is the value of `NOTIFY_SOCKET`.
     pub(crate) fn new(socket: Option<OsString>) -> Self {
         Self(socket.filter(|socket| !socket.is_empty()))
     }
 
-    /// The node has started: it holds its directory and answers. Whether it is ready depends on other nodes, which may be
-    /// started after it.
+    /// Reports that the node holds its directory and answers. Readiness is not awaited, since it depends on nodes that may
+    /// start later.
     pub(crate) fn started(&self, serves: &str) {
         self.tell(&format!("READY=1\nSTATUS=serves clients at {serves}"));
     }
 
-    /// The node hands over, finishes and closes.
+    /// Reports that shutdown has begun.
     pub(crate) fn stopping(&self) {
         self.tell("STOPPING=1");
     }
@@ -31,12 +31,12 @@ impl Supervisor {
         if let Some(socket) = &self.0
             && let Err(error) = send(socket, news)
         {
-            tracing::warn!(socket = %socket.display(), "who started this process cannot be told how it fares: {error}");
+            tracing::warn!(socket = %socket.display(), "cannot notify the service manager: {error}");
         }
     }
 }
 
-/// Sends a datagram to a socket of the file system, or to one of the names that begin with `@` and are no files.
+/// Sends a datagram to a socket path, or to an abstract socket if the name starts with `@`.
 fn send(socket: &OsString, news: &str) -> io::Result<()> {
     let address = match socket.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
@@ -49,7 +49,7 @@ fn send(socket: &OsString, news: &str) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// Who asked is told, by either kind of name; without a socket, or with one that is gone, the node goes on.
+    /// Both kinds of socket are notified; a missing socket is not an error.
     #[test]
     fn who_asks_is_told() {
         let scratch = tempfile::tempdir().expect("a directory");

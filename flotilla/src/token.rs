@@ -1,4 +1,4 @@
-//! `flotilla token …` and `flotilla audit`: who may ask the cluster, and what admins did.
+//! `flotilla token …` and `flotilla audit`: access tokens and the admin audit log.
 
 use crate::admin::{self, AdminArgs, AdminCommand, Asking, EXIT_CODES};
 use crate::ownership::note_required_owner;
@@ -15,10 +15,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Where a new token goes.
+/// Where to write a new token.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Goal {
-    /// Write it to this file, for its owner alone, instead of printing it; this may be the file that the command's own token is in
+    /// Write the token to this file, readable only by its owner, instead of printing it; it may be the file with this
+    /// command's own token
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
 }
@@ -26,54 +27,54 @@ pub(crate) struct Goal {
 /// The subcommand.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make a token, and print it this once
+    /// Create a token and print it; it is shown only once
     Create {
-        /// Its name: lowercase letters, digits and dashes
+        /// The token's name: lowercase letters, digits and dashes
         #[arg(value_parser = parse_name)]
         name: String,
-        /// What it allows: read, write, admin, or backup (take backups, change nothing)
+        /// The role: read, write, admin, or backup (take backups, change nothing)
         #[arg(long, value_name = "ROLE")]
         role: TokenRole,
-        /// For these keys alone: a space, a space and how its keys begin, as in default/users/, or *; may be repeated
+        /// Restrict it to these keys: a space, a space and key prefix such as default/users/, or *; may be repeated
         #[arg(long, value_name = "KEYS")]
         keys: Vec<Keys>,
-        /// For this service alone, beside the keys; cluster is what the cluster tells of itself; may be repeated
+        /// Restrict it to this service, besides the keys; cluster covers the cluster's own status; may be repeated
         #[arg(long, value_name = "NAME")]
         service: Vec<String>,
-        /// How long it is good: 12h, 90d; for ever unless told otherwise
+        /// How long it is valid: 12h, 90d; by default it never expires
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         lasts: Option<Duration>,
         #[command(flatten)]
         goal: Goal,
     },
-    /// Show the tokens, without their secrets
+    /// List the tokens, without their secrets
     List,
-    /// Have a token refused by all nodes
+    /// Revoke a token on all nodes
     Revoke {
-        /// Its name; that of a node only once the node is removed
+        /// The token's name; a node's token can be revoked only after the node is removed
         #[arg(value_parser = parse_any_name)]
         name: String,
-        /// Even where it is the last admin's, without which nobody can make tokens
+        /// Revoke even the last admin token, after which no tokens can be created
         #[arg(long)]
         yes: bool,
     },
-    /// Give a token a new secret, and print it this once
+    /// Give a token a new secret and print it; it is shown only once
     Rotate {
-        /// Its name
+        /// The token's name
         #[arg(value_parser = parse_name)]
         name: String,
-        /// How long the old secret is good beside the new one: 10m, 1h
+        /// How long the old secret stays valid: 10m, 1h
         #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "0")]
         keep: Duration,
-        /// How long the new one is good, 0 for ever; as long as the old one was made for, counted anew, unless told otherwise
+        /// How long the new secret is valid, 0 for ever; by default the old one's lifetime, counted from now
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         lasts: Option<Duration>,
         #[command(flatten)]
         goal: Goal,
     },
-    /// Print a first token, for the file that access.first_token_file names; no node is asked
+    /// Generate the first admin token for access.first_token_file, without contacting a node
     First {
-        /// Its name
+        /// The token's name
         #[arg(value_parser = parse_name, default_value = "first")]
         name: String,
         #[command(flatten)]
@@ -81,13 +82,13 @@ pub(crate) enum Command {
     },
 }
 
-/// Show what admins did: when, who, what, and the status that it was answered.
+/// Show the audit log of admin actions: time, caller, request and response status.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct AuditArgs {
     #[command(flatten)]
     pub(crate) admin: AdminArgs,
-    /// How many, the latest ones
+    /// Number of latest entries to show
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     limit: u64,
 }
@@ -108,7 +109,7 @@ fn parse_any_name(name: &str) -> Result<String, String> {
     }
 }
 
-/// Carries the command out.
+/// Runs the command.
 pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
     let AdminCommand { admin, command } = asked;
     match command {
@@ -121,7 +122,7 @@ pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
         }
         Command::Revoke { name, yes } => {
             let asking = Asking::delete(format!("/v1/tokens/{name}"));
-            // Nodes of an earlier build do not know the word.
+            // Earlier builds do not know this parameter.
             let asking = if yes { asking.with("last-admin", true) } else { asking };
             admin::ask_for_nothing(&admin, asking, &format!("{name} is refused from now on")).await
         }
@@ -148,7 +149,8 @@ pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
     }
 }
 
-/// Has the cluster make a secret, and puts it where it is to go. Its file is begun before, so that what cannot be written is not made.
+/// Requests a new secret and prints or stores it. The file is opened first, so that no secret is created that cannot be
+/// stored.
 async fn make(admin: &AdminArgs, asking: Asking, goal: Goal) -> Result<(), Failure> {
     let Some(file) = goal.to else {
         return admin::ask(admin, asking, |made: &MadeTokenJson| format!("{}\n", made.token)).await;
@@ -157,7 +159,7 @@ async fn make(admin: &AdminArgs, asking: Asking, goal: Goal) -> Result<(), Failu
     let MadeTokenJson { token, about } = admin::fetch(admin, asking).await?;
     let token = format!("{token}\n");
     if let Err(error) = place.put(&token) {
-        // The cluster tells it this once.
+        // The cluster reveals it only once.
         say(&token)?;
         return Err(Failure::Failed(format!("{}, and so was printed", unwritten(&file, &error))));
     }
@@ -169,7 +171,7 @@ fn unwritten(file: &Path, error: &io::Error) -> Failure {
     Failure::Failed(format!("the token cannot be written to {}: {error}", file.display()))
 }
 
-/// Carries `flotilla audit` out.
+/// Runs `flotilla audit`.
 pub(crate) async fn audit(args: AuditArgs) -> Result<(), Failure> {
     let asking = Asking::get("/v1/audit").with("limit", args.limit);
     admin::ask(&args.admin, asking, |told: &AuditJson| deeds(&told.deeds)).await

@@ -1,5 +1,5 @@
-//! `flotilla top`: where a cluster's load is, as it changes. Looks at all nodes twice and shows what came in between: owns
-//! the looking and the screen; what the figures add up to is `scene`'s.
+//! `flotilla top`: a live view of a cluster's load. This module samples the nodes and draws the screen; `scene` computes the
+//! differences.
 
 mod scene;
 
@@ -16,34 +16,34 @@ use std::process::ExitCode;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// Puts the cursor where the last picture began, and clears what is below.
+/// Moves the cursor home and clears the screen.
 const OVER_THE_LAST: &str = "\x1b[H\x1b[J";
 
-/// Another page of the terminal, and back to the one before.
+/// Enters and leaves the terminal's alternate screen.
 const OPEN_PAGE: &str = "\x1b[?1049h\x1b[?25l";
 const CLOSE_PAGE: &str = "\x1b[?25h\x1b[?1049l";
 
-/// Shows who leads, requests and their latencies, syncs, and the hottest shards, again and again until Ctrl-C.
+/// Show leaders, request rates and latencies, syncs and the hottest shards, refreshing until Ctrl-C.
 ///
-/// Requests are those that work with keys; looking at a cluster is none. A client of flotilla's own sends many operations in
-/// one request: shards are told by operations. Latencies are told within the bounds of the metrics' buckets.
+/// Only requests on keys count, not status queries. flotilla's client sends many operations per request, so shards are
+/// ranked by operations. Latencies are as precise as the metrics' buckets.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   flotilla top                                    the cluster of `flotilla dev`
   flotilla top --once --interval 10s              the mean of ten seconds, then ends
-  flotilla top --once --output json               for scripts; so is whatever no terminal shows
+  flotilla top --once --output json               for scripts; piped output implies --once
 
 Exit codes: 0 shown, 1 no node answered, 2 wrong command line.")]
 pub(crate) struct TopArgs {
     #[command(flatten)]
     nodes: Nodes,
-    /// Show one picture and end.
+    /// Print one report and exit.
     #[arg(long)]
     once: bool,
-    /// The time between two looks: 500ms, 2s (or 2), 1m; at most 1m
+    /// Time between samples: 500ms, 2s (or 2), 1m; at most 1m
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_timeout)]
     interval: Duration,
-    /// What the picture looks like.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: OutputFormat,
     /// How long to wait for each node: 500ms, 2s (or 2), 1m; at most 1m
@@ -74,7 +74,7 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Failure> {
         )?;
         loop {
             sleep_until(before.at + args.interval).await;
-            // Who has lost all nodes for a moment is told so, and goes on.
+            // If all nodes are briefly unreachable, show the error and continue.
             match look(&surveyor).await {
                 Ok(after) => {
                     draw(OVER_THE_LAST, &Scene::between(&before, &after).to_text())?;
@@ -95,7 +95,7 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Failure> {
     ended.map(|()| ExitCode::SUCCESS)
 }
 
-/// What all nodes say now.
+/// Samples all nodes.
 async fn look(surveyor: &Surveyor) -> Result<Moment, Failure> {
     let (survey, at) = (surveyor.survey().await?, Instant::now());
     let metrics = survey.read_each(|address| surveyor.reader.metrics(address)).await;

@@ -1,4 +1,4 @@
-//! `flotilla upgrade`: which builds the nodes run while they are exchanged, and the end of that.
+//! `flotilla upgrade`: shows the nodes' builds during a rolling upgrade, and finishes it.
 
 use crate::admin::{self, AdminArgs, Asking, EXIT_CODES};
 use clap::{Args, Subcommand};
@@ -8,7 +8,7 @@ use service_cli::terminal::table;
 
 const PATH: &str = "/v1/cluster/upgrade";
 
-/// Show which builds the nodes run, and what is next while they are exchanged
+/// Show the nodes' builds and the next step of a rolling upgrade
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct UpgradeArgs {
@@ -20,11 +20,11 @@ pub(crate) struct UpgradeArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Have the cluster use all that the nodes' builds can do; no node goes back to an earlier build from then on
+    /// Enable all features of the nodes' builds; no node can be downgraded afterwards
     Finish,
 }
 
-/// Carries the command out.
+/// Runs the command.
 pub(crate) async fn run(args: UpgradeArgs) -> Result<(), Failure> {
     match args.command {
         None => admin::ask(&args.admin, Asking::get(PATH), told).await,
@@ -44,7 +44,7 @@ fn told(upgrade: &UpgradeJson) -> String {
     format!("the cluster is at level {}\n\n{nodes}\n{}\n", upgrade.level, next(upgrade))
 }
 
-/// What the operator does next.
+/// The operator's next step.
 fn next(upgrade: &UpgradeJson) -> String {
     let is_earlier = |node: &&NodeBuildJson| node.latest.is_some_and(|latest| latest < upgrade.latest);
     let earlier: Vec<String> =

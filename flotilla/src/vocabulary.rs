@@ -1,6 +1,5 @@
-//! Words that people know from other programs, and what each is called here. Owns what is said beside clap's own
-//! suggestions, which know words by their letters alone: `set` is near `get` to them. No word here does anything itself:
-//! one idea has one name, and a script that uses another is told so.
+//! Suggests flotilla's names for commands and flags known from other programs. clap's own suggestions go by spelling and
+//! would offer `get` for `set`. These words are not aliases: using one is still an error.
 
 use crate::likeness::nearest;
 use clap::ArgMatches;
@@ -9,7 +8,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use service_cli::{escape, terminal};
 use std::ffi::OsString;
 
-/// The command before the unknown word, the words, and what does that here.
+/// The parent command, the foreign words, and our equivalents.
 const COMMANDS: [(&str, &[&str], &[&str]); 42] = [
     ("", &["start", "up", "launch"], &["dev", "server"]),
     ("", &["serve", "daemon", "agent", "join"], &["server"]),
@@ -55,7 +54,7 @@ const COMMANDS: [(&str, &[&str], &[&str]); 42] = [
     ("bench", &["run", "put", "get"], &["bench load"]),
 ];
 
-/// Whether it is about a server, the flags, and what says that here.
+/// Whether the command is `server`, the foreign flags, and our equivalent.
 const FLAGS: [(bool, &[&str], &str); 7] = [
     (false, &["--endpoints", "--host", "--addr", "--address", "--server", "--seeds", "--url"], "--nodes"),
     (true, &["--port", "--listen", "--http", "--client-listen", "--listen-client-urls"], "--http-listen"),
@@ -66,10 +65,10 @@ const FLAGS: [(bool, &[&str], &str); 7] = [
     (true, &["--initial-cluster"], "--members"),
 ];
 
-/// Flags of any command.
+/// Foreign flags that mean `--log`.
 const LOG_FLAGS: [&str; 6] = ["--verbose", "--quiet", "--debug", "--log-level", "--loglevel", "-q"];
 
-/// The command line, or the end of the process with what is wrong with it.
+/// Parses the command line, or exits with an error and suggestions.
 pub(crate) fn parse(mut top: clap::Command, arguments: Vec<OsString>) -> ArgMatches {
     let arguments = topic_first(arguments);
     top.try_get_matches_from_mut(&arguments).unwrap_or_else(|mut error| {
@@ -97,7 +96,7 @@ fn topic_first(mut arguments: Vec<OsString>) -> Vec<OsString> {
     arguments
 }
 
-/// Adds what the unknown word is called here, or which command of `top` it is near to.
+/// Adds our name for the unknown word to the error, or the closest command of `top`.
 fn guide(error: &mut clap::Error, words: &[&str], top: &clap::Command) {
     let unknown = match error.kind() {
         ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
@@ -116,7 +115,7 @@ fn guide(error: &mut clap::Error, words: &[&str], top: &clap::Command) {
         let tip = StyledStr::from(format!("that is {} here", commands.join(" or ")));
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
     } else if error.get(ContextKind::SuggestedSubcommand).is_none() {
-        // Letters that changed places make short words unlike each other for clap.
+        // clap misses transposed letters in short words.
         let of = top.find_subcommand(parent(&word, words)).unwrap_or(top);
         if let Some(near) = nearest(&word, of.get_subcommands().map(clap::Command::get_name)) {
             error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(near.to_owned()));
@@ -161,7 +160,7 @@ mod tests {
         error.to_string()
     }
 
-    /// Words of other programs, and slips of the fingers, lead to the command or flag that is meant.
+    /// Other programs' words and typos lead to the intended command or flag.
     #[test]
     fn words_lead_to_ours() {
         for (line, ours) in [
@@ -191,7 +190,7 @@ mod tests {
         }
     }
 
-    /// Every command that is proposed exists, and no word of others hides one of ours.
+    /// Every suggested command exists, and no foreign word shadows one of ours.
     #[test]
     fn what_is_proposed_exists() {
         let top = top();
@@ -208,7 +207,7 @@ mod tests {
         }
     }
 
-    /// The help of a command is there by each way to ask for it.
+    /// Every way to ask for a command's help works.
     #[test]
     fn help_has_topics() {
         for line in [

@@ -8,13 +8,13 @@ use std::time::Duration;
 use tls::Tls;
 use tokio::time::{Instant, sleep};
 
-/// How often readiness is checked, and while it lacks, how often the peers are probed.
+/// How often readiness is checked and, while unready, peers are probed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A node that was not ready for so long says so; elections and ordinary starts take less.
+/// Delay before an unready node logs it; elections and ordinary starts take less.
 const FIRST_REPORT_DELAY: Duration = Duration::from_secs(5);
 
-/// How often it says so again.
+/// How often the message repeats.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The most mistakes that are reported ahead of the interval, for one wait.
@@ -52,7 +52,7 @@ pub(crate) async fn report(node: &Node, readiness: &Readiness, check: &PeerCheck
     }
 }
 
-/// When one wait is logged.
+/// Decides when to log that the node is not ready.
 #[derive(Default)]
 struct ReportSchedule {
     began: Option<Instant>,

@@ -10,7 +10,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use tempfile::TempPath;
 
-/// The permissions of what its owner alone may read, and of what all may.
+/// Modes for owner-only and world-readable files.
 pub(crate) const SECRET: u32 = 0o600;
 pub(crate) const OPEN: u32 = 0o644;
 
@@ -22,7 +22,7 @@ const UNNAMED: Option<u32> = None;
 
 const TEMPORARY_PREFIX: &str = ".partial-";
 
-/// See the module.
+/// A file that atomically replaces its target when committed.
 #[derive(Debug)]
 pub(crate) struct WholeFile {
     pub(crate) place: PathBuf,
@@ -32,7 +32,7 @@ pub(crate) struct WholeFile {
 }
 
 impl WholeFile {
-    /// A new file for `place`, which is no link.
+    /// A new file for `place`, which must not be a link.
     pub(crate) fn create(place: PathBuf, mode: u32) -> io::Result<Self> {
         if let Some(file) = unnamed(folder_of(&place), mode) {
             return Ok(Self { place, file: BufWriter::new(file), name: None });
@@ -56,7 +56,7 @@ impl WholeFile {
         Ok(new)
     }
 
-    /// Appends `text`, and puts the file in its place, durably.
+    /// Appends `text` and durably moves the file into place.
     pub(crate) fn put(mut self, text: &str) -> io::Result<()> {
         self.file.write_all(text.as_bytes())?;
         let (file, folder) = (self.file.into_inner()?, folder_of(&self.place));
@@ -71,8 +71,7 @@ impl WholeFile {
     }
 }
 
-/// A file in `folder` that ends with this process, however that ends; `None` if the system has no such files, or no way to name
-/// them later.
+/// An `O_TMPFILE` file in `folder`; `None` if the system lacks them or cannot link them later.
 pub(crate) fn unnamed(folder: &Path, mode: u32) -> Option<File> {
     let flags = i32::try_from(UNNAMED?).ok()?;
     let file = OpenOptions::new().write(true).mode(mode).custom_flags(flags).open(folder).ok()?;
@@ -101,8 +100,7 @@ fn keep_owner(place: &Path, file: &File) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// A file is as it was until the new one is whole, which its owner alone reads, whatever the old one's permissions; one that
-    /// was not put in its place leaves nothing.
+    /// The old file stays until the new one, with its own mode, is complete; an uncommitted file leaves nothing.
     #[test]
     fn files_change_at_once() {
         let folder = tempfile::tempdir().expect("a folder");

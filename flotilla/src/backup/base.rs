@@ -1,4 +1,4 @@
-//! The earlier backup on which a new one builds, so that it holds only what has changed.
+//! The earlier backup on which an incremental backup builds.
 
 use super::manifest::{Backup, CHAIN_MAX, Since};
 use super::verify;
@@ -6,19 +6,19 @@ use service_cli::Failure;
 use service_cli::arguments::folder_of;
 use std::path::{Path, PathBuf};
 
-/// See the [module](self).
+/// The base of an incremental backup.
 pub(super) struct Base {
-    /// It and all on which it builds, the latest first.
+    /// The base and its ancestors, latest first.
     chain: Vec<Backup>,
-    /// Whether it was chosen for being the latest: where it is of no use, a whole backup is as good.
+    /// Whether it was chosen automatically. If so, a full backup is an acceptable fallback.
     is_latest: bool,
 }
 
 impl Base {
-    /// The backup that somebody has named.
+    /// Opens the backup that the user named.
     ///
     /// # Errors
-    /// Where it, or one on which it builds, is missing.
+    /// If it or an ancestor is missing.
     pub(super) fn named(folder: &Path) -> Result<Self, Failure> {
         Ok(Self { chain: Backup::open(folder)?.with_earlier()?, is_latest: false })
     }
@@ -31,10 +31,10 @@ impl Base {
         &self.chain
     }
 
-    /// The same, where a backup of a cluster with so many shards can build on it.
+    /// Returns `self` if a backup of a cluster with `shards` shards can build on it.
     ///
     /// # Errors
-    /// Why it cannot, unless a whole one is as good.
+    /// If it is unusable and the user named it.
     pub(super) fn fit_for(self, shards: u32) -> Result<Option<Self>, Failure> {
         let folder = self.chain[0].folder.display();
         let why = match &self.chain[0].manifest {
@@ -51,10 +51,10 @@ impl Base {
         Ok(None)
     }
 
-    /// Gives it up after a backup that builds on it has failed, where one of its files is damaged and a whole backup is as good.
+    /// After a failed incremental backup, falls back to a full one if the base is damaged and was chosen automatically.
     ///
     /// # Errors
-    /// The failure, where a whole one would not help, or somebody has named this one.
+    /// Returns `failure` if a full backup would not help or the user named the base.
     pub(super) async fn give_up(self, failure: Failure) -> Result<(), Failure> {
         match verify(&self.chain).await {
             Err(damage) if self.is_latest => {
@@ -65,22 +65,22 @@ impl Base {
         }
     }
 
-    /// How a backup at `place` names it.
+    /// The reference to the base from a backup at `place`.
     ///
     /// # Errors
-    /// Where it is not found any more.
+    /// If the base no longer exists.
     pub(super) fn since(&self, place: &Path) -> Result<Since, Failure> {
         let last = &self.chain[0];
         Ok(Since { id: last.manifest.id.clone(), folder: way(place, &last.folder)? })
     }
 }
 
-/// Says why a backup does not build on the latest one.
+/// Logs why the backup is full rather than incremental.
 pub(super) fn say_why_whole(why: &dyn std::fmt::Display) {
     tracing::warn!("a whole backup is made: {why}");
 }
 
-/// Where `folder` is, from the folder in which `place` is: by its name alone where both are in one, so that they can be moved
+/// The path by which a backup at `place` refers to `folder`: just the name if they are siblings, so that they can be moved
 /// together.
 fn way(place: &Path, folder: &Path) -> Result<PathBuf, Failure> {
     let whole = |path: &Path| path.canonicalize().map_err(|error| Failure::on_path("find", path, error));

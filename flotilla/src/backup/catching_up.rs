@@ -1,6 +1,6 @@
-//! Brings copies close to what is written meanwhile: piece by piece, side by side, until little remains of each.
+//! Copies groups chunk by chunk, in parallel, until each has nearly caught up with ongoing writes.
 //!
-//! Must let no copy wait for long without a question, whatever the others take: its replica would end it, and it would begin anew.
+//! No copy may stay idle for long: its replica would drop it, and it would have to restart.
 
 use super::pace::{self, Pace};
 use super::setback::Setback;
@@ -10,29 +10,29 @@ use service_cli::Failure;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// About how much is asked for at once: the replica's machine is held for less than a millisecond.
+/// Approximate chunk size; it blocks the replica's state machine for under a millisecond.
 pub(super) const PIECE_BYTES: u32 = 128 << 10;
 
 /// A copy has caught up once no more than this remains of it.
 const LITTLE_BYTES: u64 = 256 << 10;
 
-/// A copy that has not been asked for so long has its turn. Replicas end one after a minute, in which a question to another node
-/// may be late as well.
+/// A copy idle for this long gets a request. Replicas drop a copy after a minute, which leaves time for a slow request to
+/// another node.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// What is copied may be so many times what was there at first, and so much more.
+/// The bytes copied are limited to this multiple of the initial size, plus `MORE_BYTES`.
 const TIMES_MAX: u64 = 10;
 const MORE_BYTES: u64 = 1 << 30;
 
-/// A copy that comes in pieces.
+/// A copy that is fetched in chunks.
 pub(super) trait Piecewise {
-    /// About how many bytes are to come.
+    /// Approximate bytes remaining.
     fn remaining(&self) -> u64;
 
-    /// When it was asked for a piece last.
+    /// When the last chunk was requested.
     fn asked(&self) -> Instant;
 
-    /// Takes in the next piece, of about so many bytes but of one record at least, and says how many they were.
+    /// Fetches about `bytes_max` bytes, at least one record, and returns the size.
     async fn advance(&mut self, bytes_max: u32) -> Result<usize, Setback>;
 }
 
@@ -44,23 +44,22 @@ fn has_waited<C: Piecewise>(copy: &C) -> bool {
     copy.asked().elapsed() >= SILENCE_MAX
 }
 
-/// How far a backup has come.
 pub(super) struct Way {
     bytes: u64,
-    /// It may take so many.
+    /// Limit on the bytes copied.
     bytes_max: u64,
     pace: Pace,
-    /// Whether the pace may be raised: nobody has said one.
+    /// Whether the rate may be raised, because the user set none.
     may_hurry: bool,
     pass: Pass,
     progress: ProgressBar,
 }
 
-/// As many bytes are copied as there were to copy when it began. Others have been written meanwhile.
+/// One pass copies as many bytes as remained at its start.
 #[derive(Default)]
 struct Pass {
     found: u64,
-    /// It is over when so many are copied in all.
+    /// The total byte count at which the pass ends.
     end: u64,
 }
 
@@ -70,15 +69,15 @@ impl Way {
         Self { bytes: 0, bytes_max: 0, pace, may_hurry: rate.is_none(), pass: Pass::default(), progress }
     }
 
-    /// So many bytes are there to copy.
+    /// Starts with `total` bytes to copy.
     fn begin(&mut self, total: u64) {
         self.bytes_max = self.bytes_max.max(TIMES_MAX * total + MORE_BYTES);
         self.pass = Pass { found: total, end: self.bytes + total };
         self.progress.set_length(self.progress.position() + total);
     }
 
-    /// So many bytes are `left`. Where a pass leaves more than three quarters of what it found, the next ones are twice as fast:
-    /// else the copy may reach its bound before its end.
+    /// Doubles the rate if a pass ends with over three quarters of its initial bytes `left`; otherwise the copy might hit
+    /// its limit before finishing.
     fn look_back(&mut self, left: u64) {
         if self.bytes < self.pass.end {
             return;
@@ -89,7 +88,7 @@ impl Way {
         self.pass = Pass { found: left, end: self.bytes + left };
     }
 
-    /// Has each of `copies` take in a piece of about so many bytes.
+    /// Fetches a chunk of about `bytes_max` bytes for each of `copies`.
     async fn turn<'c, C: Piecewise + 'c>(
         &mut self,
         copies: impl Iterator<Item = &'c mut C>,
@@ -108,10 +107,10 @@ impl Way {
         Ok(())
     }
 
-    /// Asks for the copies that have waited for long, and for as little as can be.
+    /// Keeps idle copies alive with a minimal request.
     ///
     /// # Errors
-    /// Where one of them does not answer.
+    /// If a replica does not respond.
     pub(super) async fn keep<C: Piecewise>(&mut self, copies: &mut [C]) -> Result<(), Setback> {
         self.turn(copies.iter_mut().filter(|copy| has_waited(*copy)), 1).await
     }
@@ -119,12 +118,12 @@ impl Way {
     /// Copies until little remains of each.
     ///
     /// # Errors
-    /// Where a piece did not come, or the copy gets nowhere.
+    /// If a chunk is not received, or the copy exceeds its limit.
     pub(super) async fn catch_up<C: Piecewise>(&mut self, copies: &mut [C]) -> Result<(), Setback> {
         let left = |copies: &[C]| copies.iter().map(C::remaining).sum::<u64>();
         self.begin(left(copies));
         loop {
-            // Those of which little remains wait for the others, so that they are not asked for every change.
+            // Nearly complete copies wait for the others, to avoid a request per change.
             let all_near = !copies.iter().any(is_far);
             let turn = copies.iter_mut().filter(|copy| all_near || is_far(*copy) || has_waited(*copy));
             self.turn(turn, PIECE_BYTES).await?;
@@ -146,7 +145,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// A replica that ends its copy after a minute without a question, and is written to.
+    /// A replica that receives writes and drops its copy after an idle minute.
     struct Replica {
         remaining: u64,
         written_per_second: u64,
@@ -184,7 +183,7 @@ mod tests {
         Way::new(rate, ProgressBar::hidden()).catch_up(&mut replicas).await
     }
 
-    /// A copy comes to an end though keys are written faster than it goes at first, unless somebody has said how fast it may be.
+    /// A copy speeds up to overtake writes, unless the user set a rate.
     #[tokio::test(start_paused = true)]
     async fn a_copy_keeps_up() {
         let groups = |written| (0..32).map(|_| Replica::new(128 * MIB, written * MIB / 32)).collect();
@@ -195,8 +194,8 @@ mod tests {
         copy(Some(16 * MIB), groups(24)).await.expect_err("nobody lets it go faster");
     }
 
-    /// A small group's copy outlasts that of a large one, which takes many minutes; and all of them do where the pace has each
-    /// wait for longer than a replica does.
+    /// Copies stay alive while a large group takes minutes, and when the rate limit delays them beyond the replica's
+    /// timeout.
     #[tokio::test(start_paused = true)]
     async fn no_copy_is_forgotten() {
         let groups = vec![Replica::new(MIB, 100), Replica::new(8_192 * MIB, 100), Replica::new(0, 0)];

@@ -1,4 +1,4 @@
-//! Copies all groups while they are written to, and finds the moment at which all copies show one state.
+//! Copies all groups while they accept writes, then pauses writes to reach one consistent state.
 //!
 //! ```text
 //!   groups   piece by piece, side by side, until little remains of each ◀──────────────┐
@@ -24,30 +24,30 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How long writes are held up at most once they stand still.
+/// Maximum pause of writes once they have stopped.
 const HOLD_MS: u32 = 1_000;
 
-/// How often it is tried to have all groups stand still, and how often a group's copy may begin again.
+/// Maximum attempts to pause all groups, and restarts of a group's copy.
 const TRIES_MAX: u32 = 10;
 
-/// The pause after a try that failed: as long again after each.
+/// Backoff after a failed attempt; grows linearly.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// All groups as they were at one moment.
 pub(crate) struct Copied {
     pub(crate) groups: Vec<Told>,
-    /// What they have in common.
+    /// Cluster-wide metadata.
     pub(crate) moment: Moment,
 }
 
-/// What was so in the whole cluster while nothing was written.
+/// The cluster's metadata while writes were paused.
 pub(crate) struct Moment {
-    /// The group that served each shard, by its place among the groups.
+    /// For each shard, the index of the group that served it.
     pub(crate) owners: Vec<usize>,
     pub(crate) taken_ms: u64,
     /// The spaces, with their limits and what callers may do in them.
     pub(crate) listed: Vec<SpaceJson>,
-    /// The same as the groups know them, and which there were before.
+    /// The spaces as the groups know them, including dropped ones.
     pub(crate) spaces: KnownSpaces,
 }
 
@@ -56,15 +56,15 @@ type PossibleLeaders = (GroupId, Vec<NodeId>);
 
 /// Copies a cluster.
 pub(crate) struct Copying<'a> {
-    /// Its calls must not take long: other copies wait meanwhile.
+    /// Needs a short deadline, since other copies wait meanwhile.
     pub(crate) client: &'a Client,
-    /// Those that were named on the command line.
+    /// The nodes named on the command line.
     pub(crate) nodes: &'a service_cli::Nodes,
     /// How many shards the cluster has.
     pub(crate) shards: u32,
-    /// Where copies are kept meanwhile.
+    /// The folder for temporary files.
     pub(crate) folder: &'a Path,
-    /// Bytes a second, where somebody has said how many.
+    /// Bytes per second, if the user set a rate.
     pub(crate) rate: Option<u64>,
     pub(crate) progress: &'a ProgressBar,
 }
@@ -73,7 +73,7 @@ impl Copying<'_> {
     /// See the [module](self).
     ///
     /// # Errors
-    /// What kept it from coming to an end.
+    /// If the copy cannot be completed.
     pub(crate) async fn run(&self) -> Result<Copied, Failure> {
         let mut groups = Vec::new();
         let moment = self.copy(&mut groups).await;
@@ -92,11 +92,9 @@ impl Copying<'_> {
             };
             tries += 1;
             if tries >= TRIES_MAX {
-                return Err(Failure::Failed(format!(
-                    "the copy did not come to an end, {tries} times: {why}"
-                )));
+                return Err(Failure::Failed(format!("the copy failed {tries} times: {why}")));
             }
-            tracing::debug!(%why, tries, "the copy goes on");
+            tracing::debug!(%why, tries, "retrying the copy");
             sleep(PAUSE * tries).await;
         }
     }
@@ -109,24 +107,24 @@ impl Copying<'_> {
     /// Copies until little remains of each group. A group whose copy is lost begins again.
     async fn approach(&self, groups: &mut Vec<GroupCopy>, way: &mut Way) -> Result<(), Setback> {
         groups.retain(|copy| !copy.is_lost());
-        // This may come again and again, while one group has no leader or one node is away.
+        // This may repeat while a group has no leader or a node is down.
         way.keep(groups).await?;
         let leaders = self.possible_leaders().await?;
         groups.retain(|copy| leaders.iter().any(|(group, _)| *group == copy.group));
         for possible in &leaders {
             if !groups.iter().any(|copy| copy.group == possible.0) {
-                // A node that is away may take long to be given up.
+                // A node that is down may take long to time out.
                 way.keep(groups).await?;
                 groups.push(self.begin(possible).await?);
             }
         }
-        // Before much is copied in vain.
+        // Fail early, before copying much.
         self.spaces().await?;
         way.catch_up(groups).await
     }
 
-    /// All groups of data, each with its leader. A node without a replica may go on naming a former one: each
-    /// of the group's nodes may lead it then.
+    /// The data groups and their leaders. A node without a replica may report a stale leader; then all of the group's nodes
+    /// are candidates.
     async fn possible_leaders(&self) -> Result<Vec<PossibleLeaders>, Setback> {
         let cluster = self.client.cluster().await?;
         let possible = |group: client::Group| match group.leader {
@@ -141,7 +139,7 @@ impl Copying<'_> {
         cluster.groups.into_iter().filter(|group| group.id != GroupId::CONTROLLER).map(possible).collect()
     }
 
-    /// Begins the copy of a group at the first of its nodes that does so.
+    /// Starts a group's copy at the first node that accepts.
     async fn begin(&self, (group, nodes): &PossibleLeaders) -> Result<GroupCopy, Setback> {
         let mut why = leaderless(*group);
         for node in nodes {
@@ -153,7 +151,7 @@ impl Copying<'_> {
         Err(why)
     }
 
-    /// Has a group hold its writes up, and says which of its nodes does: none but the leader can.
+    /// Pauses a group's writes and returns the node that did so, which is the leader.
     async fn hold(&self, (group, nodes): &PossibleLeaders, hold: u64) -> Result<NodeId, Setback> {
         let word = BackupAsk::Hold { hold, time_ms: HOLD_MS };
         let asked =
@@ -172,8 +170,7 @@ impl Copying<'_> {
     /// The spaces as they are now.
     ///
     /// # Errors
-    /// Also where a backup is being restored: the cluster holds half of it, and its spaces have no rules
-    /// meanwhile.
+    /// Also during a restore, when the data is incomplete and spaces have no rules.
     async fn spaces(&self) -> Result<Vec<SpaceJson>, Setback> {
         let listed = space_list::latest(self.client, self.nodes).await?;
         match listed.iter().any(|space| space.name == RESTORE_SPACE) {
@@ -186,7 +183,7 @@ impl Copying<'_> {
         }
     }
 
-    /// Has all groups hold their writes up, and takes what is left to copy.
+    /// Pauses writes in all groups and copies the remainder.
     async fn stand_still(&self, groups: &mut [GroupCopy]) -> Result<Moment, Setback> {
         let (possible, hold) = (self.possible_leaders().await?, random());
         let held = join_all(possible.iter().map(|group| self.hold(group, hold))).await;
@@ -195,7 +192,7 @@ impl Copying<'_> {
             match held {
                 Ok(leader) => leaders.push((leader, *group)),
                 Err(setback) => {
-                    // One of them may hold writes up all the same, and its answer be lost.
+                    // A node may have paused writes although its reply was lost.
                     leaders.extend(nodes.iter().map(|node| (*node, *group)));
                     refusal = refusal.or(Some(setback));
                 }
@@ -211,12 +208,12 @@ impl Copying<'_> {
         finished?;
         let was_still = |word| matches!(word, Ok(BackupWord::Released { was_still: true }));
         if !released.into_iter().all(was_still) || leaders.len() != groups.len() {
-            return Err(Setback::Passing("not all groups stood still for long enough".to_owned()));
+            return Err(Setback::Passing("not all groups paused writes for long enough".to_owned()));
         }
         let owners = owners(&groups.iter().map(|copy| &copy.told).collect::<Vec<_>>(), self.shards)?;
         let mut spaces = KnownSpaces::default();
         groups.iter().for_each(|copy| spaces.merge(&copy.told.spaces));
-        // Only now, for writes wait no longer; what has changed since shows beside what the groups knew.
+        // Read after writes resume; comparing with the groups' view reveals later changes.
         let listed = self.spaces().await?;
         space_list::agree(&listed, &spaces)?;
         Ok(Moment { owners, taken_ms, listed, spaces })
@@ -227,8 +224,8 @@ fn leaderless(group: GroupId) -> Setback {
     Setback::Passing(format!("{group} has no leader"))
 }
 
-/// Which of the groups has each shard. One on its way to another is whole at its source, as long as it is not served there. An
-/// earlier source may still hold what it froze for a move before that.
+/// The group that owns each shard. A moving shard is complete at its source until the target serves it. An earlier source
+/// may still hold data frozen for a previous move.
 pub(super) fn owners(groups: &[&Told], shards: u32) -> Result<Vec<usize>, Setback> {
     let rank = |told: &Told, shard| match told.shards.get(&shard) {
         Some(ShardState::Serving { epoch, .. }) => (2, *epoch),

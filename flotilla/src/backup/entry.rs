@@ -1,16 +1,16 @@
-//! What a backup holds: one entry for each key and each sequence, in one order, and how that is written.
+//! Backup entries, one per key and sequence: their order and encoding.
 //!
-//! Relies on a shard's number for the order, so that copies of one cluster can be compared and put together entry by entry,
-//! however large they are. Another cluster may have other shards: what is restored is found by its bytes alone.
+//! Entries are ordered by shard, so backups of one cluster can be compared and merged as streams. Restore uses only the key
+//! bytes, since another cluster may have other shards.
 
 use bincode::{BorrowDecode, Decode, Encode};
 use std::io::{Read, Write};
 
-/// The longest entry: the longest key and value that a cluster holds, and what goes with them.
+/// Maximum entry size: the largest key and value plus overhead.
 const ENTRY_BYTES_MAX: u32 = 5 << 20;
 
-/// So far apart two backups may say that one key ends: each goes by the clock of the machine that made it, and the groups' own time
-/// is a little late after each election.
+/// Tolerance when comparing a key's expiry in two backups. Each uses its own machine's clock, and group time lags slightly
+/// after an election.
 const CLOCKS_MS: u64 = 5_000;
 
 /// Where an entry stands in the order.
@@ -24,7 +24,7 @@ pub(crate) struct Place {
     pub(crate) key: Vec<u8>,
 }
 
-/// Keys come before sequences, which go by the keys that are there.
+/// Keys sort before sequences, which depend on the existing keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) enum Kind {
     #[default]
@@ -32,14 +32,14 @@ pub(crate) enum Kind {
     Sequence,
 }
 
-/// What is at a place; `None` where nothing is any more.
+/// The content at a position; `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Entry<T> {
     pub(crate) place: Place,
     pub(crate) held: Option<T>,
 }
 
-/// What a finished backup holds at a place.
+/// The value of an entry in a finished backup.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Thing {
     Key {
@@ -51,19 +51,19 @@ pub(crate) enum Thing {
     Sequence(u64),
 }
 
-/// Until when a key stays.
+/// When a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Stay {
     Forever,
-    /// Until then, in milliseconds since 1970.
+    /// Expiry in milliseconds since 1970.
     Until(u64),
-    /// As long as its lease was kept alive, which lasted so many milliseconds each time.
+    /// Attached to a lease with this TTL in milliseconds.
     Lease(u64),
 }
 
 impl Thing {
-    /// Whether it is still what another backup holds at its place. A key that went by itself may have been made again, with the same
-    /// value and version: until when it stays tells the two apart.
+    /// Whether it equals another backup's entry. An expired key may have been recreated with the same value and version; the
+    /// expiry distinguishes the two.
     pub(crate) fn is_still(&self, other: &Self) -> bool {
         let alike = |one: &Stay, other: &Stay| match (one, other) {
             (Stay::Until(one), Stay::Until(other)) => one.abs_diff(*other) <= CLOCKS_MS,
@@ -79,12 +79,12 @@ impl Thing {
     }
 }
 
-/// What can be written to a file and read again.
+/// A value that can be encoded to a file and decoded.
 pub(crate) trait Stored: Encode + for<'a> BorrowDecode<'a, ()> {}
 impl<T: Encode + for<'a> BorrowDecode<'a, ()>> Stored for T {}
 
 impl<T: Stored> Entry<T> {
-    /// Writes the entry behind its length, and says how many bytes that were.
+    /// Writes the entry with a length prefix and returns the bytes written.
     pub(crate) fn write(&self, to: &mut impl Write) -> std::io::Result<u64> {
         let bytes = proto::encode(self);
         let length = u32::try_from(bytes.len()).map_err(|_| std::io::Error::other("an entry is too long"))?;
@@ -115,7 +115,7 @@ impl<T: Stored> Entry<T> {
     }
 }
 
-/// So many bytes, or fewer at the end; no more memory than there are bytes.
+/// Reads up to `length` bytes, allocating only for bytes that exist.
 fn read_up_to(from: &mut impl Read, length: u32) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     from.take(length.into()).read_to_end(&mut bytes).map_err(|error| error.to_string())?;

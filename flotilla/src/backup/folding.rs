@@ -1,5 +1,4 @@
-//! From the copies of all groups to the entries of a backup: keys with their stays, in the order of all backups, and only what
-//! has changed where the backup builds on another.
+//! Turns the group copies into sorted backup entries with expiries; for an incremental backup, only the changes.
 
 use super::copying::{Copied, Moment};
 use super::entry::{Entry, Kind, Place, Stay, Stored, Thing};
@@ -15,7 +14,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use tokio::task::yield_now;
 
-/// After so many entries, or bytes, others have their turn: a signal may have come.
+/// Yield after this many entries or bytes, so that signals are handled.
 const STRIDE: u64 = 1 << 10;
 const STRIDE_BYTES: u64 = 1 << 20;
 
@@ -24,7 +23,7 @@ type Sorted<T> = Ahead<Merge<Run<T>>>;
 /// What earlier backups hold.
 type Earlier = Ahead<Merge<PartReader>>;
 
-/// What a cluster held.
+/// The cluster's key and byte counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Total {
     pub(crate) keys: u64,
@@ -40,7 +39,7 @@ struct Group<'a> {
     leases: &'a BTreeMap<LeaseId, u64>,
 }
 
-/// The entries of a cluster as it was.
+/// Iterates over the entries of a cluster snapshot.
 struct Folding<'a> {
     groups: Vec<Group<'a>>,
     owners: &'a [usize],
@@ -69,13 +68,13 @@ impl<'a> Folding<'a> {
         Ok(Self { groups, owners, taken_ms: *taken_ms, spaces, at: (Kind::Key, 0), total: Total::default() })
     }
 
-    /// Whether the space is there. Keys of one that was removed may be left: the groups free them bit by bit.
+    /// Whether the space exists. A removed space may still have keys, since groups free them gradually.
     fn lives(&self, space: u32) -> Result<bool, Failure> {
         match self.spaces.standing(SpaceId(space)) {
             SpaceStanding::Live => Ok(true),
             SpaceStanding::Dropped => Ok(false),
             SpaceStanding::Unheard => {
-                let why = format!("there are keys in {}, of which no group has heard", SpaceId(space));
+                let why = format!("there are keys in {}, which no group knows", SpaceId(space));
                 Err(Failure::Failed(why))
             }
         }
@@ -120,7 +119,7 @@ impl<'a> Folding<'a> {
     }
 }
 
-/// The next entry of a shard; those of shards before it are another group's.
+/// The next entry of `shard`; skips earlier shards, which another group owns.
 fn next_of<T: Stored>(entries: &mut Sorted<T>, shard: u32) -> Result<Option<(Place, T)>, Failure> {
     while entries.next_if(|place| place.shard < shard)?.is_some() {}
     entries.next_if(|place| place.shard == shard)
@@ -152,8 +151,8 @@ impl Entries for Folding<'_> {
     }
 }
 
-/// Writes all entries to files in `folder` that `earlier` backups do not hold, the latest of which comes first, and what is no
-/// more. `progress` hears now and then how many bytes were written since.
+/// Writes to `folder` the entries that the `earlier` backups (latest first) lack, and tombstones. `progress` periodically
+/// receives the bytes written since its last call.
 ///
 /// # Errors
 /// What cannot be read or written.
@@ -184,8 +183,7 @@ pub(crate) async fn write(
     }
 }
 
-/// Notes that all that earlier backups hold before `place` is no more, and gives back what they hold there; without a place,
-/// all that is left of them.
+/// Writes tombstones for earlier entries before `place` (all, if `None`) and returns the earlier value at `place`.
 async fn pass(
     earlier: &mut Earlier,
     place: Option<&Place>,

@@ -1,4 +1,4 @@
-//! A group's copy on its way to the disk: the pieces of one replica, sorted by what they are about.
+//! Fetches a group's copy from one replica in chunks and spools the records to disk by type.
 
 use super::catching_up::{PIECE_BYTES, Piecewise};
 use super::entry::{Kind, Place};
@@ -14,31 +14,29 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use tokio::time::Instant;
 
-/// Where nodes take the questions of a backup.
+/// The nodes' backup endpoint.
 const PATH: &str = "/v1/backup";
 
-/// So often in a row may a replica not answer, or not be confirmed by its leader, before another takes its place: that one begins
-/// at the first byte.
+/// Consecutive failures (no reply, or no leader confirmation) before the copy restarts at another replica.
 const FAILURES_MAX: u32 = 3;
 
-/// What a group's keys are, by what has come so far.
+/// A group's data as received so far.
 pub(crate) struct Told {
     /// The group's time, in milliseconds.
     pub(crate) time_ms: u64,
-    /// The spaces of which the group was told.
+    /// The spaces that the group knows.
     pub(crate) spaces: KnownSpaces,
     pub(crate) shards: BTreeMap<ShardId, ShardState>,
     /// Versions and values.
     pub(crate) keys: Spool<(u64, Vec<u8>)>,
-    /// Of the keys that go by themselves.
+    /// Expiries of the keys that have one.
     pub(crate) stays: Spool<Going>,
     pub(crate) sequences: Spool<u64>,
-    /// How long each lease lasts, in milliseconds: the one thing that is kept in memory, because a key may be attached to a
-    /// lease of any shard.
+    /// Lease TTLs in milliseconds. Only these stay in memory, because a key may be attached to a lease of any shard.
     pub(crate) leases: BTreeMap<LeaseId, u64>,
 }
 
-/// What has a key go by itself.
+/// Why a key will expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
 pub(crate) enum Going {
     WithLease(LeaseId),
@@ -47,7 +45,7 @@ pub(crate) enum Going {
 }
 
 impl Told {
-    /// Nothing yet; what comes is kept in `folder`.
+    /// An empty snapshot that spools to `folder`.
     ///
     /// # Errors
     /// Where no files can be made there.
@@ -63,10 +61,10 @@ impl Told {
         })
     }
 
-    /// Takes in the next piece.
+    /// Applies the next chunk.
     ///
     /// # Errors
-    /// Where this build cannot read it, or the disk does not take it.
+    /// If this build cannot decode it, or the disk write fails.
     pub(crate) fn take(&mut self, piece: &[u8]) -> Result<(), Failure> {
         let unread = |why| Failure::Failed(format!("the nodes run another build than this one: {why}"));
         for record in backup_records(piece).map_err(unread)? {
@@ -108,13 +106,13 @@ impl Told {
     }
 }
 
-/// What the last answers of a replica say of the copy that it hands out.
+/// The state of a copy, judged by the replica's latest replies.
 #[derive(Debug, Default)]
 struct Answers {
     has_ended: bool,
-    /// So many questions in a row were not answered.
+    /// Consecutive requests without a reply.
     silent: u32,
-    /// So many exact pieces in a row were refused. The group may be electing a leader; or the replica is cut off from it.
+    /// Consecutive rejected exact chunks. The group may be electing a leader, or the replica may be partitioned.
     unconfirmed: u32,
 }
 
@@ -138,11 +136,11 @@ impl Answers {
     }
 }
 
-/// A group's copy under way.
+/// A group's copy in progress.
 pub(crate) struct GroupCopy {
     client: Client,
     pub(crate) group: GroupId,
-    /// Whose replica hands it out.
+    /// The node whose replica serves the copy.
     node: NodeId,
     copy: CopyToken,
     /// The piece that comes next.
@@ -154,10 +152,10 @@ pub(crate) struct GroupCopy {
     pub(crate) told: Told,
 }
 
-/// Asks one replica.
+/// Sends a request to one replica.
 ///
 /// # Errors
-/// Where no node passes the question on, or another build answers.
+/// If no node forwards the request, or the reply is from another build.
 pub(super) async fn ask(
     client: &Client,
     (node, group): (NodeId, GroupId),
@@ -201,12 +199,12 @@ impl GroupCopy {
         }
     }
 
-    /// Whether the replica has it no more, or is out of reach: another must begin.
+    /// Whether the replica dropped the copy or is unreachable, so that the copy must restart.
     pub(super) fn is_lost(&self) -> bool {
         self.answers.is_lost()
     }
 
-    /// Takes in the next piece, and says how many bytes that was. An exact one tells of all that was acknowledged before.
+    /// Fetches the next chunk and returns its size. An exact chunk reflects all previously acknowledged writes.
     async fn take_next(&mut self, bytes_max: u32, is_exact: bool) -> Result<usize, Setback> {
         let next = BackupAsk::Next { copy: self.copy, number: self.number, bytes_max, is_exact };
         self.asked = Instant::now();
@@ -223,10 +221,10 @@ impl GroupCopy {
         }
     }
 
-    /// Takes in all that is left, while nothing is written.
+    /// Fetches the remainder while writes are paused.
     ///
     /// # Errors
-    /// Why a piece did not come.
+    /// If a chunk is not received.
     pub(super) async fn finish(&mut self) -> Result<(), Setback> {
         loop {
             self.take_next(PIECE_BYTES, true).await?;
@@ -236,10 +234,10 @@ impl GroupCopy {
         }
     }
 
-    /// Has the replica forget the copy. Where it does not hear, it does so by itself.
+    /// Tells the replica to drop the copy. If the request is lost, the copy times out.
     pub(super) async fn end(&self) {
         if let Err(error) = ask(&self.client, (self.node, self.group), BackupAsk::End(self.copy)).await {
-            tracing::debug!(group = %self.group, ?error, "a copy ends by itself");
+            tracing::debug!(group = %self.group, ?error, "cannot release the copy; it will time out");
         }
     }
 }
@@ -264,7 +262,7 @@ pub(super) fn refused(group: GroupId, word: &BackupWord) -> Setback {
         BackupWord::Ended => {
             format!("the replica of {group} was replaced, or has not been asked for a minute")
         }
-        _ => format!("{group} answers something else than it was asked"),
+        _ => format!("{group} sent an unexpected reply"),
     })
 }
 
@@ -277,8 +275,8 @@ pub(crate) fn random() -> u64 {
 mod tests {
     use super::*;
 
-    /// A copy outlasts a few questions that are lost, and an election; not a replica that has ended it, stays silent, or is cut off
-    /// from its group, though that one goes on to hand out what it has.
+    /// A copy survives a few lost requests and an election, but not a replica that dropped it, stays silent or is
+    /// partitioned.
     #[test]
     fn copies_leave_replicas_that_are_cut_off() {
         let piece = || Some(BackupWord::Piece { bytes: vec![], remaining: 1 });

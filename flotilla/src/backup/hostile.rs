@@ -1,9 +1,8 @@
-//! Any bytes in the place of a backup's entries: they are read or refused, and what is read is written as it was. Also what fuzzing
-//! runs.
+//! Fuzz target for backup entries: any input is decoded or rejected, and decoded entries round-trip.
 
 use super::entry::{Entry, Place, Stay, Thing};
 
-/// Reads entries to the first that is none.
+/// Reads entries up to the first invalid one.
 pub(crate) fn read(mut bytes: &[u8]) {
     let mut last = bytes;
     while let Ok(Some(entry)) = Entry::<Thing>::read(&mut bytes) {

@@ -1,4 +1,4 @@
-//! A folder of dated backups: how they are named, on which the next one builds, and which are removed.
+//! A folder of dated backups: naming, choice of the next base, and retention.
 
 use super::base::{Base, say_why_whole};
 use super::manifest::{Backup, CHAIN_MAX};
@@ -11,23 +11,23 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Colons are no part of a name everywhere.
+/// Some file systems forbid colons in names.
 const NAME: &str = "%Y-%m-%dT%H-%M-%SZ";
 
-/// So many backups build on each other where nothing is said of how many are kept.
+/// Maximum chain length without `--keep`.
 const CHAIN_DEFAULT: u32 = 30;
 
-/// What a dated backup is called while it is being removed, behind a dot.
+/// Suffix of a backup that is being removed; its name also starts with a dot.
 const REMOVED: &str = ".removed";
 
-/// A moment in UTC.
+/// Formats a time in UTC.
 pub(super) fn time(ms: u64, format: &str) -> Result<String, Failure> {
     let moment = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     let moment = moment.ok_or_else(|| Failure::Failed(format!("this machine's clock is wrong: {ms} ms")))?;
     Ok(moment.strftime(format).to_string())
 }
 
-/// See the [module](self).
+/// A folder of dated backups.
 pub(super) struct Shelf {
     folder: PathBuf,
     keep: Option<u32>,
@@ -42,7 +42,7 @@ impl Shelf {
         Failure::Failed(format!("cannot use {}: {error}", self.folder.display()))
     }
 
-    /// Where a backup goes that is made at `now_ms`. Where that name is taken, it gets that of the next free second.
+    /// The path for a backup taken at `now_ms`, or at the next second whose name is free.
     pub(super) fn new_place(&self, mut now_ms: u64) -> Result<PathBuf, Failure> {
         make_folder(&self.folder).map_err(|error| self.failed(&error))?;
         loop {
@@ -71,7 +71,7 @@ impl Shelf {
         Ok(names)
     }
 
-    /// What the next backup builds on; `None` where that is to be a whole one.
+    /// The base for the next backup; `None` for a full backup.
     pub(super) fn to_build_on(&self, timeline: &BackupOrder) -> Option<Base> {
         let most = CHAIN_MAX.min(self.keep.unwrap_or(CHAIN_DEFAULT) as usize);
         match timeline.newest()?.clone().with_earlier() {
@@ -84,15 +84,14 @@ impl Shelf {
         }
     }
 
-    /// Removes all dated backups but the one that was just `made`, the latest beside it, and those on which anything builds that
-    /// stays in the folder.
+    /// Removes dated backups except the one just `made`, the latest others, and the ancestors of any backup that stays.
     pub(super) fn tidy(&self, made: &Path) -> Result<(), Failure> {
         let Some(keep) = self.keep else { return Ok(()) };
         let names = self.names()?;
         let is_removed = |name: &&String| {
             name.strip_prefix('.').and_then(|name| name.strip_suffix(REMOVED)).is_some_and(is_dated)
         };
-        // Whoever began with these was broken off.
+        // Leftovers of an interrupted removal.
         for name in names.iter().filter(is_removed) {
             std::fs::remove_dir_all(self.folder.join(name)).map_err(|error| self.failed(&error))?;
         }
@@ -113,7 +112,7 @@ impl Shelf {
                 old.push(backup);
                 continue;
             }
-            // One that cannot be restored, or that may be years old, takes no other's place.
+            // A backup that cannot be restored, or is of unknown age, does not count towards `--keep`.
             left -= u32::from(may_go && !is_order_unknown && backup.clone().with_found().1.is_none());
             staying.push(backup.clone());
         }
@@ -123,7 +122,7 @@ impl Shelf {
         old.iter().try_for_each(|backup| self.remove(backup).map_err(|error| self.failed(&error)))
     }
 
-    /// The backup of that name. What cannot be read is left alone: nothing says what it is worth.
+    /// Opens the named backup. An unreadable one is left alone, since its value is unknown.
     fn found(&self, name: &str) -> Option<Backup> {
         let found = Backup::open(&self.folder.join(name));
         found
@@ -131,22 +130,21 @@ impl Shelf {
             .ok()
     }
 
-    /// Removes a backup, unless another command reads it, as a restore does: the next one that is made
-    /// removes it then.
+    /// Removes a backup, unless another command is reading it; then the next backup removes it.
     fn remove(&self, backup: &Backup) -> io::Result<()> {
         let name = backup.name();
         let Some(_lock) = backup.lock_to_remove()? else {
             tracing::info!("{name} is being read and stays until the next backup is made");
             return Ok(());
         };
-        // No backup any more from the first moment on, whenever this is broken off.
+        // Rename first, so that an interruption leaves no partial backup.
         let aside = self.folder.join(format!(".{name}{REMOVED}"));
         std::fs::rename(&backup.folder, &aside)?;
         std::fs::remove_dir_all(&aside)
     }
 }
 
-/// Makes a folder and those above it, so that they outlast a power failure.
+/// Durably creates a folder and its parents.
 fn make_folder(folder: &Path) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! A backup as a folder: what it is of, on which other one it builds, and the sums of its files.
+//! A backup's folder: its manifest, its reference to a base backup, and its checksums.
 //!
 //! ```text
 //! monday/manifest.json   what it is
@@ -6,7 +6,7 @@
 //! monday/SHA256SUMS      the sums of all of these, as sha256sum writes and checks them
 //! ```
 //!
-//! A folder is complete or not there: it is filled under another name.
+//! A folder appears atomically: it is filled under another name and then renamed.
 
 use super::parts::{PartReader, Written, sum_of};
 use kvserver::service::SpaceJson;
@@ -27,35 +27,35 @@ const SUMS: &str = "SHA256SUMS";
 /// The version of a manifest that this build writes and reads.
 pub(super) const FORMAT: u32 = 1;
 
-/// The most backups that build on each other: all of them are open while they are read.
+/// Maximum length of a chain of incremental backups; all are open while they are read.
 pub(super) const CHAIN_MAX: usize = 100;
 
-/// Who made the backup may read it: it holds all that the cluster does.
+/// Only the owner may read a backup, since it holds all of the cluster's data.
 const MODE: u32 = 0o700;
 
-/// What is said of a backup.
+/// A backup's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) format: u32,
-    /// A random number, by which later ones know it.
+    /// A random id, by which later backups refer to this one.
     pub(crate) id: String,
     /// The cluster's name.
     pub(crate) cluster: String,
-    /// How many shards it had.
+    /// The cluster's shard count.
     pub(crate) shards: u32,
-    /// The moment that it shows, in milliseconds since 1970.
+    /// The time of the snapshot, in milliseconds since 1970.
     pub(crate) taken_ms: u64,
-    /// The same for people.
+    /// The same time in readable form.
     pub(crate) taken: String,
-    /// The backup of which this one holds only what has changed since.
+    /// The base, if this backup is incremental.
     pub(crate) since: Option<Since>,
-    /// What the cluster held at that moment.
+    /// The cluster's totals at that time.
     pub(crate) keys: u64,
     pub(crate) bytes: u64,
-    /// The spaces, with their limits and what callers may do in them.
+    /// The spaces, with their limits and permissions.
     pub(crate) spaces: Vec<SpaceJson>,
     pub(crate) parts: Vec<String>,
-    /// Its place among the dated backups of its folder; `None` where it is not dated, or an earlier build took it.
+    /// The position among the folder's dated backups; `None` if not dated, or taken by an earlier build.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) position: Option<BackupPosition>,
 }
@@ -70,31 +70,31 @@ pub(crate) struct BackupPosition {
     pub(crate) unnumbered: Vec<String>,
 }
 
-/// An earlier backup.
+/// A reference to a base backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Since {
     pub(crate) id: String,
-    /// Where it is, from the folder that holds this one.
+    /// Its path, relative to this backup's parent folder.
     pub(crate) folder: PathBuf,
 }
 
-/// A backup in the making, beside its place; it is gone when this is dropped.
+/// A backup being written beside its final path; removed on drop.
 pub(crate) struct Draft {
     folder: TempDir,
     place: PathBuf,
 }
 
 impl Draft {
-    /// Makes a folder for what is to be at `place`, where nothing may be yet.
+    /// Creates a temporary folder for a backup at `place`, which must not exist.
     ///
     /// # Errors
-    /// Where that cannot be.
+    /// If `place` exists or the folder cannot be created.
     pub(crate) fn new(place: &Path) -> Result<Self, Failure> {
         if place.symlink_metadata().is_ok() {
-            return Err(Failure::Usage(format!("there is something already: {}", place.display())));
+            return Err(Failure::Usage(format!("the path already exists: {}", place.display())));
         }
         let Some(Component::Normal(name)) = place.components().next_back() else {
-            return Err(Failure::Usage(format!("this is no name for a new folder: {}", place.display())));
+            return Err(Failure::Usage(format!("not a valid name for a new folder: {}", place.display())));
         };
         let prefix = format!(".{}.", name.to_string_lossy());
         let mut builder = tempfile::Builder::new();
@@ -109,12 +109,12 @@ impl Draft {
         self.folder.path()
     }
 
-    /// Where the backup will be.
+    /// The backup's final path.
     pub(super) fn place(&self) -> &Path {
         &self.place
     }
 
-    /// Begins anew with an empty folder.
+    /// Restarts with an empty folder.
     ///
     /// # Errors
     /// As [`new`](Self::new).
@@ -123,10 +123,10 @@ impl Draft {
         Ok(())
     }
 
-    /// Puts the backup in its place, durably.
+    /// Durably moves the backup to its final path.
     ///
     /// # Errors
-    /// Where the disk does not take it, or something is there by now.
+    /// If the write fails, or the path has been taken meanwhile.
     pub(crate) fn complete(self, manifest: &Manifest, parts: Vec<Written>) -> Result<(), Failure> {
         let (folder, place) = (self.folder.path(), &self.place);
         let put = || -> io::Result<()> {
@@ -139,31 +139,31 @@ impl Draft {
             for path in [path, folder.join(SUMS), folder.to_owned()] {
                 File::open(path)?.sync_all()?;
             }
-            // A folder takes the place of an empty one at most.
+            // The rename replaces only an empty folder.
             std::fs::rename(folder, place)?;
             File::open(folder_of(place))?.sync_all()
         };
         put().map_err(|error| Failure::on_path("complete", place, error))?;
-        // It has another name by now.
+        // The folder has been renamed.
         drop(self.folder.keep());
         Ok(())
     }
 }
 
-/// A backup that is there.
+/// An existing backup.
 #[derive(Clone, Debug)]
 pub(crate) struct Backup {
     pub(crate) folder: PathBuf,
     pub(crate) manifest: Manifest,
-    /// Its manifest, locked: no other command removes the backup meanwhile.
+    /// A lock on the manifest, which keeps other commands from removing the backup.
     pub(crate) _lock: Option<Arc<File>>,
 }
 
 impl Backup {
-    /// Reads what is said of the backup in `folder`.
+    /// Reads the manifest of the backup in `folder`.
     ///
     /// # Errors
-    /// Where there is none, or it is damaged.
+    /// If it is missing or damaged.
     pub(crate) fn open(folder: &Path) -> Result<Self, Failure> {
         let path = folder.join(MANIFEST);
         let text = std::fs::read(&path).map_err(|error| match error.kind() {
@@ -195,11 +195,10 @@ impl Backup {
         self.manifest.position.as_ref().map(|position| position.number)
     }
 
-    /// The backup with all on which it builds, the latest first. `--keep` removes none of them as long as
-    /// they are held.
+    /// The backup and its ancestors, latest first. `--keep` removes none of them while they are held.
     ///
     /// # Errors
-    /// Where one of them is missing.
+    /// If an ancestor is missing.
     pub(crate) fn with_earlier(self) -> Result<Vec<Self>, Failure> {
         match self.with_found() {
             (chain, None) => chain.into_iter().map(Self::locked).collect(),
@@ -215,7 +214,7 @@ impl Backup {
             Err(TryLockError::WouldBlock) => {
                 return Err(Failure::Failed(format!("{} is being removed", self.folder.display())));
             }
-            // Not every disk has locks, and a backup can be read all the same.
+            // Some file systems lack locks; the backup is still readable.
             Err(TryLockError::Error(error)) => {
                 tracing::debug!(path = %path.display(), %error, "a backup is not locked");
             }
@@ -223,10 +222,10 @@ impl Backup {
         Ok(Self { _lock: Some(Arc::new(file)), ..self })
     }
 
-    /// Locks the backup for its removal; `None` where another command reads it.
+    /// Locks the backup for removal; `None` if another command is reading it.
     ///
     /// # Errors
-    /// Where its manifest cannot be read.
+    /// If the manifest cannot be read.
     pub(super) fn lock_to_remove(&self) -> io::Result<Option<File>> {
         let file = File::open(self.folder.join(MANIFEST))?;
         match file.try_lock() {
@@ -235,7 +234,7 @@ impl Backup {
         }
     }
 
-    /// The same as far as they are found, and why one is not.
+    /// The backup and the ancestors that can be found, and the error that ended the chain.
     pub(super) fn with_found(self) -> (Vec<Self>, Option<Failure>) {
         let mut chain = vec![self];
         loop {
@@ -251,7 +250,7 @@ impl Backup {
         }
     }
 
-    /// The backup on which it builds, where there is one.
+    /// The base backup, if any.
     fn earlier(&self) -> Option<Result<Self, Failure>> {
         let since = self.manifest.since.as_ref()?;
         let folder = folder_of(&self.folder).join(&since.folder);
@@ -270,10 +269,10 @@ impl Backup {
         PartReader::new(self.manifest.parts.iter().map(|name| self.folder.join(name)).collect())
     }
 
-    /// Looks at its files one after the other: what is wrong with each, where anything is. They must be what was written.
+    /// Verifies the files' checksums one by one, yielding each file's problem, if any.
     ///
     /// # Errors
-    /// Where their sums cannot be read.
+    /// If the checksums cannot be read.
     pub(crate) fn damages(&self) -> Result<impl Iterator<Item = Option<String>>, Failure> {
         let path = self.folder.join(SUMS);
         let text = std::fs::read_to_string(&path).map_err(|error| Failure::on_path("read", &path, error))?;

@@ -1,4 +1,4 @@
-//! Several runs of entries as one, in their order: where more than one has something to say of a place, the latest counts.
+//! Merges sorted runs of entries; for a key in several runs, the latest run wins.
 
 use super::entry::{Entry, Place};
 use service_cli::Failure;
@@ -6,19 +6,19 @@ use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
-/// Entries in their order.
+/// A source of sorted entries.
 pub(crate) trait Entries {
-    /// What is at the places.
+    /// The entries' value type.
     type Held;
 
     /// The next one; `None` after the last.
     ///
     /// # Errors
-    /// What cannot be read, by its name.
+    /// Names the file that cannot be read.
     fn next(&mut self) -> Result<Option<Entry<Self::Held>>, Failure>;
 }
 
-/// See the [module](self).
+/// A k-way merge of sorted runs.
 pub(crate) struct Merge<R: Entries> {
     /// The latest first.
     runs: Vec<R>,
@@ -37,7 +37,7 @@ impl<T> Head<T> {
     }
 }
 
-/// The least place is the greatest head, as the heap wants it; of one place, the head of the latest run.
+/// Reversed for the max-heap: the smallest key comes first and, for equal keys, the latest run.
 impl<T> Ord for Head<T> {
     fn cmp(&self, other: &Self) -> Ordering {
         other.order().cmp(&self.order())
@@ -56,10 +56,10 @@ impl<T> PartialEq for Head<T> {
 impl<T> Eq for Head<T> {}
 
 impl<R: Entries> Merge<R> {
-    /// Merges `runs`, the latest of which comes first.
+    /// Merges `runs`, given latest first.
     ///
     /// # Errors
-    /// As reading them.
+    /// If the entries cannot be read.
     pub(crate) fn new(mut runs: Vec<R>) -> Result<Self, Failure> {
         let mut heads = BinaryHeap::with_capacity(runs.len());
         for (run, entries) in runs.iter_mut().enumerate() {
@@ -68,7 +68,7 @@ impl<R: Entries> Merge<R> {
         Ok(Self { runs, heads })
     }
 
-    /// Takes the first head, in whose place the next of its run comes.
+    /// Pops the first head and replaces it with its run's next entry.
     fn pop(&mut self) -> Result<Option<Entry<R::Held>>, Failure> {
         let Some(mut head) = self.heads.peek_mut() else { return Ok(None) };
         Ok(Some(match self.runs[head.run].next()? {
@@ -90,7 +90,7 @@ impl<R: Entries> Entries for Merge<R> {
     }
 }
 
-/// Entries of which the next one can be looked at, and those left out that are no more.
+/// Peekable entries, without tombstones.
 pub(crate) struct Ahead<E: Entries> {
     entries: E,
     next: Option<(Place, E::Held)>,
@@ -98,7 +98,7 @@ pub(crate) struct Ahead<E: Entries> {
 
 impl<E: Entries> Ahead<E> {
     /// # Errors
-    /// As reading them.
+    /// If the entries cannot be read.
     pub(crate) fn new(entries: E) -> Result<Self, Failure> {
         let mut ahead = Self { entries, next: None };
         ahead.advance()?;
@@ -116,15 +116,15 @@ impl<E: Entries> Ahead<E> {
         Ok(())
     }
 
-    /// The next one's place.
+    /// The next entry's sort key.
     pub(crate) fn peek(&self) -> Option<&Place> {
         self.next.as_ref().map(|(place, _)| place)
     }
 
-    /// Takes the next one, where `wanted` says so of its place.
+    /// Takes the next entry if `wanted` accepts its sort key.
     ///
     /// # Errors
-    /// As reading them.
+    /// If the entries cannot be read.
     pub(crate) fn next_if(
         &mut self,
         wanted: impl FnOnce(&Place) -> bool,
@@ -137,10 +137,10 @@ impl<E: Entries> Ahead<E> {
         Ok(next)
     }
 
-    /// What is held at `place`; all before it are passed over.
+    /// Skips to `place` and returns the value there.
     ///
     /// # Errors
-    /// As reading them.
+    /// If the entries cannot be read.
     pub(crate) fn at(&mut self, place: &Place) -> Result<Option<E::Held>, Failure> {
         while self.next_if(|next| next < place)?.is_some() {}
         Ok(self.next_if(|next| next == place)?.map(|(_, held)| held))

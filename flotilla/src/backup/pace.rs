@@ -1,15 +1,15 @@
-//! Keeps work to so many bytes a second, so that the nodes beside it have time for theirs.
+//! Limits work to a byte rate, so that nodes on the same machine are not starved.
 
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// So many bytes a second where nobody says how many.
+/// The default rate in bytes per second.
 pub(super) const PER_SECOND: u64 = 16 << 20;
 
-/// See the module.
+/// A rate limiter in bytes per second.
 pub(super) struct Pace {
     per_second: u64,
-    /// When the next bytes may be worked on.
+    /// When the next bytes may be processed.
     due: Instant,
 }
 
@@ -18,26 +18,26 @@ impl Pace {
         Self { per_second, due: Instant::now() }
     }
 
-    /// Takes twice as many bytes a second from now on.
+    /// Doubles the rate.
     pub(super) fn double(&mut self) {
         self.per_second = self.per_second.saturating_mul(2);
-        tracing::debug!(per_second = self.per_second, "keys are written fast, and are copied faster");
+        tracing::debug!(per_second = self.per_second, "doubling the copy rate to keep up with writes");
     }
 
-    /// Puts the next bytes off for as long as so many may take from the last ones on. Time that was lost is not made up for.
+    /// Delays the next bytes by the time that `bytes` take at this rate. Idle time earns no burst.
     pub(super) fn charge(&mut self, bytes: u64) {
         let time = Duration::from_secs_f64(bytes as f64 / self.per_second as f64);
         self.due = (self.due + time).max(Instant::now());
     }
 
-    /// Waits until the next bytes may be worked on, for `most` at most; whether they may be.
+    /// Waits at most `most` for the next bytes to be due; returns whether they are.
     pub(super) async fn is_due_within(&self, most: Duration) -> bool {
         let until = Instant::now() + most;
         sleep_until(self.due.min(until)).await;
         self.due <= until
     }
 
-    /// Waits for as long as so many bytes may take.
+    /// Charges `bytes` and waits until the next are due.
     pub(super) async fn after(&mut self, bytes: u64) {
         self.charge(bytes);
         sleep_until(self.due).await;
@@ -48,7 +48,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// Bytes take their time, what took longer is not caught up with, and what was quick waits.
+    /// Fast work is delayed, and slow work earns no burst.
     #[tokio::test(start_paused = true)]
     async fn no_burst_follows_a_pause() {
         let began = Instant::now();

@@ -1,10 +1,10 @@
-//! The files of a backup: entries in their order, in parts that gzip reads as well.
+//! A backup's data files: sorted entries in gzip parts.
 //!
 //! ```text
 //! part-00001.gz: "flotilla backup 1\n", then each entry behind its length as u32 little-endian
 //! ```
 //!
-//! Must never show a place again, or one before it: whoever merges backups relies on their order.
+//! Sort keys must be strictly increasing: merging relies on it.
 
 use super::entry::{Entry, Place, Thing};
 use super::merge::Entries;
@@ -18,16 +18,16 @@ use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
-/// What each part begins with: its last digit is the format's version.
+/// The header of each part; its last digit is the format version.
 const HEAD: &[u8; 18] = b"flotilla backup 1\n";
 
-/// A part is ended once it holds so much, before it is compressed: damage is found in one of them.
+/// Uncompressed size at which a part is closed, so that damage is confined to one part.
 const PART_BYTES: u64 = 64 << 20;
 
-/// So much goes to the disk at once: a node on the same disk has its log synced all the time, and waits for it.
+/// Bytes between syncs. Small, because a node on the same disk waits for its own log syncs.
 const SYNC_BYTES: usize = 4 << 20;
 
-/// A file and what is in it.
+/// A finished part's name and checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Written {
     pub(crate) name: String,
@@ -49,11 +49,11 @@ struct Open {
     bytes: u64,
 }
 
-/// A file with the sum of what is written to it.
+/// A file writer that hashes what it writes.
 struct Summed {
     file: BufWriter<File>,
     sum: Sha256,
-    /// How much of it may not be on the disk yet.
+    /// Bytes written since the last sync.
     unsynced: usize,
 }
 
@@ -87,15 +87,15 @@ impl PartWriter {
         Self { folder: folder.to_owned(), written: Vec::new(), open: None, bytes: 0 }
     }
 
-    /// How many bytes were added so far, before they are compressed.
+    /// Uncompressed bytes added so far.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Adds an entry behind all others.
+    /// Appends an entry.
     ///
     /// # Errors
-    /// Where the disk does not take it.
+    /// If the write fails.
     pub(crate) fn add(&mut self, entry: &Entry<Thing>) -> Result<(), Failure> {
         let mut open = match self.open.take() {
             Some(open) => open,
@@ -136,10 +136,10 @@ impl PartWriter {
         Ok(())
     }
 
-    /// Ends the last part; all of them are on the disk then.
+    /// Closes the last part; all parts are then durable.
     ///
     /// # Errors
-    /// Where the disk does not take it.
+    /// If the write fails.
     pub(crate) fn finish(mut self) -> Result<Vec<Written>, Failure> {
         self.end()?;
         Ok(self.written)
@@ -148,7 +148,7 @@ impl PartWriter {
 
 /// Reads the entries of a backup, file by file.
 pub(crate) struct PartReader {
-    /// The files to come, the next one last.
+    /// The remaining files, in reverse order.
     files: Vec<PathBuf>,
     open: Option<(PathBuf, GzDecoder<BufReader<File>>)>,
     last: Option<Place>,
@@ -176,7 +176,7 @@ fn open(path: &Path) -> Result<GzDecoder<BufReader<File>>, Failure> {
         false if head.starts_with(b"flotilla backup ") => {
             Err(Failure::Failed(format!("{} was written by a later build", path.display())))
         }
-        false => Err(damaged(path, "it is no part of a backup")),
+        false => Err(damaged(path, "it is not a backup file")),
     }
 }
 
@@ -207,10 +207,10 @@ impl Entries for PartReader {
     }
 }
 
-/// The sum of a file.
+/// The SHA-256 of a file.
 ///
 /// # Errors
-/// Where it cannot be read.
+/// If it cannot be read.
 pub(crate) fn sum_of(path: &Path) -> io::Result<String> {
     let mut file = File::open(path)?;
     let (mut sum, mut bytes) = (Sha256::new(), vec![0; 256 << 10]);

@@ -1,24 +1,24 @@
-//! Why a step of a copy did not succeed, by what is done next.
+//! Errors of a copy step, split by whether to retry.
 
 use service_cli::Failure;
 
-/// See the [module](self).
+/// A transient or permanent failure of a copy step.
 #[derive(Debug)]
 pub(super) enum Setback {
-    /// The same may succeed a moment later.
+    /// A retry may succeed.
     Passing(String),
-    /// It would fail again, however often it is tried.
+    /// A retry would fail again.
     Final(Failure),
 }
 
-/// What fails on this machine, as a full disk, does not mend itself.
+/// Local failures, such as a full disk, are permanent.
 impl From<Failure> for Setback {
     fn from(failure: Failure) -> Self {
         Self::Final(failure)
     }
 }
 
-/// What is not tried again has failed.
+/// An error that is not retried fails the command.
 impl From<Setback> for Failure {
     fn from(setback: Setback) -> Self {
         match setback {

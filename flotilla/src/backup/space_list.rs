@@ -1,7 +1,7 @@
-//! The spaces that a cluster had at a backup's moment.
+//! The cluster's spaces at the time of a backup.
 //!
-//! Relies on two witnesses: the controller knows their names and limits, and the groups know in which there were keys. Where they
-//! differ something is under way, and neither is believed.
+//! The controller knows their names and limits, and the groups know which may hold keys. If the two differ, a change is in
+//! progress and neither is trusted.
 
 use super::setback::Setback;
 use crate::admin::{self, AdminArgs, Asking};
@@ -12,17 +12,17 @@ use service_cli::{Failure, Nodes};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The space that is there while a restore has not come to its end.
+/// The space that exists while a restore is incomplete.
 pub(crate) const RESTORE_SPACE: &str = "flotilla-restore";
 
-/// How long a node may take to come up with the controller before another is asked.
+/// How long a node may take to catch up with the controller before the next is tried.
 const NODE_TIME: Duration = Duration::from_secs(2);
 
-/// All spaces, no earlier than now: one node after the other is asked until one knows that it is up to date, and first of all those
-/// that were `named` on the command line. The others may not be within reach from here.
+/// The current spaces, from the first node that confirms it is up to date. The nodes `named` on the command line come first,
+/// since the others may be unreachable from here.
 ///
 /// # Errors
-/// Where none is.
+/// If no node is up to date.
 pub(super) async fn latest(client: &Client, named: &Nodes) -> Result<Vec<SpaceJson>, Setback> {
     let mut nodes = named.seeds()?;
     let others = client.cluster().await?.nodes.into_iter().map(|node| node.http);
@@ -31,30 +31,28 @@ pub(super) async fn latest(client: &Client, named: &Nodes) -> Result<Vec<SpaceJs
     for _ in 0..nodes.len() {
         match told_by(nodes.join(",")).await {
             Ok(spaces) => return Ok(spaces),
-            Err(failure) => why = format!("the spaces are not known for sure: {failure}"),
+            Err(failure) => why = format!("cannot get an up-to-date list of spaces: {failure}"),
         }
         nodes.rotate_left(1);
     }
     Err(Setback::Passing(why))
 }
 
-/// What the first of `nodes` tells that can be reached.
+/// The spaces according to the first reachable of `nodes`.
 async fn told_by(nodes: String) -> Result<Vec<SpaceJson>, Failure> {
     let asking = AdminArgs::asking(nodes.into(), NODE_TIME);
     let latest = admin::wait(&asking, NODE_TIME, |_| None).await?.shard_map.epoch;
     let SpacesJson { epoch, spaces } = admin::fetch(&asking, Asking::get("/v1/spaces")).await?;
     match epoch >= latest {
         true => Ok(spaces),
-        false => {
-            Err(Failure::Failed(format!("a node tells of epoch {epoch}, the controller is at {latest}")))
-        }
+        false => Err(Failure::Failed(format!("a node reports epoch {epoch}, the controller is at {latest}"))),
     }
 }
 
-/// Whether the list names just the spaces that the groups knew.
+/// Checks that the list matches the spaces that the groups knew.
 ///
 /// # Errors
-/// Where it does not: one was created or removed at that very time, or a group has not heard of it yet.
+/// If a space was just created or removed and a group has not learned of it.
 pub(super) fn agree(listed: &[SpaceJson], known: &KnownSpaces) -> Result<(), Setback> {
     let ids = listed.iter().map(|space| SpaceId(space.id)).filter(|space| *space != SpaceId::DEFAULT);
     let listed: BTreeSet<SpaceId> = ids.collect();
@@ -70,7 +68,7 @@ pub(super) fn agree(listed: &[SpaceJson], known: &KnownSpaces) -> Result<(), Set
 mod tests {
     use super::*;
 
-    /// A list that lacks a space of which a group knows is not believed, nor one that names a space of which none has heard.
+    /// A list with a missing or an extra space is rejected.
     #[test]
     fn lists_must_agree() {
         let space = |id| SpaceJson { id, ..SpaceJson::default() };

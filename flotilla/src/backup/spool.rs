@@ -1,7 +1,6 @@
-//! What has come of a copy so far, on the disk: runs of entries, each in order, of which a later one replaces what an earlier
-//! one said.
+//! On-disk buffer for a copy: sorted runs of entries, where later runs override earlier ones.
 //!
-//! A file without a name: it is gone with this process, however that ends.
+//! The file is unlinked, so it disappears however the process exits.
 
 use super::entry::{Entry, Place, Stored};
 use super::merge::{Ahead, Entries, Merge};
@@ -14,24 +13,24 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// How much is read at once of each run: there may be some dozens of them.
+/// Read buffer per run; there may be dozens of runs.
 const READ_BYTES: usize = 32 << 10;
 
 /// How much is written at once.
 const WRITE_BYTES: usize = 128 << 10;
 
-/// See the [module](self).
+/// A temporary file of sorted runs.
 pub(crate) struct Spool<T> {
     file: BufWriter<File>,
     /// Where the file is, for messages.
     folder: Arc<Path>,
-    /// How long it is.
+    /// The file's length.
     bytes: u64,
     /// Where each run begins.
     runs: Vec<u64>,
-    /// The last place of the last run.
+    /// The last sort key of the last run.
     last: Option<Place>,
-    /// Of these shards, only what stands in this run or a later one counts.
+    /// For each cleared shard, the first run that still counts.
     cleared: BTreeMap<u32, usize>,
     of: PhantomData<T>,
 }
@@ -44,10 +43,10 @@ fn failed(folder: &Path, error: &io::Error) -> Failure {
 }
 
 impl<T: Stored> Spool<T> {
-    /// An empty one, in `folder`.
+    /// Creates an empty spool in `folder`.
     ///
     /// # Errors
-    /// Where no file can be made there.
+    /// If the file cannot be created.
     pub(crate) fn new(folder: &Path) -> Result<Self, Failure> {
         let file = tempfile::tempfile_in(folder).map_err(|error| failed(folder, &error))?;
         let file = BufWriter::with_capacity(WRITE_BYTES, file);
@@ -62,10 +61,10 @@ impl<T: Stored> Spool<T> {
         })
     }
 
-    /// Adds what is at a place by now.
+    /// Records the current value at `place`.
     ///
     /// # Errors
-    /// Where the disk does not take it.
+    /// If the write fails.
     pub(crate) fn add(&mut self, place: Place, held: Option<T>) -> Result<(), Failure> {
         if self.last.as_ref().is_none_or(|last| *last >= place) {
             self.runs.push(self.bytes);
@@ -76,16 +75,16 @@ impl<T: Stored> Spool<T> {
         Ok(())
     }
 
-    /// All that was said of a shard before counts no more.
+    /// Discards all earlier entries of `shard`.
     pub(crate) fn clear(&mut self, shard: u32) {
         self.last = None;
         self.cleared.insert(shard, self.runs.len());
     }
 
-    /// What is there by now, in order.
+    /// Reads the current entries in order.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     pub(crate) fn read(&mut self) -> Result<Ahead<Merge<Run<T>>>, Failure> {
         let file = self.file.flush().and_then(|()| self.file.get_ref().try_clone());
         let (file, cleared) =
@@ -104,7 +103,7 @@ impl<T: Stored> Spool<T> {
     }
 }
 
-/// A part of a file.
+/// Reads a byte range of a file.
 struct Part {
     file: Arc<File>,
     at: u64,
@@ -121,7 +120,7 @@ impl Read for Part {
     }
 }
 
-/// One run.
+/// Reads one sorted run.
 pub(crate) struct Run<T> {
     bytes: BufReader<Part>,
     folder: Arc<Path>,

@@ -1,16 +1,15 @@
-//! The hosts of a certificate, as an operator writes them. Callers look for the very host that they connect to, so that one that
-//! none of them can mean is refused: its certificate would be good, and match nothing.
+//! Parses a certificate's hosts. Clients match the exact host they connect to, so a value that can never match is rejected.
 
 use std::net::{IpAddr, Ipv6Addr};
 
-/// The longest name, and the longest part of one between dots.
+/// Maximum lengths of a DNS name and of a label.
 const NAME_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
 
-/// The address or name that is meant, as certificates have it.
+/// The address or name in the form that certificates use.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Says why the host is invalid.
 pub(super) fn parse(text: &str) -> Result<String, String> {
     let host = text.trim();
     let refused = |why: &str| Err(format!("{why}: {host}"));
@@ -25,7 +24,7 @@ pub(super) fn parse(text: &str) -> Result<String, String> {
         return Err("a host is missing, as where two commas stand together".to_owned());
     }
     if host.contains('/') {
-        return refused("a host is wanted, and no URL");
+        return refused("expected a host, not a URL");
     }
     if let Some((name, port)) = host.rsplit_once(':')
         && port.bytes().all(|byte| byte.is_ascii_digit())
@@ -46,7 +45,7 @@ pub(super) fn parse(text: &str) -> Result<String, String> {
     }
 }
 
-/// Whether a certificate can be for a host of this name, or for all of one domain.
+/// Whether `host` is a valid DNS name or wildcard.
 fn is_name(host: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     let is_label = |label: &str| {
@@ -62,7 +61,7 @@ fn is_name(host: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Addresses and names are taken as certificates have them.
+    /// Addresses and names are normalised for certificates.
     #[test]
     fn hosts_are_taken() {
         for (text, host) in [
@@ -79,7 +78,7 @@ mod tests {
         }
     }
 
-    /// What no caller connects to is refused by what is wrong with it.
+    /// Invalid hosts are rejected with the reason.
     #[test]
     fn other_hosts_are_refused() {
         for (text, why) in [

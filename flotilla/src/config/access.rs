@@ -1,4 +1,4 @@
-//! `[access]`: who may ask this node.
+//! `[access]`: authentication on this node.
 
 use super::List;
 use access::Mode;
@@ -27,7 +27,8 @@ impl Access {
     ) -> Result<(), String> {
         if self.tokens == Mode::Off && !self.first_token_file.as_os_str().is_empty() {
             return Err(
-                "first_token_file says nothing while tokens is off: say optional or required there".into()
+                "first_token_file has no effect while tokens is off: set tokens to optional or required"
+                    .into(),
             );
         }
         let unknown = self.public.iter().find(|name| !services.clone().any(|known| known == *name));

@@ -1,4 +1,4 @@
-//! What the files under `deploy/` tell nodes, read as those who start containers read it, and held to what a node takes.
+//! Tests that the files under `deploy/` give nodes valid configurations.
 
 use super::{Config, Layers, load};
 use proto::NodeId;
@@ -10,7 +10,7 @@ const STATEFUL_SET: &str = include_str!("../../../deploy/kubernetes/statefulset.
 const DOCKERFILE: &str = include_str!("../../../deploy/Dockerfile");
 const TOOLCHAIN: &str = include_str!("../../../rust-toolchain.toml");
 
-/// What a node makes of these variables, beside those of the image. Nothing of them may be left over.
+/// The configuration from these variables and the image's. No variable may be unknown.
 fn node_of(mut environment: Vec<(String, String)>) -> Config {
     let image = DOCKERFILE.lines().find_map(|line| line.strip_prefix("ENV ")).expect("the image's variables");
     environment.extend(
@@ -25,7 +25,7 @@ fn node_of(mut environment: Vec<(String, String)>) -> Config {
     config
 }
 
-/// What compose makes of a value. Some are there for a profile alone.
+/// Interpolates a value as compose does; some values apply only with a profile.
 fn interpolated(value: &Value, has_profile: bool) -> String {
     let value = text(value);
     match value.strip_prefix("${COMPOSE_PROFILES:+").and_then(|rest| rest.strip_suffix('}')) {
@@ -39,8 +39,8 @@ fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-/// Three nodes of one cluster know each other by the names that their containers have, and nobody beyond this machine
-/// reaches them. Every service is published at the port that it has in `flotilla dev`, and a worker knows all nodes.
+/// The three nodes find each other by container name and are reachable only from this machine. Services are published on the
+/// ports of `flotilla dev`, and a worker knows all nodes.
 #[test]
 fn compose_runs_a_cluster() {
     let compose: Value = serde_saphyr::from_str(COMPOSE).expect("YAML");
@@ -143,7 +143,7 @@ fn kubernetes_waits_for_a_log_replay() {
     assert!(period * failures >= 600, "{probe}");
 }
 
-/// The image is built by the compiler that everything else is built by: its own file is not there to say so.
+/// The image uses the project's compiler version; the toolchain file is not in its build context.
 #[test]
 fn the_image_is_built_by_the_same_compiler() {
     let toolchain: toml::Table = TOOLCHAIN.parse().expect("TOML");

@@ -1,5 +1,5 @@
-//! One configuration out of three layers: the file, over it the environment, over that the flags. This owns the
-//! order and the errors, which say where the wrong word stands; it reads the file and nothing else.
+//! Builds a configuration from three layers in rising precedence: file, environment, flags. Errors say where the bad setting
+//! was given. Reads only the file.
 
 use super::precedence::{self, SettingSource};
 use super::schema::{Field, fields, section_of};
@@ -17,11 +17,11 @@ use toml::de::{DeTable, DeValue, ValueDeserializer};
 /// A file larger than this is not a configuration.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// What other commands read; they are no settings of a node, and no slips either.
+/// Variables of other commands, which cause no warning.
 const OTHER_VARIABLES: [&str; 4] =
     ["FLOTILLA_CA_FILE", "FLOTILLA_NODES", "FLOTILLA_TOKEN", "FLOTILLA_TOKEN_FILE"];
 
-/// What there is besides the file.
+/// The layers other than the file.
 #[derive(Debug, Default)]
 pub(crate) struct Layers<'a> {
     /// The process's environment, names and values.
@@ -71,7 +71,7 @@ impl Origin<'_> {
     }
 }
 
-/// What is wrong, and where if any layer gives the setting.
+/// An error message, and the setting's origin if a layer gives it.
 type Mistake<'a> = (Option<Origin<'a>>, String);
 
 /// Applies the layers to the defaults.
@@ -212,7 +212,7 @@ fn unknown(path: &str, fields: &[Field]) -> String {
     format!("unknown field {path}{hint}")
 }
 
-/// What holds fields: `raft`, `services` and `services.redis`.
+/// The section paths, such as `raft`, `services` and `services.redis`.
 fn sections(fields: &[Field]) -> BTreeSet<&str> {
     let paths = fields.iter().map(|field| field.path.as_str());
     paths.flat_map(|path| path.match_indices('.').map(|(at, _)| &path[..at])).collect()
@@ -249,7 +249,7 @@ mod tests {
         }
     }
 
-    /// The environment overrules the file, flags overrule both, and what nobody names keeps its default.
+    /// The environment overrides the file, flags override both, and other settings keep their defaults.
     #[test]
     fn order_of_layers() {
         let file = file(
@@ -282,8 +282,8 @@ mod tests {
         assert_eq!(config.members.0.len(), 2);
     }
 
-    /// Who says `join` in a later layer than `members` joins, and is reached where those had it; and the other way round.
-    /// Both in one layer contradict each other.
+    /// Of `join` and `members` the later layer wins, and a joining node keeps its address from `members`. Both in one layer
+    /// are an error.
     #[test]
     fn the_later_of_join_and_members_holds() {
         let first = file(
@@ -304,7 +304,7 @@ mod tests {
         assert!(both.contains("exclude each other"), "{both}");
     }
 
-    /// A wrong name is refused with its line and the name that was probably meant.
+    /// An unknown name is rejected with its line and a suggestion.
     #[test]
     fn unknown_fields() {
         for (text, line, reason) in [
@@ -322,7 +322,7 @@ mod tests {
         }
     }
 
-    /// A number that no field could be is refused by the field's name, whatever layer it comes from.
+    /// An impossible number is rejected with the field's name, from any layer.
     #[test]
     fn impossible_numbers() {
         let wrong = "raft.log_bytes_kept must be a whole number from 0, not -5";
@@ -338,8 +338,7 @@ mod tests {
         }
     }
 
-    /// A value out of bounds is refused with the place where it was said: the line, the variable or the flag, whichever
-    /// holds; where the file says nothing of the field, with the file.
+    /// An out-of-range value is rejected with its origin: line, variable or flag, or else the file.
     #[test]
     fn bounds_name_their_place() {
         for (text, place) in [
@@ -366,7 +365,7 @@ mod tests {
         }
     }
 
-    /// Text that is no TOML, and values of the wrong type, are refused with their line.
+    /// Invalid TOML and wrong types are rejected with their line.
     #[test]
     fn wrong_types_and_syntax() {
         for (text, line) in [("node = 1\nnode = 2", 2), ("= 3", 1), ("cluster = 'a'\nnode = 'one'", 2)] {
@@ -375,7 +374,7 @@ mod tests {
         }
     }
 
-    /// A variable or flag that is no whole number where one is due is refused by its own name.
+    /// A variable or flag that is not the required integer is rejected by name.
     #[test]
     fn bad_variables_and_flags() {
         let variable = ("FLOTILLA_NODE".to_owned(), "one".to_owned());
@@ -390,8 +389,7 @@ mod tests {
         }
     }
 
-    /// Variables that every program reads go before the file, and the node's own before them. One that is for others does not
-    /// keep a node from starting.
+    /// OpenTelemetry's variables override the file, and flotilla's override them. An unusable one does not stop the node.
     #[test]
     fn standard_variables_are_a_layer() {
         let file = file("[traces]\nendpoint = 'http://file'\nservice = 'file'\nshare = 1");
@@ -412,7 +410,7 @@ mod tests {
         assert_eq!((config.traces.endpoint.as_str(), warnings.len()), ("http://file", 1), "{warnings:?}");
     }
 
-    /// A mistyped variable is pointed out; what belongs to other commands is not.
+    /// A mistyped variable causes a warning; other commands' variables do not.
     #[test]
     fn stray_variables_are_warned_of() {
         let environment =
@@ -423,7 +421,7 @@ mod tests {
         assert!(warnings[0].contains("did you mean FLOTILLA_HTTP_LISTEN?"), "{warnings:?}");
     }
 
-    /// A file that is not there is named together with the reason.
+    /// A missing file is reported with the reason.
     #[test]
     fn missing_file() {
         let error = load(Some(Path::new("/nonexistent/node.toml")), &Layers::default()).expect_err("no file");

@@ -1,5 +1,4 @@
-//! Who the cluster consists of, as the operator writes it: a table in the file, or one line in a variable or a
-//! flag. This owns both notations and nothing else.
+//! Parses the founding members: a table in the file, or one line in a variable or flag.
 
 use proto::NodeId;
 use raftstore::Address;
@@ -13,7 +12,7 @@ use std::fmt;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Members(pub(crate) BTreeMap<NodeId, Address>);
 
-/// One member in the file; a private mirror, so that wrong field names are refused there.
+/// One member in the file; a private copy of the type, so that unknown fields are rejected.
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a member as { peer = \"host:port\", http = \"host:port\" }")]
 struct Member {
@@ -64,7 +63,7 @@ impl<'de> Deserialize<'de> for Members {
     }
 }
 
-/// Takes whichever of the two notations is there.
+/// Accepts either notation.
 struct Notation;
 
 impl<'de> Visitor<'de> for Notation {
@@ -92,7 +91,7 @@ impl<'de> Visitor<'de> for Notation {
 mod tests {
     use super::*;
 
-    /// The line and the table say the same.
+    /// The line and the table are equivalent.
     #[test]
     fn both_notations() {
         let line: Members = "1=a:7201/a:7101, n2=b:7201/b:7101".parse().expect("a good line");
@@ -107,14 +106,14 @@ mod tests {
         assert_eq!(again, table);
     }
 
-    /// A member of the table that is written as in the line is refused with the form that it has there.
+    /// The line notation inside the table is rejected with the expected form.
     #[test]
     fn lines_in_tables() {
         let error = toml::from_str::<Members>("1 = 'a:7201/a:7101'").expect_err("it is no table").to_string();
         assert!(error.contains("expected a member as { peer = \"host:port\""), "{error}");
     }
 
-    /// What is not a member is refused with the form that was expected.
+    /// An invalid member is rejected with the expected form.
     #[test]
     fn bad_lines() {
         for (bad, reason) in [

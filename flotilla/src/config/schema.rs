@@ -17,7 +17,7 @@ const ENABLED: Setting = Setting::new("enabled", "Whether this node runs the ser
 pub(crate) struct Field {
     pub(crate) path: String,
     pub(crate) setting: Setting,
-    /// Also tells the setting's type.
+    /// Also determines the setting's type.
     pub(crate) value: Value,
 }
 

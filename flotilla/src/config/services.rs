@@ -1,11 +1,11 @@
-//! `[services.<name>]`: which services a node runs, where they listen, and how much they let in. Each service declares its
-//! own defaults and custom settings; nothing here names a service.
+//! `[services.<name>]`: which services a node runs, their listeners and their limits. Each service declares its own defaults
+//! and custom settings; nothing here names a service.
 
 use crate::services;
 use service_host::{CustomSetting, DoorSettings, Settings};
 use std::collections::BTreeMap;
 
-/// By the services' names: the settings that every service has, and those that each declares itself.
+/// By service name: the common settings, and the custom ones.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Services(
     pub(crate) BTreeMap<String, Settings>,
@@ -23,7 +23,7 @@ impl Default for Services {
 }
 
 impl Services {
-    /// Where the services that are on listen, each with its name.
+    /// The names and listen addresses of the enabled services.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (&str, &str)> {
         let on = self.0.iter().filter(|(_, settings)| settings.is_enabled);
         on.flat_map(|(name, settings)| {
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
     use crate::config::{Config, Layers, load};
 
-    /// A setting is said in any layer, and what is not said stays the service's default.
+    /// A setting may come from any layer; the others keep the service's defaults.
     #[test]
     fn one_setting_leaves_the_others() {
         let environment = vec![("FLOTILLA_SERVICES_SAMPLE_CONNECTIONS_MAX".into(), "7".into())];
@@ -63,7 +63,7 @@ mod tests {
         assert_eq!(config.services.addresses().collect::<Vec<_>>(), [("sample", "127.0.0.1:7301")]);
     }
 
-    /// Services and settings that do not exist, and values that make no sense, are refused by their names.
+    /// Unknown services and settings and invalid values are rejected by name.
     #[test]
     fn mistakes_are_named() {
         for (flag, why) in [
@@ -80,7 +80,7 @@ mod tests {
         }
     }
 
-    /// A service that is on listens beyond loopback only where that was said in so many words.
+    /// An enabled service needs an explicit setting to listen beyond loopback.
     #[test]
     fn open_doors_need_insecure() {
         let mut config = Config::default();

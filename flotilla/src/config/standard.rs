@@ -1,6 +1,5 @@
-//! Variables that OpenTelemetry has for every program: what they mean for `[traces]`. They go before the file, and flotilla's
-//! own variables before them. They are often set for other programs: what makes no sense here is ignored, with a warning, and
-//! never keeps a node from starting.
+//! Maps OpenTelemetry's standard variables to `[traces]`. They override the file, and flotilla's own variables override
+//! them. They are often set for other programs, so an unusable value only causes a warning.
 
 use super::traces::Traces;
 use std::fmt::Display;
@@ -16,7 +15,7 @@ const SAMPLER_ARGUMENT: &str = "OTEL_TRACES_SAMPLER_ARG";
 const EXPORTER: &str = "OTEL_TRACES_EXPORTER";
 const DISABLED: &str = "OTEL_SDK_DISABLED";
 
-/// All that are read.
+/// The variables that are read.
 pub(crate) const VARIABLES: [&str; 9] = [
     ENDPOINT,
     TRACES_ENDPOINT,
@@ -29,7 +28,7 @@ pub(crate) const VARIABLES: [&str; 9] = [
     DISABLED,
 ];
 
-/// What `environment` says of `[traces]`, all of it valid, and warnings about what is ignored.
+/// The valid `[traces]` settings in `environment`, and warnings about ignored values.
 pub(super) fn traces(environment: &[(String, String)]) -> (Table, Vec<String>) {
     let mut reading = Reading { environment, warnings: Vec::new() };
     let endpoint = if reading.is_off() { Some(String::new()) } else { reading.endpoint() };
@@ -42,7 +41,7 @@ pub(super) fn traces(environment: &[(String, String)]) -> (Table, Vec<String>) {
     (said.collect(), reading.warnings)
 }
 
-/// The variables, and what there is to say of them.
+/// Reads the variables and collects warnings.
 struct Reading<'e> {
     environment: &'e [(String, String)],
     warnings: Vec<String>,
@@ -78,7 +77,7 @@ impl<'e> Reading<'e> {
         is_disabled || exports_none || self.said(SAMPLER) == Some("always_off")
     }
 
-    /// The collector's URL, by the first variable that makes sense.
+    /// The collector's URL from the first usable variable.
     fn endpoint(&mut self) -> Option<String> {
         let protocol =
             [TRACES_PROTOCOL, PROTOCOL].into_iter().find_map(|name| Some((name, self.said(name)?)));
@@ -111,8 +110,7 @@ impl<'e> Reading<'e> {
         }
     }
 
-    /// The part of the requests without a context that a sampler takes. Whoever calls has decided for its own trace, whichever
-    /// is named.
+    /// The sampling ratio for requests without a trace context. With any sampler, the others follow their caller's decision.
     fn share(&mut self) -> Option<f64> {
         match self.said(SAMPLER)? {
             "always_on" | "parentbased_always_on" => Some(1.0),
@@ -136,13 +134,13 @@ impl<'e> Reading<'e> {
     }
 }
 
-/// A signal's own endpoint is taken as it is; where it has no path, that is the root.
+/// A signal-specific endpoint is used as is; without a path it means the root.
 fn whole(endpoint: &str) -> String {
     let path = endpoint.split_once("://").and_then(|(_, rest)| rest.find('/'));
     if path.is_some() { endpoint.to_owned() } else { format!("{endpoint}/") }
 }
 
-/// Below that of all signals, traces have a path of their own.
+/// Appends the traces path to the generic endpoint.
 fn below(endpoint: &str) -> String {
     format!("{}/v1/traces", endpoint.trim_end_matches('/'))
 }
@@ -173,7 +171,7 @@ mod tests {
         assert_eq!(read(&both).0, "endpoint = \"http://traces/t\"");
     }
 
-    /// What is meant for exporters that speak gRPC, or makes no sense, is ignored with a warning, each by itself.
+    /// Values for gRPC exporters and invalid values are each ignored with a warning.
     #[test]
     fn what_is_for_others_is_ignored() {
         let long = "s".repeat(256);
@@ -196,7 +194,7 @@ mod tests {
         assert_eq!(read(&[(PROTOCOL, "grpc")]), (String::new(), 0));
     }
 
-    /// Each of three variables turns traces off, wherever a collector is.
+    /// Each of three variables turns traces off, even with a collector set.
     #[test]
     fn traces_are_turned_off() {
         for off in [(DISABLED, "True"), (EXPORTER, "none"), (SAMPLER, "always_off")] {
@@ -205,8 +203,7 @@ mod tests {
         assert_eq!(read(&[(DISABLED, "false"), (EXPORTER, "otlp")]), (String::new(), 0));
     }
 
-    /// Samplers become the share of requests that bring no context; one that is not known is said to be ignored, and so is an
-    /// argument that makes no sense.
+    /// Samplers map to a ratio; an unknown sampler or invalid argument causes a warning.
     #[test]
     fn samplers_are_read() {
         for (sampler, argument, read_as) in [

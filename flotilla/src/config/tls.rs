@@ -1,4 +1,4 @@
-//! `[tls]`: how far this node encrypts, and by which files.
+//! `[tls]`: this node's encryption mode and certificate files.
 
 use super::List;
 use std::path::PathBuf;
@@ -35,9 +35,9 @@ impl Tls {
         let files = [("certificate", &self.certificate), ("key", &self.key), ("authority", &self.authority)];
         let missing = files.into_iter().find(|(_, file)| file.as_os_str().is_empty());
         match missing {
-            Some((field, _)) if self.mode != Mode::Off => Err(format!(
-                "{field} must name a file where anything is encrypted: flotilla cert makes all three"
-            )),
+            Some((field, _)) if self.mode != Mode::Off => {
+                Err(format!("{field} must name a file when TLS is on: flotilla cert makes all three"))
+            }
             _ => Ok(()),
         }
     }
@@ -54,7 +54,7 @@ mod tests {
     use crate::config::Config;
     use crate::config::schema::{Field, fields};
 
-    /// Names of nodes come as a list or as a line, and what can be no name is refused by the field's.
+    /// Peer hostnames come as a list or a line; an invalid one is rejected with the field's name.
     #[test]
     fn hostnames_of_peers() {
         let read = |text: &str| {

@@ -1,9 +1,9 @@
-//! `[traces]`: where traces are sent, and of which requests.
+//! `[traces]`: the trace collector and sampling.
 
 use crate::exporting::Destination;
 use reqwest::Url;
 
-/// Where collectors take traces unless a URL says otherwise.
+/// The default path of a collector.
 const PATH: &str = "/v1/traces";
 
 /// The longest name of a service, in bytes.
@@ -38,7 +38,7 @@ impl Traces {
         Ok(())
     }
 
-    /// Where a node sends its traces; `None` where there are none.
+    /// Where the node sends traces; `None` if tracing is off.
     ///
     /// # Errors
     /// As [`validate`](Self::validate).
@@ -87,7 +87,7 @@ mod tests {
         assert_eq!(of("").url(), Ok(None));
     }
 
-    /// What makes no sense is refused by its name.
+    /// Invalid values are rejected by name.
     #[test]
     fn mistakes_are_named() {
         for (wrong, field) in [

@@ -5,7 +5,7 @@ use super::{Config, STANDARD_VARIABLES, environment_file};
 use service_cli::Failure;
 use std::path::{Path, PathBuf};
 
-/// What a systemd unit says about its node.
+/// The paths and user of a node's systemd unit.
 pub(crate) struct Unit<'a> {
     pub(crate) config: &'a Path,
     pub(crate) environment_file: &'a Path,
@@ -88,7 +88,7 @@ impl<'a> Unit<'a> {
     }
 }
 
-/// True also if the system does not say, so that reading the file reports why.
+/// Also true if the check fails, so that reading the file reports why.
 fn may_exist(file: &Path) -> bool {
     file.try_exists().unwrap_or(true)
 }

@@ -1,13 +1,12 @@
-//! One node of the cluster and the task that owns it: runs it, starts it again on its data after it was stopped, and has
-//! its network held or cut.
+//! The task that owns one dev node: it runs and restarts the node, and pauses or cuts its network.
 //!
 //! ```text
 //!             Pause ──▶ Paused ── Resume ─┐
 //!   Running ──┤                           ├──▶ Running        Stop, from any state ──▶ Stopped ── Start ──▶ Running
 //!             CutOff ─▶ CutOff ── Rejoin ─┘
 //! ```
-//! A paused node hears neither other nodes nor clients. One that is cut off still answers its clients: what it tells them,
-//! while it reaches no other node, is what people want to see.
+//! A paused node receives nothing from peers or clients. A node that is cut off still answers clients, which shows how it
+//! behaves in a partition.
 
 use super::fleet::{Order, Seat};
 use super::switch::{Position, SwitchedNetwork};
@@ -24,23 +23,23 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-/// What to do about a port that is taken.
+/// Advice for a port that is in use.
 pub(super) const TAKEN_PORT_ADVICE: &str = "stop what listens there, or choose other ports with --port";
 
 /// How long a node may take to be ready after its first start.
 const READY_DEADLINE: Duration = Duration::from_secs(30);
 
-/// How long a node may take to stop. Short: where all stop together, no node is left to take leaderships over.
+/// Shutdown timeout. Short, because when all nodes stop none can take over leadership.
 const STOP_DEADLINE: Duration = Duration::from_secs(1);
 
-/// For how long a node that is paused still answers its clients: the order may have come through it.
+/// How long a paused node still answers clients, since the pause command may have come through it.
 const LAST_WORDS_TIME: Duration = Duration::from_millis(200);
 
-/// How long the last tasks of a node that has stopped may take to let go of its data, and how often that is looked at.
+/// Timeout and poll interval for a stopped node's tasks to release its data directory.
 const RELEASE_TIME: Duration = Duration::from_secs(10);
 const RELEASE_PACE: Duration = Duration::from_millis(20);
 
-/// See the [module](self).
+/// Runs one dev node and executes the commands for it.
 pub(super) struct Driver {
     config: NodeConfig,
     surroundings: Surroundings,
@@ -50,7 +49,7 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    /// The driver of a node that does not run yet.
+    /// Creates a driver without starting the node.
     pub(super) fn new(config: NodeConfig, surroundings: Surroundings, seat: Seat) -> Self {
         let network = Arc::new(TcpNetwork::default());
         let (peers, clients) = (SwitchedNetwork::new(network.clone()), SwitchedNetwork::new(network));
@@ -69,8 +68,8 @@ impl Driver {
         running::start(self.config.clone(), parts, self.surroundings.clone(), TAKEN_PORT_ADVICE).await
     }
 
-    /// Waits until `node` serves. One whose data was put back from an older copy is not waited for: the others serve
-    /// without it, and [`drive`](Self::drive) starts it again.
+    /// Waits until `node` serves, unless its data is outdated: then the others serve without it, and [`drive`](Self::drive)
+    /// restarts it.
     pub(super) async fn ready(&self, node: &Running) -> Result<(), Failure> {
         let id = self.config.node;
         tokio::select! {
@@ -83,10 +82,10 @@ impl Driver {
         }
     }
 
-    /// Runs `node`, and those that follow it on its data, until `ending` says so.
+    /// Runs and restarts the node until `ending` is set.
     ///
     /// # Errors
-    /// Why the node ended although no order said so, or why it did not stop cleanly at the end.
+    /// If the node exits unexpectedly or does not shut down cleanly.
     pub(super) async fn drive(
         mut self,
         mut node: Running,
@@ -110,7 +109,7 @@ impl Driver {
         }
     }
 
-    /// Runs `node` until an order or `ending` has it stop, or it ends by itself.
+    /// Runs `node` until a command or `ending` stops it, or it exits.
     async fn run(&mut self, node: Running, ending: &mut watch::Receiver<bool>) -> Result<(), Failure> {
         let (stop, stopped) = watch::channel(false);
         let mut running = pin!(running::until_stopped(node, stopped, STOP_DEADLINE));
@@ -119,14 +118,14 @@ impl Driver {
             () = self.obey() => {}
             () = until_ending(ending) => {}
         }
-        // A node that is held could not say goodbye.
+        // A paused network would block a graceful shutdown.
         self.peers.release();
         self.clients.release();
         stop.send_replace(true);
         running.await
     }
 
-    /// Carries out what is asked of a node that runs, until it is to stop.
+    /// Executes commands for the running node until one stops it.
     async fn obey(&mut self) {
         loop {
             let Order { action, answer } = self.seat.next_order().await;
@@ -144,12 +143,12 @@ impl Driver {
                 NodeState::Paused => "is paused",
                 NodeState::Stopped => "stops",
             };
-            tracing::info!(node = %self.config.node, "node {what}, as was asked");
+            tracing::info!(node = %self.config.node, "node {what} on request");
             let (peers, clients) = match state {
                 NodeState::Running => (Position::Open, Position::Open),
                 NodeState::CutOff => (Position::Cut, Position::Open),
                 NodeState::Paused => (Position::Held, Position::Held),
-                // Before the node stops: the order may have come through it.
+                // Reply before stopping: the command may have come through this node.
                 NodeState::Stopped => return reply(answer, Ok(())),
             };
             self.peers.turn(peers);
@@ -161,8 +160,8 @@ impl Driver {
         }
     }
 
-    /// Waits, where an order had the node stop, until another one has it start again. A start that fails leaves it
-    /// stopped, and the caller hears why.
+    /// Restarts the node, first waiting for a start command if a command stopped it. If that start fails, the node stays
+    /// stopped and the caller gets the error.
     async fn start_again(&mut self) -> Result<Running, Failure> {
         if !self.is_stopped() {
             return self.restart().await;
@@ -194,13 +193,13 @@ impl Driver {
         *self.seat.state.borrow() == NodeState::Stopped
     }
 
-    /// What the node is after `action`, or why it cannot be done.
+    /// The node's state after `action`, or why it is not allowed.
     fn next_state(&self, action: Action) -> Result<NodeState, String> {
         after(*self.seat.state.borrow(), action).map_err(|why| format!("{} is {why}", self.config.node))
     }
 }
 
-/// What a node in `state` is after `action`, or what it is that forbids it. What is so already can be asked for again.
+/// The state transition for `action`, or why it is not allowed. Actions are idempotent.
 fn after(state: NodeState, action: Action) -> Result<NodeState, &'static str> {
     use NodeState::{CutOff, Paused, Running, Stopped};
     match (action, state) {
@@ -221,13 +220,13 @@ fn reply(answer: oneshot::Sender<Result<(), String>>, outcome: Result<(), String
     drop(answer.send(outcome));
 }
 
-/// Waits until the whole cluster is to end.
+/// Waits for the cluster's shutdown.
 async fn until_ending(ending: &mut watch::Receiver<bool>) {
-    // A sender that is gone says the same.
+    // A dropped sender also means shutdown.
     drop(ending.wait_for(|ending| *ending).await);
 }
 
-/// Waits until the last tasks of a node that has stopped have let go of its data.
+/// Waits until a stopped node's tasks have released its data directory.
 async fn released(data: &Path) {
     let released = async {
         while matches!(SledDisk::open(data), Err(DiskError::InUse(_))) {
@@ -235,7 +234,7 @@ async fn released(data: &Path) {
         }
     };
     if timeout(RELEASE_TIME, released).await.is_err() {
-        // The start says what that means.
+        // The following start reports the error.
         tracing::debug!(data = %data.display(), "data directory is still in use");
     }
 }
@@ -244,7 +243,7 @@ async fn released(data: &Path) {
 mod tests {
     use super::*;
 
-    /// A node can always be stopped, and left each state only on its own way; asked twice, an order holds.
+    /// Stop is always allowed, each other state has its own way back, and actions are idempotent.
     #[test]
     fn states_follow_the_diagram() {
         use Action::{CutOff, Pause, Rejoin, Resume, Start, Stop};

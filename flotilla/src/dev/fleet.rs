@@ -1,14 +1,14 @@
-//! The cluster's nodes as people play with them: what each is at, and the way for orders to the task that owns it.
+//! The dev cluster's playground: each node's state, and the command channel to its driver.
 
 use futures_util::future::BoxFuture;
 use proto::NodeId;
 use service_host::{Action, NodeState, Playground, PlaygroundNode};
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// How many orders may wait for one node.
+/// Maximum queued commands per node.
 const ORDERS_MAX: usize = 16;
 
-/// See the [module](self).
+/// Handles to all dev nodes.
 pub(super) struct Fleet {
     /// In the order of their ids.
     members: Vec<Member>,
@@ -21,20 +21,20 @@ struct Member {
     orders: mpsc::Sender<Order>,
 }
 
-/// The other end of a member's: that of the task that owns the node.
+/// The driver's end of a node's channels.
 pub(super) struct Seat {
     pub(super) state: watch::Sender<NodeState>,
     orders: mpsc::Receiver<Order>,
 }
 
-/// What is to be done to a node, and the way for the answer.
+/// An action for a node, with its reply channel.
 pub(super) struct Order {
     pub(super) action: Action,
     pub(super) answer: oneshot::Sender<Result<(), String>>,
 }
 
 impl Fleet {
-    /// The nodes with these ids and HTTP addresses, and a seat for each.
+    /// Creates handles for these ids and HTTP addresses, and the drivers' ends.
     pub(super) fn new(nodes: impl IntoIterator<Item = (NodeId, String)>) -> (Self, Vec<Seat>) {
         let join = |(id, http)| {
             let (state, told) = watch::channel(NodeState::Running);
@@ -47,11 +47,11 @@ impl Fleet {
 }
 
 impl Seat {
-    /// Waits for what is asked next.
+    /// Waits for the next command.
     pub(super) async fn next_order(&mut self) -> Order {
         match self.orders.recv().await {
             Some(order) => order,
-            // All who could ask are gone.
+            // All senders are gone.
             None => std::future::pending().await,
         }
     }
@@ -72,7 +72,7 @@ impl Playground for Fleet {
             let member = self.members.iter().find(|member| member.id == node);
             let member = member.ok_or_else(|| format!("this cluster has no {node}"))?;
             let (answer, answered) = oneshot::channel();
-            let ends = || "the cluster is ending".to_owned();
+            let ends = || "the cluster is shutting down".to_owned();
             member.orders.send(Order { action, answer }).await.map_err(|_| ends())?;
             answered.await.map_err(|_| ends())?
         })

@@ -1,21 +1,20 @@
-//! The directory of a dev cluster: a temporary one that goes when the cluster does, or the operator's own, which
-//! remembers how many nodes it was made for.
+//! A dev cluster's data directory: temporary, or the user's own, which records the cluster's layout.
 
 use super::DevArgs;
 use serde::{Deserialize, Serialize};
 use service_cli::Failure;
 use std::path::{Path, PathBuf};
 
-/// What a kept directory remembers of its first start.
+/// Records the layout at the first start.
 const BIRTH_FILE: &str = "dev.toml";
 
-/// What it is called until it is whole.
+/// The file's name while it is being written.
 const BIRTH_DRAFT: &str = "dev.draft";
 
-/// What the data directory of a node holds from its first start on.
+/// An entry that every node's data directory has.
 const NODE_DATA: &str = "cells";
 
-/// Where the nodes keep their data. Dropping a temporary place removes it: drop it after the nodes.
+/// The nodes' data directory. A temporary one is removed on drop, so drop it after the nodes.
 #[derive(Debug)]
 pub(crate) struct DevDirectory {
     path: PathBuf,
@@ -23,8 +22,7 @@ pub(crate) struct DevDirectory {
     temporary: Option<tempfile::TempDir>,
 }
 
-/// How often the removal of a temporary place is tried: threads that were told to stop at once may have written a file
-/// between its listing and its end.
+/// Attempts to remove a temporary directory: threads that are being stopped may still create files.
 const REMOVALS_MAX: usize = 10;
 
 impl Drop for DevDirectory {
@@ -38,7 +36,7 @@ impl Drop for DevDirectory {
     }
 }
 
-/// What must be said again when a kept directory is used again, because the data depends on it.
+/// The arguments that must be the same when a directory is reused.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Birth {
     nodes: u16,
@@ -46,7 +44,7 @@ struct Birth {
     port: u16,
 }
 
-/// Whether `path` is the directory of a dev cluster, whose nodes lie in folders of it.
+/// Whether `path` is a dev cluster's directory, with a subfolder per node.
 pub(crate) fn is_of_dev(path: &Path) -> bool {
     path.join(BIRTH_FILE).is_file()
 }
@@ -119,7 +117,7 @@ fn refuse_strangers(path: &Path, strangers: Vec<String>) -> Result<(), Failure> 
     Err(Failure::Usage(format!("cannot use {path}: {whose}; give --data a new or empty directory")))
 }
 
-/// What is in a directory without a birth file, in order, beside what an interrupted first start left.
+/// The sorted entries of a directory, except leftovers of an interrupted first start.
 fn strangers(path: &Path) -> std::io::Result<Vec<String>> {
     let names = std::fs::read_dir(path)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
     let mut names = names.collect::<std::io::Result<Vec<String>>>()?;
@@ -143,7 +141,7 @@ mod tests {
         DevArgs { nodes, groups: 1, port: 7100, data, traces: None, only: Vec::new() }
     }
 
-    /// A temporary place goes when it is dropped, with everything in it.
+    /// A temporary directory is removed on drop, with its contents.
     #[test]
     fn temporary_place_goes() {
         let place = DevDirectory::prepare(&args(None, 3)).expect("a place");
@@ -153,7 +151,7 @@ mod tests {
         assert!(!path.exists());
     }
 
-    /// A kept directory takes the same cluster again and refuses another shape, saying the first one.
+    /// A kept directory accepts the same layout and rejects another, naming the original.
     #[test]
     fn kept_place_remembers() {
         let outer = tempfile::tempdir().expect("a directory");
@@ -164,8 +162,8 @@ mod tests {
         let error = DevDirectory::prepare(&args(Some(path), 5)).expect_err("another shape");
         assert!(error.to_string().contains("--nodes 3 --groups 1 --port 7100"), "{error}");
     }
-    /// A directory that holds anything but a dev cluster is refused as a mistake, a server node's by its own name, and
-    /// is left as it was; what a first start that was cut short left behind is no stranger.
+    /// A directory with other contents is rejected and left unchanged; a server's is recognised, and leftovers of an
+    /// interrupted first start are ignored.
     #[test]
     fn other_directories_are_refused() {
         let refused = |path: &Path| match DevDirectory::prepare(&args(Some(path.to_owned()), 3)) {

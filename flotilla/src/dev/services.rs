@@ -54,7 +54,7 @@ fn with_required(names: &[String]) -> BTreeSet<&str> {
 mod tests {
     use super::*;
 
-    /// In `flotilla dev` all services are on, and no two ports of nodes and services meet.
+    /// In `flotilla dev` all services are on, and no ports collide.
     #[test]
     fn ports_are_apart() {
         let mut ports: BTreeSet<u16> = (7101..=7109).chain(7201..=7209).collect();

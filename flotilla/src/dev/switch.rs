@@ -1,8 +1,7 @@
-//! A network with a switch, around any other: what `flotilla dev` does to a node that is paused or cut off.
+//! A network wrapper with which `flotilla dev` pauses or partitions a node.
 //!
-//! Held, it is that of a process that was paused: bytes rest where they are, and go on when the switch opens again. Cut,
-//! it is a cable that was pulled: connections break for good and new ones fail, in both directions. The node behind the
-//! switch runs on in both cases, and finds that others are silent.
+//! When held, it acts like a paused process: bytes stay buffered until the switch opens. When cut, it acts like a pulled
+//! cable: connections break permanently and new ones fail, in both directions. The node keeps running in both cases.
 
 use futures_util::future::BoxFuture;
 use futures_util::task::AtomicWaker;
@@ -19,15 +18,15 @@ use tokio::sync::watch;
 /// What a switch lets through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Position {
-    /// Everything.
+    /// All traffic passes.
     Open,
-    /// Nothing for the time being.
+    /// Traffic is delayed.
     Held,
-    /// Nothing, and connections are lost.
+    /// Traffic is blocked, and connections break.
     Cut,
 }
 
-/// See the [module](self). Clones share the switch.
+/// A network that can be paused or cut. Clones share the switch.
 #[derive(Clone)]
 pub(super) struct SwitchedNetwork {
     network: Arc<dyn Network>,
@@ -36,11 +35,11 @@ pub(super) struct SwitchedNetwork {
 
 struct Switch {
     position: watch::Sender<Position>,
-    /// Those that were made since the last cut. The lock is held while the switch turns, so that none slips through.
+    /// Connections made since the last cut. Locked while the switch changes, so that none is missed.
     connections: Mutex<Vec<Weak<Connection>>>,
 }
 
-/// What a switch and a stream have in common.
+/// State shared by the switch and a stream.
 #[derive(Default)]
 struct Connection {
     is_broken: AtomicBool,
@@ -55,7 +54,7 @@ impl SwitchedNetwork {
         Self { network, switch: Arc::new(switch) }
     }
 
-    /// Turns the switch, for connections that there are as for new ones.
+    /// Sets the switch for existing and new connections.
     pub(super) fn turn(&self, position: Position) {
         let mut connections = self.switch.connections.lock().unwrap_or_else(PoisonError::into_inner);
         self.switch.position.send_replace(position);
@@ -69,7 +68,7 @@ impl SwitchedNetwork {
         }
     }
 
-    /// Opens the switch where it is held.
+    /// Opens the switch if it is held.
     pub(super) fn release(&self) {
         let is_held = *self.switch.position.borrow() == Position::Held;
         if is_held {
@@ -79,11 +78,11 @@ impl SwitchedNetwork {
 }
 
 impl Switch {
-    /// Where the switch stands once it is not held.
+    /// Waits until the switch is not held, and returns its position.
     async fn released(&self) -> Position {
         let mut position = self.position.subscribe();
         let released = position.wait_for(|position| *position != Position::Held).await;
-        // An error would mean that the sender is gone, which lives in `self`.
+        // Cannot fail: the sender lives in `self`.
         released.map_or(Position::Cut, |position| *position)
     }
 
@@ -143,7 +142,7 @@ impl Listener for SwitchedListener {
             loop {
                 let _open_or_cut = self.switch.released().await;
                 let (stream, peer) = self.listener.accept().await?;
-                // Behind a cut cable its end is all that the peer is to see.
+                // While cut, the peer only sees the connection close.
                 if let Ok(stream) = self.switch.connect(stream) {
                     return Ok((stream, peer));
                 }
@@ -163,9 +162,9 @@ struct SwitchedStream {
 }
 
 impl SwitchedStream {
-    /// Ready while bytes may pass; an error once the connection is broken. `waker` hears of the next turn.
+    /// Ready while bytes may pass; an error once the connection is broken. `waker` is woken when the switch changes.
     fn poll_passage(&self, waker: &AtomicWaker, task: &Waker) -> Poll<io::Result<()>> {
-        // Before the look: a turn in between is not missed.
+        // Register before checking, so that no change is missed.
         waker.register(task);
         if self.connection.is_broken.load(Ordering::Acquire) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
@@ -215,7 +214,7 @@ impl AsyncWrite for SwitchedStream {
         Pin::new(&mut self.stream).poll_flush(context)
     }
 
-    /// A connection can be given up whatever the switch says: a paused node is to end when it is told to.
+    /// Ignores the switch, so that a paused node can still shut down.
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
@@ -229,10 +228,10 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::time::timeout;
 
-    /// Longer than anything takes in a simulation whose links carry all at once.
+    /// Longer than anything takes on instant simulated links.
     const LONG: Duration = Duration::from_secs(60);
 
-    /// A host `near` behind a switch, one without, and a connection between them, begun by either.
+    /// A host `near` behind a switch, and a host without one.
     struct Pair {
         near: SwitchedNetwork,
         far: Arc<dyn Network>,
@@ -248,7 +247,7 @@ mod tests {
             Self { near, far, near_listener: near_listener.unwrap(), far_listener: far_listener.unwrap() }
         }
 
-        /// A connection that `near` begins, one that it accepts; its own end comes first.
+        /// An outbound and an inbound connection of `near`; its own end comes first.
         async fn connect(&mut self) -> [(Box<dyn Stream>, Box<dyn Stream>); 2] {
             let (begun, accepted) = tokio::join!(self.near.connect("far:1"), self.far_listener.accept());
             let (other, own) = tokio::join!(self.far.connect("near:1"), self.near_listener.accept());
@@ -263,8 +262,7 @@ mod tests {
         assert_eq!(&heard, b"word");
     }
 
-    /// Whatever rests while the switch is held arrives when it opens, in both directions, and nothing is lost; new
-    /// connections wait as well.
+    /// Bytes sent while the switch is held arrive when it opens, in both directions; new connections wait too.
     #[tokio::test(start_paused = true)]
     async fn held_bytes_arrive_later() {
         let mut pair = Pair::new().await;
@@ -295,7 +293,7 @@ mod tests {
         pair.connect().await;
     }
 
-    /// A cut breaks every connection for good, also one whose reader waits, and no other can be made until the switch opens.
+    /// A cut breaks every connection, even with a blocked reader, and prevents new ones until the switch opens.
     #[tokio::test(start_paused = true)]
     async fn a_cut_breaks_connections() {
         let mut pair = Pair::new().await;

@@ -1,4 +1,4 @@
-//! A cluster as `flotilla dev` runs it, whose nodes are harmed one by one.
+//! Tests that inject faults into the nodes of a `flotilla dev` cluster.
 
 use super::*;
 use crate::status::survey::HttpReader;
@@ -9,19 +9,19 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// How long a condition may take that a working cluster reaches in seconds: a busy machine makes a test slow, not red.
+/// Timeout for conditions that normally take seconds, generous for busy machines.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The pause between two looks at a condition.
+/// The poll interval.
 const PACE: Duration = Duration::from_millis(20);
 
-/// What each node may open.
+/// The open-file limit per node.
 const FILES: usize = 3_000;
 
-/// Tells the trials of this process apart.
+/// Distinguishes the test clusters of this process.
 static TRIALS: AtomicU32 = AtomicU32::new(0);
 
-/// Looks until `look` finds something.
+/// Polls until `look` returns a value.
 async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
     let until = Instant::now() + PATIENCE;
     loop {
@@ -33,7 +33,7 @@ async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> 
     }
 }
 
-/// Three nodes with a group of data, and what is asked of them from outside.
+/// A three-node cluster with one data group, and a client for it.
 struct Trial {
     args: DevArgs,
     http: reqwest::Client,
@@ -46,7 +46,7 @@ struct Trial {
 
 impl Trial {
     async fn start() -> Self {
-        // Below the ports that the system hands out by itself. Each trial begins its search elsewhere.
+        // Below the ephemeral port range. Each cluster starts its search at another port.
         let serial = std::process::id().wrapping_add(TRIALS.fetch_add(17, Ordering::Relaxed));
         let first = 12_000 + u16::try_from(serial % 40).expect("less than 40") * 200;
         let on_port =
@@ -71,7 +71,7 @@ impl Trial {
         status.groups.into_iter().find(|group| group.id == 1)
     }
 
-    /// Which of `nodes` leads, once one does that a quorum has confirmed.
+    /// Waits for a quorum-confirmed leader among `nodes`.
     async fn leader(&self, nodes: &[u16]) -> u16 {
         eventually("one of them leads", async || {
             for &node in nodes {
@@ -93,7 +93,7 @@ impl Trial {
         self.playground.nodes().iter().map(|node| node.state).collect()
     }
 
-    /// Writes `key` through `node`, sooner or later.
+    /// Writes `key` through `node`, with retries.
     async fn put(&self, node: u16, key: &str) {
         let url = format!("http://{}/v1/kv/{key}", self.args.http(node));
         eventually("the write is acknowledged", async || {
@@ -103,7 +103,7 @@ impl Trial {
         .await;
     }
 
-    /// Reads `key` through `node`, sooner or later.
+    /// Reads `key` through `node`, with retries.
     async fn reads(&self, node: u16, key: &str) {
         let url = format!("http://{}/v1/kv/{key}", self.args.http(node));
         eventually("the key is read", async || {
@@ -148,8 +148,8 @@ async fn a_leader_is_cut_off_and_rejoins() {
     trial.end().await;
 }
 
-/// A node that was stopped is no failure of the cluster, and starts again on its data and ports; a paused one answers
-/// only once it resumes. The cluster ends in good order whatever its nodes are at.
+/// A stopped node restarts on its data and ports; a paused one answers only after resuming. The cluster shuts down cleanly
+/// in any state.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_stop_and_pause() {
     let trial = Trial::start().await;

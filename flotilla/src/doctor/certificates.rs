@@ -1,20 +1,19 @@
-//! Certificates that end: from then on nobody who checks them connects.
+//! Checks for certificates that are about to expire.
 
 use super::finding::Finding;
 use service_cli::terminal::human_time;
 
-/// Before its end a certificate is worth a word for so long, and then a louder one, in seconds: as the alerts in `deploy/` have it.
+/// Seconds before expiry at which to warn, and to report as bad; the same as the alerts in `deploy/`.
 const SOON: f64 = 14.0 * 24.0 * 3_600.0;
 const VERY_SOON: f64 = 3.0 * 24.0 * 3_600.0;
 
-/// And for no more than these parts of its lifetime: one that lasts a day is renewed by a program, not in two weeks' time.
+/// The thresholds are capped at these fractions of the lifetime, since short-lived certificates are renewed automatically.
 const SOON_PART: f64 = 0.25;
 const VERY_SOON_PART: f64 = 0.1;
 
 const ADVICE: &str = "make new ones, as by flotilla cert, and put them in the place of the old: they hold within seconds, without a restart";
 
-/// What is to be said of the certificates of `whom`, of which the first has so many seconds `left` of its `lifetime`, which is
-/// infinite where it is not known.
+/// The finding for `whom`'s first certificate to expire, with `left` seconds of its `lifetime` (infinite if unknown).
 pub(super) fn judge(whom: &str, left: f64, lifetime: f64) -> Finding {
     let time = human_time((left.abs() * 1e3) as u64);
     let saw = match left > 0.0 {
@@ -33,7 +32,7 @@ mod tests {
     use super::super::finding::Level;
     use super::*;
 
-    /// The nearer the end, the louder the word, by days and by the part of the lifetime that is left.
+    /// Severity rises towards expiry, by days and by the fraction of the lifetime left.
     #[test]
     fn ends_are_judged() {
         let of = |days: f64, lifetime: f64| judge("n1", days * 86_400.0, lifetime * 86_400.0);

@@ -1,4 +1,4 @@
-//! A cluster that runs, judged by what its nodes say of themselves. Asks nobody: what was heard comes in, findings go out.
+//! Evaluates a running cluster from its nodes' reports. Does no I/O.
 
 use super::finding::Finding;
 use super::{balance, certificates};
@@ -12,29 +12,29 @@ use service_host::{CLOCK_SKEW_MS_MAX, ClockSkew};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A sync that takes longer holds up every write that waits for it.
+/// Slower syncs delay every write.
 const SYNC_TIME_MAX: Duration = Duration::from_millis(100);
 
-/// More of the files and sockets that a process may have open are a warning.
+/// Warn above this fraction of the open-file limit.
 const FILES_SHARE_MAX: f64 = 0.9;
 
-/// By how much a node's clock is ahead of this machine's, and how far that may be off.
+/// A node's clock offset from this machine's, with its error bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ahead {
     pub(crate) ms: i64,
     pub(crate) within_ms: i64,
 }
 
-/// What else a node that answers was asked.
+/// A node's data beyond its status.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Answers {
-    /// None where it does not tell the time.
+    /// `None` if the node reports no time.
     pub(crate) clock: Option<Ahead>,
     pub(crate) metrics: Metrics,
     pub(crate) limits: Option<ClusterLimits>,
 }
 
-/// Everything that is known of a cluster: `answers` by node.
+/// All findings for a cluster; `answers` is keyed by node.
 pub(crate) fn examine(
     survey: &Survey,
     map: Option<&MapJson>,
@@ -53,7 +53,7 @@ pub(crate) fn examine(
     findings
 }
 
-/// Whether nodes answer here, and by the map's word each other.
+/// Checks that nodes are reachable from here and, according to the map, from each other.
 fn reach(reports: &[Report], map: Option<&MapJson>) -> Vec<Finding> {
     let mut silent: BTreeMap<Option<Remedy>, Vec<String>> = BTreeMap::new();
     for report in reports.iter().filter(|report| report.status.is_none()) {
@@ -69,7 +69,7 @@ fn reach(reports: &[Report], map: Option<&MapJson>) -> Vec<Finding> {
     vec![hearing(reports, map)]
 }
 
-/// What to do about nodes that do not answer this command, all for one reason.
+/// The finding for nodes that fail to respond for the same reason.
 fn unanswered(remedy: Option<Remedy>, silent: &[String]) -> Finding {
     let check = match remedy {
         None => "ports",
@@ -77,13 +77,13 @@ fn unanswered(remedy: Option<Remedy>, silent: &[String]) -> Finding {
         Some(Remedy::Authority | Remedy::Plain | Remedy::Certificate) => "certificates",
     };
     let advice = remedy.map_or(
-        "start it with the directory that it had; where it runs, see whether a firewall lies between",
+        "start it with the directory that it had; where it runs, check for a firewall",
         Remedy::advice,
     );
     Finding::bad(check, format!("no answer from {}", silent.join("; ")), advice)
 }
 
-/// Whether nodes that answer here are heard by each other.
+/// Checks that nodes which respond here also reach each other.
 fn hearing(reports: &[Report], map: Option<&MapJson>) -> Finding {
     let answers = |id| reports.iter().any(|report| report.id == Some(id));
     let cut_off = map.into_iter().flat_map(|map| &map.nodes);
@@ -98,7 +98,7 @@ fn hearing(reports: &[Report], map: Option<&MapJson>) -> Finding {
     Finding::ok("ports", format!("{} nodes answer", reports.len()))
 }
 
-/// Whether every group can be read and written, and has all its replicas.
+/// Checks that every group serves reads and writes and has all its replicas.
 fn serving(ClusterHealth { groups, .. }: &ClusterHealth) -> Finding {
     let failing: Vec<String> =
         groups.iter().filter(|it| !it.serves()).map(|it| format!("g{}", it.id)).collect();
@@ -132,8 +132,8 @@ fn outliers(clocks: &[(u64, Ahead)], node_count: usize) -> Option<Vec<(u64, i64)
         .then(|| outliers.map(|(node, clock)| (*node, clock.ms - median.ms)).collect())
 }
 
-/// Names the nodes whose clocks differ from the majority's. Where no majority answers here and agrees, it goes by what the nodes have
-/// measured themselves, and failing that says which clocks are furthest apart.
+/// Names the nodes whose clocks differ from the majority's. Without an agreeing majority, uses the nodes' own measurements,
+/// or else reports the clocks furthest apart.
 fn clocks(answers: &BTreeMap<u64, Answers>, node_count: usize) -> Finding {
     let advice = "have chrony or systemd-timesyncd set the clocks; data is safe, and so are schedules while most clocks are right";
     let clocks = answers.iter().filter_map(|(node, answers)| Some((*node, answers.clock?)));
@@ -162,7 +162,7 @@ fn clocks(answers: &BTreeMap<u64, Answers>, node_count: usize) -> Finding {
     Finding::ok("clocks", format!("{} nodes within {} ms of each other", clocks.len(), apart + within))
 }
 
-/// What a node has room for, by its own word.
+/// Checks a node's reported free memory and disk space.
 fn room(status: &NodeStatus) -> Finding {
     let node = status.id;
     let mut saw = format!("n{node} takes {} of memory", human_bytes(status.memory_rss_bytes));
@@ -172,7 +172,7 @@ fn room(status: &NodeStatus) -> Finding {
     }
     match Shortage::of(status) {
         Some(Shortage::RefusesData(reasons)) => {
-            let advice = "delete keys, or give the node more: it takes writes again by itself";
+            let advice = "delete keys, or give the node more: it resumes accepting writes automatically";
             Finding::bad("room", format!("n{node} takes no new data: {}", reasons.join("; ")), advice)
         }
         Some(Shortage::DiskLow(_)) => {
@@ -182,14 +182,14 @@ fn room(status: &NodeStatus) -> Finding {
     }
 }
 
-/// How long the log's syncs took since the node started.
+/// Checks the log's sync latency since the node started.
 fn syncs(node: u64, metrics: &Metrics) -> Option<Finding> {
     let times = metrics.histogram("flotilla_log_sync_seconds", |_| true);
     let (usual, slowest) = (times.quantile(0.5)?, times.quantile(0.99)?);
     let saw = format!("n{node}'s syncs take {usual:.1?}, 1 of 100 more than {slowest:.1?}");
     Some(match slowest > SYNC_TIME_MAX {
         true => {
-            let advice = "every write waits for a majority of disks: look for what else writes to this one, or exchange it";
+            let advice = "every write waits for a majority of disks: check what else writes to this disk, or replace it";
             Finding::warning("disk", saw, advice)
         }
         false => Finding::ok("disk", saw),
@@ -209,23 +209,23 @@ fn files(node: u64, metrics: &Metrics) -> Option<Finding> {
     })
 }
 
-/// Until when a node's certificates are good, by its own clock; none where it shows none.
+/// Checks certificate expiry by the node's own clock; `None` if it has no certificate.
 fn certificate(node: u64, metrics: &Metrics) -> Option<Finding> {
     let expires = metrics.sum("flotilla_certificate_expires_timestamp_seconds")?;
     let left = expires - metrics.sum("flotilla_clock_seconds")?;
-    // Nodes of older builds do not tell.
+    // Older builds do not report this.
     let not_before = metrics.sum("flotilla_certificate_not_before_timestamp_seconds");
     let lifetime = expires - not_before.unwrap_or(f64::NEG_INFINITY);
     left.is_finite().then(|| certificates::judge(&format!("n{node}"), left, lifetime))
 }
 
-/// What should be the same on all nodes.
+/// Checks the settings that must be equal on all nodes.
 fn settings(statuses: &[NodeStatus], answers: &BTreeMap<u64, Answers>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let releases = by_value(statuses.iter().map(|status| (status.id, status.version.clone())));
     if releases.len() > 1 {
         let saw = format!("releases differ: {}", told(&releases));
-        findings.push(Finding::warning("settings", saw, "end the upgrade that was begun"));
+        findings.push(Finding::warning("settings", saw, "finish the upgrade"));
     }
     let limits = answers.iter().filter_map(|(node, answers)| {
         let ClusterLimits { key_bytes_max, value_bytes_max, batch_bytes_max } = answers.limits?;
@@ -234,7 +234,7 @@ fn settings(statuses: &[NodeStatus], answers: &BTreeMap<u64, Answers>) -> Vec<Fi
     let limits = by_value(limits);
     if limits.len() > 1 {
         let saw = format!("limits of keys/values/batches differ: {}", told(&limits));
-        let advice = "give all nodes the same limits: what one takes, another refuses";
+        let advice = "give all nodes the same limits: otherwise one node rejects what another accepts";
         findings.push(Finding::bad("settings", saw, advice));
     }
     if findings.is_empty() {
@@ -271,7 +271,7 @@ mod tests {
         Answers { clock, metrics: Metrics::parse(page), limits: Some(ClusterLimits::default()) }
     }
 
-    /// Clocks are compared with each other, not with this machine's, and what cannot be told apart is no finding.
+    /// Clocks are compared with each other, not with this machine's; differences within the error bound are ignored.
     #[test]
     fn clocks_are_compared() {
         let level = |ahead: [i64; 2]| {
@@ -297,7 +297,7 @@ mod tests {
         assert!(saw(&[-5_000, 0, 9_000]).contains("no majority"));
     }
 
-    /// A node without room, one with little, a slow disk and scarce files are each found, with what to do.
+    /// A full or nearly full node, a slow disk and few free descriptors are each reported with advice.
     #[test]
     fn what_a_node_lacks() {
         let disk_room = Some(DiskRoomStatus { room_bytes: 9, needed_bytes: 5, total_bytes: 99, low: true });
@@ -331,7 +331,7 @@ mod tests {
         assert_eq!(level(of_a_day), Some(Level::Ok));
     }
 
-    /// A node that does not answer is told with what helps: one that is down is started, one that refuses this command is not.
+    /// Advice for an unresponsive node depends on whether it is down or rejects this command.
     #[test]
     fn silence_has_its_reason() {
         let report = |id, remedy| Report {
@@ -357,7 +357,7 @@ mod tests {
         );
     }
 
-    /// What differs between nodes is told by its value, with the nodes that have it.
+    /// Differing settings are listed by value, with their nodes.
     #[test]
     fn settings_are_compared() {
         let status = |id, version: &str| NodeStatus { id, version: version.into(), ..NodeStatus::default() };

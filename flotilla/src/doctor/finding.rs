@@ -1,29 +1,29 @@
-//! What an examination found: what was looked at, what was seen, and what to do about it.
+//! The result of a check: its subject, the observation and the advice.
 
 use serde::Serialize;
 use service_cli::terminal::columns;
 
-/// How bad it is.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Level {
-    /// As it should be.
+    /// No problem.
     Ok,
-    /// Works, and will be missed one day.
+    /// Works now, but may cause trouble.
     Warning,
-    /// Does not work, or will not.
+    /// Broken, or about to break.
     Bad,
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Finding {
     pub(crate) level: Level,
-    /// What was looked at: `clocks`, `disk` and so on.
+    /// The check's name: `clocks`, `disk` and so on.
     pub(crate) check: &'static str,
-    /// What was seen, with its node where it is one's own.
+    /// The observation, naming the node if it concerns one.
     pub(crate) saw: String,
-    /// What to do; none where nothing is to be done.
+    /// The suggested fix, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) advice: Option<String>,
 }
@@ -42,7 +42,7 @@ impl Finding {
     }
 }
 
-/// A line for each finding, and under it what to do.
+/// One line per finding, followed by its advice.
 pub(crate) fn to_text(findings: &[Finding]) -> String {
     let mut rows = Vec::new();
     for Finding { level, check, saw, advice } in findings {
@@ -57,7 +57,7 @@ pub(crate) fn to_text(findings: &[Finding]) -> String {
     columns(&rows)
 }
 
-/// An object for each, a line each.
+/// One JSON object per line.
 pub(crate) fn to_json(findings: &[Finding]) -> String {
     let line = |finding| serde_json::to_string(finding).expect("plain data with text keys is JSON") + "\n";
     findings.iter().map(line).collect()

@@ -18,7 +18,7 @@ const CHECK: &str = "members";
 const START_ALL: &str = "a new cluster forms once all its members run at the same time, each with its own node id and the same \
                          members, and reach each other's peer_listen";
 
-/// What the peers of this machine's node show.
+/// The results of probing the local node's peers.
 #[derive(Default)]
 pub(super) struct PeerFindings {
     pub(super) findings: Vec<Finding>,

@@ -1,5 +1,4 @@
-//! This machine, before a node starts on it for the first time or beside one that runs: what the node of a configuration
-//! would meet. Leaves nothing behind.
+//! Checks this machine for the configured node, before its first start or while it runs. Leaves no files behind.
 
 use super::certificates;
 use super::finding::{Finding, Level};
@@ -23,30 +22,30 @@ use tls::Tls;
 use tokio::process::Command;
 use tokio::time::Instant;
 
-/// How many syncs are timed, and how much is written before each: a record of the log with a few writes.
+/// The number of timed syncs, and the bytes written before each: a small log record.
 const SYNCS: usize = 50;
 const SYNC_BYTES: usize = 4 << 10;
 
-/// Below this a lone writer comes to fewer than a hundred writes a second.
+/// With slower syncs, a single writer gets under 100 writes per second.
 const SYNC_TIME_MAX: Duration = Duration::from_millis(10);
 
-/// With less, a node that has just started is short of room.
+/// Minimum free disk space for a new node.
 const ROOM_BYTES_MIN: u64 = 256 << 20;
 
-/// With as many files and sockets a node needs to bound nothing.
+/// The open-file limit at which a node need not cap its connections.
 const FILES_WANTED: usize = 8_320;
 
-/// With less memory a node refuses data early: a part of it is never given to keys.
+/// With less memory a node rejects data early, since part of it is reserved.
 const MEMORY_BYTES_MIN: u64 = 1 << 30;
 
-/// Looks at everything. `running` is what answers where the node is to listen, `files` how many this process may open.
+/// Runs all checks. `running` is the status of the node at the configured address, and `files` the open-file limit.
 pub(super) async fn examine(
     config: &Config,
     running: Option<NodeStatus>,
     files: usize,
     own_address: OwnAddress,
 ) -> Vec<Finding> {
-    // A node that is not found at its address may well be what holds its ports.
+    // A node that is not found at its address may itself hold the ports.
     let is_unidentified = own_address == OwnAddress::Wrong && running.is_none();
     let ports =
         Some(ports(config, running.as_ref())).filter(|ports| !is_unidentified || ports.level == Level::Ok);
@@ -74,7 +73,7 @@ fn token_file(config: &Config) -> Option<Finding> {
     })
 }
 
-/// Whether traces arrive, where they are sent anywhere.
+/// Checks that the trace collector accepts traces, if one is configured.
 async fn collector(config: &Config) -> Option<Finding> {
     let url = config.traces.url().ok()??;
     let host = url.host_str().unwrap_or_default().to_owned();
@@ -83,12 +82,12 @@ async fn collector(config: &Config) -> Option<Finding> {
         Err(why) => Finding::warning(
             "traces",
             format!("{host} does not take them: {why}"),
-            "see whether a collector listens at traces.endpoint for OTLP over HTTP: mostly at port 4318, for 4317 is gRPC's",
+            "see whether a collector listens at traces.endpoint for OTLP over HTTP: usually port 4318; 4317 is for gRPC",
         ),
     })
 }
 
-/// Whether the node can listen where it is to.
+/// Checks that the node can bind its ports.
 fn ports(config: &Config, running: Option<&NodeStatus>) -> Finding {
     let nodes = [config.peer_listen.as_str(), &config.http_listen];
     let addresses: Vec<&str> =
@@ -101,16 +100,16 @@ fn ports(config: &Config, running: Option<&NodeStatus>) -> Finding {
     if taken.is_empty() {
         return Finding::ok("ports", format!("free: {}", addresses.join(", ")));
     }
-    let advice = "stop what listens there (ss -ltnp names it), or say another address in peer_listen, http_listen or \
+    let advice = "stop what listens there (ss -ltnp names it), or set another address in peer_listen, http_listen or \
                   services.….listen";
     Finding::bad("ports", format!("cannot listen on {}", taken.join("; ")), advice)
 }
 
-/// Whether the data directory may be written to, has room, and is quick to sync.
+/// Checks that the data directory is writable, has free space and syncs quickly.
 fn disk(config: &Config, data: &Path) -> Vec<Finding> {
     let path = data.display();
     if let Err(why) = ownership::check(NodeId(config.node), data) {
-        return vec![Finding::bad("disk", why.to_string(), "or say another directory in data")];
+        return vec![Finding::bad("disk", why.to_string(), "or set data to another directory")];
     }
     let mut findings = Vec::new();
     match SledDisk::room_in(data) {
@@ -126,7 +125,7 @@ fn disk(config: &Config, data: &Path) -> Vec<Finding> {
                 _ if bytes < config.storage.low_room_bytes => Finding::warning(
                     "disk",
                     saw,
-                    "make room: the node will say from its start that there is little",
+                    "free disk space: the node will warn of low space from the start",
                 ),
                 _ => Finding::ok("disk", saw),
             });
@@ -148,7 +147,7 @@ fn disk(config: &Config, data: &Path) -> Vec<Finding> {
     findings
 }
 
-/// How long a sync takes in `folder`, several times over, the quickest first.
+/// Times several syncs in `folder`, fastest first.
 fn sync_times(folder: &Path) -> io::Result<Vec<Duration>> {
     let mut file: File = tempfile::tempfile_in(folder)?;
     let mut times = Vec::with_capacity(SYNCS);
@@ -190,7 +189,7 @@ fn open_files(files: usize) -> Finding {
     }
 }
 
-/// What the container or the machine has, or the configuration grants; nothing where the system does not tell.
+/// Checks the memory limit of the container, machine or configuration; `None` if unknown.
 fn memory(config: &Config) -> Option<Finding> {
     let (bytes, whose) = memory_bound(config.memory_bytes_max)?;
     let saw = format!("the node may take {} ({whose})", human_bytes(bytes));
@@ -204,8 +203,8 @@ fn memory(config: &Config) -> Option<Finding> {
     })
 }
 
-/// Whether the node could encrypt by the files that it is to read, whether others would take its certificate, and for how long; none
-/// where it is to encrypt nothing.
+/// Checks that the TLS files are usable, and that the certificate is acceptable to others and not expiring; `None` without
+/// TLS.
 fn certificate(config: &Config, own_address: OwnAddress) -> Option<Finding> {
     match Tls::new(config.tls.mode, config.tls.settings()) {
         Ok(tls) if !tls.is_peer() => Some(Finding::warning(
@@ -226,10 +225,10 @@ fn certificate(config: &Config, own_address: OwnAddress) -> Option<Finding> {
     }
 }
 
-/// Why others would refuse the node's certificate, by the authority that it trusts itself and the addresses that they know.
+/// Why others would reject the certificate, judged by the node's own authority and addresses.
 fn refused(config: &Config, tls: &Tls, own_address: OwnAddress) -> Option<Finding> {
     if let Some(flaw) = tls.flaw() {
-        let advice = "other nodes refuse this one with it, and so does whoever trusts tls.authority";
+        let advice = "other nodes refuse this one with it, and so does any client that trusts tls.authority";
         return Some(Finding::bad("certificates", flaw.to_string(), advice));
     }
     let Address { peer, http } = config.own_address();
@@ -248,18 +247,18 @@ fn refused(config: &Config, tls: &Tls, own_address: OwnAddress) -> Option<Findin
     Some(Finding::bad("certificates", saw, advice))
 }
 
-/// Whether something sets the clock, as systemd knows of whichever program does.
+/// Asks systemd whether the clock is synchronised.
 async fn clock() -> Finding {
     let asked =
         Command::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]).output().await;
     match asked.as_ref().map(|asked| asked.stdout.trim_ascii()) {
-        Ok(b"yes") => Finding::ok("clocks", "the clock is set by the network's time"),
+        Ok(b"yes") => Finding::ok("clocks", "the clock is synchronised by NTP"),
         Ok(b"no") => Finding::warning(
             "clocks",
             "nothing sets this machine's clock",
             "install chrony, or enable systemd-timesyncd: schedules and logs go by the clock",
         ),
-        Ok(_) | Err(_) => Finding::ok("clocks", "whether something sets the clock is not known here"),
+        Ok(_) | Err(_) => Finding::ok("clocks", "cannot tell whether the clock is synchronised"),
     }
 }
 
@@ -269,7 +268,7 @@ mod tests {
     use crate::config;
     use rcgen::{CertificateParams, KeyPair};
 
-    /// A port that is taken is named, unless by the very node; a free one is not.
+    /// A port in use is reported, unless the node itself holds it.
     #[test]
     fn taken_ports() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -285,7 +284,7 @@ mod tests {
         assert_eq!(ports(&config, None).level, Level::Ok);
     }
 
-    /// A directory that is not there yet is looked at where it will be, and nothing is left there.
+    /// A missing directory is checked at its parent, and nothing is left there.
     #[test]
     fn the_disk_is_left_as_it_was() {
         let scratch = tempfile::tempdir().expect("a directory");
@@ -318,8 +317,7 @@ mod tests {
         }
     }
 
-    /// A certificate that others would refuse is found before they do: one that another authority has signed, and one for other hosts
-    /// than those where the node is looked for.
+    /// A certificate signed by another authority, or for other hosts, is reported.
     #[test]
     fn certificates_are_tried() {
         let (scratch, other) =
@@ -364,7 +362,7 @@ mod tests {
         }
     }
 
-    /// Slow syncs, little memory and few files are found by their figures.
+    /// Slow syncs, little memory and a low open-file limit are reported.
     #[test]
     fn judgements() {
         let level = |ms| judge_syncs(Path::new("/"), vec![Duration::from_millis(ms); 3]).level;

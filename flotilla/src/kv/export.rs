@@ -18,28 +18,28 @@ use target::Target;
 
 pub(crate) const ABOUT: &str = "Write keys and values to a file
 
-The file's ending tells the format, in any letter case: .csv, .tsv or .jsonl, unless --format does. An import of the
-file gives the same keys and values: what a format cannot hold is refused. In a csv, what a spreadsheet would calculate
-has an apostrophe before it, which an import takes away.
+The file's extension selects the format, in any letter case: .csv, .tsv or .jsonl, unless --format is given. An import of the
+file gives the same keys and values: what a format cannot hold is refused. In a csv, text that looks like a formula
+gets a leading apostrophe, which an import removes.
 
-The file is written under a temporary name beside its place and renamed when it is complete, so that a failed or
+The file is written under a temporary name and renamed when it is complete, so that a failed or
 interrupted export leaves an earlier one as it was. A link is followed; devices and pipes are refused: - writes to
-standard output, and then no summary. All formats but lines are in byte order of the keys. lines restores a file that
+standard output, without a summary. All formats but lines are in byte order of the keys. lines restores a file that
 was imported as lines, in the order of its line numbers; it is sorted in memory. Of equal lines only the last comes
-back, empty lines do not, and a last line without a line break gains one. The export is no snapshot: what is written
-meanwhile may be in it or not.";
+back, empty lines do not, and a last line without a line break gains one. The export is not a snapshot: concurrent
+writes may or may not be included.";
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {
     /// The file, replaced only when the export is complete; - for standard output
     file: PathBuf,
-    /// Only keys that start so
+    /// Only keys with this prefix
     #[arg(long, default_value = "")]
     prefix: OsString,
-    /// What a line means [default: what the file's ending says, jsonl where it has none]
+    /// File format [default: what the file's ending says, jsonl where it has none]
     #[arg(long, value_enum)]
     format: Option<Format>,
-    /// Write each byte as it is, for tsv and lines; an import takes that with --raw
+    /// Write bytes unescaped, for tsv and lines; import such a file with --raw
     #[arg(long)]
     raw: bool,
 }
@@ -54,7 +54,7 @@ pub(crate) async fn run(client: &Client, output: OutputFormat, args: ExportArgs)
     if file.as_os_str() == "-" {
         return write(client, Target::stdout(), &prefix, format, rendering).await.map(drop);
     }
-    // Only a file has something to tidy away. Caught before it is made, so that no signal comes in between.
+    // Only a file needs cleanup. Catch signals before creating it.
     let mut signals = Signals::catch()?;
     let target = Target::file(&file)?;
     let keys = tokio::select! {
@@ -67,7 +67,7 @@ pub(crate) async fn run(client: &Client, output: OutputFormat, args: ExportArgs)
     Ok(output.write(format!("{keys} keys exported"), json!({"keys": keys}))?)
 }
 
-/// The format that a file's ending stands for. Who opens the file takes it for what its ending says.
+/// The format that the file's extension implies.
 fn of_ending(file: &Path) -> Result<Format, Failure> {
     match (Format::of_ending(file), file.extension()) {
         (Some(format), _) => Ok(format),
@@ -80,7 +80,7 @@ fn of_ending(file: &Path) -> Result<Format, Failure> {
     }
 }
 
-/// Writes everything to `target` and completes it; says how many keys there were.
+/// Writes all keys to `target`, completes it, and returns the key count.
 async fn write(
     client: &Client,
     mut target: Target,
@@ -98,7 +98,7 @@ async fn write(
         target.write(&line)
     };
     let (mut scan, mut keys) = (client.scan(range), 0);
-    // Lines wait for the end: they are written in the order of their numbers.
+    // The lines format is buffered, to be sorted by line number.
     let mut numbered = Vec::new();
     while let Some(page) = scan.next_page().await? {
         keys += page.records.len() as u64;
@@ -118,7 +118,7 @@ async fn write(
     Ok(keys)
 }
 
-/// The line number that an import as lines stored, or what is wrong with the value.
+/// Parses the line number that an import as lines stored.
 fn line_number(key: &[u8], value: &[u8]) -> Result<u64, String> {
     let number = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
     number.ok_or_else(|| {
@@ -130,7 +130,7 @@ fn line_number(key: &[u8], value: &[u8]) -> Result<u64, String> {
 mod tests {
     use super::*;
 
-    /// An ending tells the format, none at all stands for jsonl, and one that tells nothing is refused with those that do.
+    /// The extension selects the format; none means jsonl, and an unknown one is rejected.
     #[test]
     fn endings_tell_formats() {
         for (file, format) in [("a.CSV", Format::Csv), ("a.b/keys", Format::Jsonl), ("-", Format::Jsonl)] {

@@ -1,12 +1,11 @@
-//! The formats of files to import and to export: what they are called, which endings stand for them, and what text in
-//! them must bear.
+//! Import and export formats: their names, file extensions and rules for text.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-/// What a line of a file means.
+/// The format of an import or export file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
     /// The line is a key; its value is its line number, from 1
@@ -14,14 +13,14 @@ pub(crate) enum Format {
     Lines,
     /// Key, tab, value
     Tsv,
-    /// Key and value as spreadsheets write them, between commas, semicolons or tabs, in quotes where needed
+    /// Key and value separated by a comma, semicolon or tab, quoted if needed
     Csv,
     /// {"key": …, "value": …, "b64": false}; with "b64": true both are in base64
     #[value(alias = "ndjson")]
     Jsonl,
 }
 
-/// The endings of files that tell their format, in any letter case.
+/// File extensions and their formats; case-insensitive.
 const ENDINGS: [(&str, Format); 5] = [
     ("csv", Format::Csv),
     ("tsv", Format::Tsv),
@@ -30,37 +29,36 @@ const ENDINGS: [(&str, Format); 5] = [
     ("ndjson", Format::Jsonl),
 ];
 
-/// The mark that a text in UTF-8 may begin with, which is not part of it.
+/// The optional UTF-8 prefix, which is not part of the text.
 pub(crate) const BYTE_ORDER_MARK: &str = "\u{feff}";
 
 impl Format {
-    /// The format that the file's ending stands for.
+    /// The format that the file's extension implies.
     pub(crate) fn of_ending(file: &Path) -> Option<Self> {
         let ending = file.extension()?.to_str()?.to_ascii_lowercase();
         ENDINGS.iter().find(|(known, _)| *known == ending).map(|(_, format)| *format)
     }
 
-    /// Whether each byte of a key or a value may stand in a line as it is.
+    /// Whether the format supports `--raw`.
     pub(crate) fn has_raw(self) -> bool {
         matches!(self, Self::Tsv | Self::Lines)
     }
 }
 
-/// Whether a text in a table starts as the formulas of spreadsheets do, a plain negative number apart. An apostrophe
-/// before it, which spreadsheets know as the mark of a text, changes nothing about that.
+/// Whether a cell starts like a spreadsheet formula and is not a negative number. Leading apostrophes are ignored.
 pub(crate) fn reads_as_formula(text: &str) -> bool {
     let text = text.trim_start_matches('\'');
     text.trim_start().starts_with(['=', '+', '-', '@']) && !is_number(text)
 }
 
-/// Whether `text` is a number as tables hold them: digits, with a minus, a point or commas.
+/// Whether `text` consists of digits, points and commas, with an optional minus.
 pub(crate) fn is_number(text: &str) -> bool {
     let digits = text.strip_prefix('-').unwrap_or(text);
     digits.starts_with(|first: char| first.is_ascii_digit())
         && digits.chars().all(|it| it.is_ascii_digit() || it == '.' || it == ',')
 }
 
-/// Whether a header's cell is called `name`: letter case and blanks around it make no difference.
+/// Whether a header cell equals `name`, ignoring case and surrounding whitespace.
 pub(crate) fn is_called(cell: &str, name: &str) -> bool {
     cell.trim().to_lowercase() == name.trim().to_lowercase()
 }
@@ -82,7 +80,7 @@ impl JsonPair {
         }
     }
 
-    /// The bytes again, or what is wrong with the base64.
+    /// Decodes the key and value.
     pub(crate) fn bytes(self) -> Result<(Vec<u8>, Vec<u8>), String> {
         let decode = |text: String| match self.b64 {
             true => STANDARD.decode(&text).map_err(|error| format!("base64 is malformed: {error}")),
@@ -96,7 +94,7 @@ impl JsonPair {
 mod tests {
     use super::*;
 
-    /// A file's ending tells its format in any letter case, and other endings tell none.
+    /// Known extensions select a format, in any case.
     #[test]
     fn formats_by_ending() {
         for (file, format) in [
@@ -113,7 +111,7 @@ mod tests {
         }
     }
 
-    /// What a spreadsheet would calculate is told from what it shows as it is.
+    /// Formulas are distinguished from plain text.
     #[test]
     fn formulas_are_recognised() {
         for text in ["=1+2", "+49 30", "-x", "-", "@sum", "'=1", "''@a", "\t=1", "-1+2"] {

@@ -1,8 +1,8 @@
-//! `flotilla kv import`: puts what a file holds, hundreds of lines at a time.
+//! `flotilla kv import`: puts a file's records, hundreds at a time.
 //!
-//! A thread reads and parses ahead within bounds; one task keeps the puts on their way. **The last of several
-//! lines with one key wins**: a line waits until the answer for an earlier line with its key has come, so writes
-//! to one key are made one after the other, in the file's order, while other keys go on.
+//! A thread reads and parses ahead within bounds; one task keeps the puts in flight. **The last of several lines with one
+//! key wins**: a line waits for the reply to an earlier line with its key, so each key is written in file order while other
+//! keys proceed.
 
 mod ahead;
 mod columns;
@@ -38,26 +38,26 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
 
-pub(crate) const ABOUT: &str = "Put every line of a file
+pub(crate) const ABOUT: &str = "Import keys and values from a file
 
-Files are taken as people and spreadsheets save them: with a byte-order mark or without, in UTF-8 or UTF-16, with the
-line ends of any system, in letters of either case. What a file leaves open is refused, with its line and the option
+Files are accepted as editors and spreadsheets save them: with a byte-order mark or without, in UTF-8 or UTF-16, with the
+line ends of any system, in letters of either case. Anything ambiguous is refused, with its line and the option
 that decides it: nothing is guessed.
 
-Many lines are on their way at once, each put exactly once. The last of several lines with one key wins: a line
+Many lines are in flight at once, each put exactly once. The last of several lines with one key wins: a line
 waits for the answer to an earlier line with its key. Empty lines are skipped and counted. Every line that was not
 confirmed counts as failed; the first failed lines are named, and the exit code is not 0. After 100 failures,
-or once the cluster does not answer in time, the rest is not tried. An import that ends early says how far it came, and
---from-line goes on there. Importing the same file again is harmless.
+or once the cluster does not answer in time, the rest is not tried. An import that ends early reports where it stopped, and
+--from-line resumes there. Importing the same file again is safe.
 
 With --format lines, equal lines are one key, which keeps the last one's number, and whether the last line ends in a
 line break is not kept: an export of the same keys ends in one.";
 
-/// Records are handed over in chunks of at most this many, or of lines with about this many bytes.
+/// Maximum records, and approximate bytes, per chunk.
 const CHUNK_RECORDS: usize = 256;
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Chunks that wait to be sent.
+/// Maximum queued chunks.
 const CHUNKS_AHEAD: usize = 8;
 
 #[derive(Debug, Args)]
@@ -66,7 +66,7 @@ pub(crate) struct ImportArgs {
     file: PathBuf,
     #[command(flatten)]
     reading: Reading,
-    /// Lines on their way at once
+    /// Maximum number of lines in flight
     #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u16).range(1..=4096))]
     concurrency: u16,
 }
@@ -89,7 +89,7 @@ pub(crate) async fn run(client: &Client, output: OutputFormat, args: ImportArgs)
     puts.put_all(receiver, &mut signals).await;
     progress.finish_and_clear();
     let mut outcome = puts.into_outcome();
-    // Otherwise it may be waiting for input that never comes.
+    // Otherwise the thread may be blocked on input.
     if outcome.was_read() {
         outcome.remarks =
             thread.await.map_err(|error| Failure::Failed(format!("reading stopped: {error}")))?;
@@ -110,9 +110,8 @@ fn open(file: &Path) -> Result<(Box<dyn Read + Send>, Option<u64>), Failure> {
     Ok((Box::new(opened), about.is_file().then_some(about.len())))
 }
 
-/// Reads until the end, until nothing further can be read or until the receiver is gone, and returns what the
-/// user should know of how it was read. It hands over all that it has read, also before it waits for input
-/// that pauses. The one exception: of a file that is refused for one of its first lines nothing is put.
+/// Sends records in chunks until the input ends or fails or the receiver is gone, and returns remarks for the user. Flushes
+/// before blocking on input. If the file is rejected within the first chunk, sends only the error.
 fn hand_over(mut records: Records, sender: &mpsc::Sender<Vec<Record>>) -> Vec<String> {
     let mut is_first = true;
     loop {
@@ -129,7 +128,7 @@ fn hand_over(mut records: Records, sender: &mpsc::Sender<Vec<Record>>) -> Vec<St
     }
 }
 
-/// Adds records to `chunk` until it is full or the next one has to be awaited, and says whether there are no more.
+/// Fills `chunk` until it is full or reading would block; returns whether the input has ended.
 fn fill(chunk: &mut Vec<Record>, records: &mut Records) -> bool {
     let mut bytes = 0;
     while chunk.is_empty() || chunk.len() < CHUNK_RECORDS && bytes < CHUNK_BYTES && records.is_at_hand() {
@@ -150,10 +149,10 @@ fn fill(chunk: &mut Vec<Record>, records: &mut Records) -> bool {
     false
 }
 
-/// Hands over why a file cannot be read at all.
+/// Sends the reason why the whole file is rejected.
 fn refuse(why: String, sender: &mpsc::Sender<Vec<Record>>) -> Vec<String> {
     match sender.blocking_send(vec![Record::refused(0, why)]) {
-        // The receiver was interrupted, and says so.
+        // An interrupted receiver reports that itself.
         Ok(()) | Err(_) => Vec::new(),
     }
 }
@@ -163,7 +162,7 @@ mod tests {
     use super::*;
     use std::io;
 
-    /// The sizes of the chunks that are handed over of what `reader` gives, and how the last one ends.
+    /// The sizes of the chunks sent for `reader`, and the last record's error.
     fn chunks(reader: impl Read + Send + 'static, format: format::Format) -> (Vec<usize>, Option<Fault>) {
         let (sender, mut receiver) = mpsc::channel(CHUNKS_AHEAD);
         let reading = Reading { format: Some(format), ..Reading::default() };
@@ -174,7 +173,7 @@ mod tests {
         (chunks.iter().map(Vec::len).collect(), last)
     }
 
-    /// Hands out one text at a time and fails at the end.
+    /// Yields one text per read, then fails.
     struct Broken(Vec<&'static str>);
 
     impl Read for Broken {
@@ -186,7 +185,7 @@ mod tests {
         }
     }
 
-    /// Lines that were read before reading failed are handed over, and those before a pause without waiting.
+    /// Lines read before an error are sent, and lines before a pause are sent without delay.
     #[test]
     fn read_errors_and_pauses_drop_nothing() {
         for format in [format::Format::Lines, format::Format::Tsv] {
@@ -198,7 +197,7 @@ mod tests {
         assert_eq!(chunks(&b"a\n\nb"[..], format::Format::Lines), (vec![3], None));
     }
 
-    /// Of a file that is refused for one of its first lines nothing is handed over but that; later, what comes before it is.
+    /// A file rejected in its first lines sends only the error; after that, earlier records are sent too.
     #[test]
     fn refused_files_are_not_begun() {
         let refused = |lines: usize| {

@@ -1,4 +1,4 @@
-//! `flotilla kv lease …`: claims that end by themselves, for scripts that keep them alive.
+//! `flotilla kv lease …`: grants, renews and revokes leases from scripts.
 
 use clap::Subcommand;
 use client::{Client, Error, LeaseId};
@@ -11,41 +11,41 @@ use std::ffi::OsString;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// Of a lease's time, the part after which it is kept alive.
+/// A lease is renewed after its TTL divided by this.
 const RENEWAL: u32 = 3;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Grant a lease, and print its number
+    /// Grant a lease and print its id
     Grant {
-        /// How long it lasts each time that it is kept alive: 500ms, 30s, 5m
+        /// The TTL, which each renewal restarts: 500ms, 30s, 5m
         #[arg(value_name = "TIME", value_parser = parse_time)]
         ttl: Duration,
-        /// The key that it is for: writes of it that have to do with the lease are quicker
+        /// Place the lease near this key, which speeds up the key's writes with the lease
         #[arg(long, value_name = "KEY")]
         near: Option<OsString>,
     },
-    /// Show how long a lease lasts
+    /// Show a lease's TTL and remaining time
     Look {
-        /// Its number
+        /// The lease id
         lease: u64,
     },
-    /// Keep a lease alive until this is stopped
+    /// Renew a lease until this command is stopped
     Keep {
-        /// Its number
+        /// The lease id
         lease: u64,
-        /// Have it last its whole time again, and end
+        /// Renew it once and exit
         #[arg(long)]
         once: bool,
     },
-    /// End a lease: the keys that are attached to it go
+    /// Revoke a lease and delete its attached keys
     Revoke {
-        /// Its number
+        /// The lease id
         lease: u64,
     },
 }
 
-/// As a node tells it.
+/// A node's response about a lease.
 #[derive(Deserialize)]
 struct View {
     ttl_ms: u64,
@@ -74,7 +74,7 @@ pub(super) async fn run(client: &Client, output: OutputFormat, command: Command)
                 match kept.keep_alive().await {
                     // There is time for another attempt.
                     Err(error) if error.retryable() && Instant::now() < kept.until() => {
-                        tracing::warn!(%error, "the lease is not kept alive yet");
+                        tracing::warn!(%error, "lease renewal failed; retrying");
                     }
                     kept => kept.map_err(|error| ended(lease, error))?,
                 }

@@ -1,9 +1,9 @@
-//! Progress on stderr, for people only: nothing is drawn where stderr is no terminal.
+//! Progress bars on stderr, drawn only on a terminal.
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 
-/// A bar towards `total` where it is known, otherwise a counter. Bytes are told as KiB, MiB and so on.
+/// A bar if `total` is known, otherwise a counter. Bytes are shown as KiB, MiB and so on.
 pub(crate) fn bar(total: Option<u64>, unit: &str) -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();

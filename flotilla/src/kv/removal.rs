@@ -1,8 +1,7 @@
-//! `flotilla kv del`: removes one key, or all that start alike.
+//! `flotilla kv del`: deletes one key, or all keys with a prefix.
 //!
-//! Many keys are removed only with a yes: from the user at the terminal, or by `--yes`. They are found and
-//! removed page by page; after a signal the page under way is finished, so that the count of removed keys is
-//! true.
+//! A bulk delete needs confirmation on the terminal or `--yes`. It proceeds page by page; after a signal the current page is
+//! finished, so that the count is accurate.
 
 use super::progress::bar;
 use super::{bytes, key_parser, single};
@@ -18,7 +17,7 @@ use std::pin::pin;
 
 pub(crate) const HELP: &str = "Examples:
   flotilla kv del greeting
-  flotilla kv del --prefix notes/                 shows what that is, and asks
+  flotilla kv del --prefix notes/                 previews the keys and asks
   flotilla kv del --prefix notes/ --yes           for scripts
 
 Exit codes:
@@ -27,17 +26,17 @@ Exit codes:
   2  the command line is wrong
   3  the key does not exist
   4  the key is at another version
-  5  a removal may or may not have happened: saying it again is harmless
+  5  a removal may or may not have happened: it is safe to retry
   129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
 
-/// How many keys are looked at before the question, and how many of them are shown.
+/// How many keys are read for the confirmation prompt, and how many it shows.
 const LOOK_KEYS: u32 = 1_000;
 const SHOWN_KEYS: usize = 5;
 
 /// The longest part of a key that is shown, in characters.
 const SHOWN_CHARS: usize = 60;
 
-/// How many keys are removed at a time, and the most bytes that are read to find them.
+/// Maximum keys, and bytes read, per page.
 const PAGE_KEYS: u32 = 1_000;
 const PAGE_BYTES: u32 = 1 << 20;
 
@@ -50,18 +49,18 @@ pub(crate) struct Args {
     /// Only if the key is at this version, from 1
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..), conflicts_with_all = ["prefix", "all"])]
     version: Option<u64>,
-    /// All keys that start so, after a question on a terminal
+    /// Delete all keys with this prefix, after confirmation
     #[arg(long, value_parser = prefix_parser(), conflicts_with = "all")]
     prefix: Option<OsString>,
-    /// Every key that there is, after a question on a terminal
+    /// Delete all keys, after confirmation
     #[arg(long)]
     all: bool,
-    /// Do not ask; needed where there is no terminal
+    /// Skip the confirmation; required without a terminal
     #[arg(long)]
     yes: bool,
 }
 
-/// An empty prefix is that of every key, and seldom meant: a script's variable was empty.
+/// Rejects an empty prefix, which matches every key and usually comes from an unset variable.
 fn prefix_parser() -> impl TypedValueParser<Value = OsString> {
     OsStringValueParser::new().try_map(|prefix: OsString| match prefix.is_empty() {
         true => Err("an empty prefix means every key there is; say --all for that"),
@@ -70,13 +69,13 @@ fn prefix_parser() -> impl TypedValueParser<Value = OsString> {
 }
 
 impl Args {
-    /// Refuses what needs a yes where there is no terminal to ask on, before the command asks any node.
+    /// Fails early if confirmation is needed and there is no terminal.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         if self.key.is_some() || self.yes { Ok(()) } else { check_terminal(What::of(self)) }
     }
 }
 
-/// Which keys go.
+/// The keys to delete.
 struct What {
     /// Empty for all.
     prefix: Vec<u8>,
@@ -109,12 +108,12 @@ pub(super) async fn run(client: &Client, output: OutputFormat, args: Args) -> Re
             _ => {}
         }
     }
-    // Until here a signal ends the process as ever: nothing was done.
+    // Until here nothing has changed, so signals keep their default action.
     let removed = remove(client, &what, Signals::catch()?).await?;
     Ok(output.write(format!("{removed} keys deleted"), json!({ "deleted": removed }))?)
 }
 
-/// What is about to go, as far as a first look tells.
+/// The confirmation prompt, based on the first page.
 fn question(what: &What, page: &Page) -> String {
     let count = page.records.len();
     let keys: Vec<String> = page.records.iter().take(SHOWN_KEYS).map(|record| shown(&record.key)).collect();
@@ -123,7 +122,7 @@ fn question(what: &What, page: &Page) -> String {
     format!("This removes {what}, {least}{count}: {}{more}\nRemove them? [y/N] ", keys.join(", "))
 }
 
-/// A key as it can be shown on a terminal, whatever bytes it has.
+/// A key, escaped and shortened for a terminal.
 fn shown(key: &[u8]) -> String {
     let text = String::from_utf8_lossy(key);
     let cut = if text.chars().count() > SHOWN_CHARS { "…" } else { "" };
@@ -138,7 +137,7 @@ pub(crate) fn check_terminal(what: impl std::fmt::Display) -> Result<(), Failure
     Err(Failure::Usage(format!("this removes {what}: say --yes, since there is no terminal to ask on")))
 }
 
-/// Asks on the terminal.
+/// Asks for confirmation on the terminal.
 pub(crate) async fn confirm(question: String) -> Result<(), Failure> {
     let asked = tokio::task::spawn_blocking(move || {
         write_stderr(&question)?;
@@ -153,7 +152,7 @@ pub(crate) async fn confirm(question: String) -> Result<(), Failure> {
     }
 }
 
-/// Removes page after page, and says how many keys went by this.
+/// Deletes page by page and returns the number of keys deleted.
 async fn remove(client: &Client, what: &What, mut signals: Signals) -> Result<u64, Failure> {
     let progress = bar(None, "keys");
     let range = Range { page_records: PAGE_KEYS, page_bytes: PAGE_BYTES, ..Range::prefix(&what.prefix) };
@@ -183,7 +182,7 @@ async fn remove(client: &Client, what: &What, mut signals: Signals) -> Result<u6
         };
         removed += replies.iter().filter(|reply| reply.is_ok()).count() as u64;
         progress.set_position(removed);
-        // Who finds a key gone was not the first to remove it.
+        // A missing key was deleted by another client.
         let failed =
             replies.into_iter().filter_map(Result::err).find(|error| !matches!(error, Error::NotFound));
         if let Some(error) = failed {
@@ -213,7 +212,7 @@ mod tests {
     use super::*;
     use client::{Record, Revision, Version};
 
-    /// The question says what goes, how much of it, and its first keys, in characters that no terminal obeys.
+    /// The prompt shows the scope, the count and the first keys, with control characters escaped.
     #[test]
     fn questions() {
         let record = |key: String| Record {

@@ -1,4 +1,4 @@
-//! The commands that concern one key, and the listing.
+//! The single-key commands, and `scan`.
 
 use super::format::JsonPair;
 use clap::Args;
@@ -19,7 +19,7 @@ pub(crate) struct ValueArgs {
     /// The value; - for standard input
     #[arg(required_unless_present = "file", conflicts_with = "file", allow_hyphen_values = true)]
     value: Option<OsString>,
-    /// Take the value from a file; - for standard input
+    /// Read the value from a file; - for standard input
     #[arg(long)]
     file: Option<PathBuf>,
 }
@@ -37,10 +37,10 @@ impl ValueArgs {
     }
 }
 
-/// No more of a value is read: many times what any cluster accepts, whose own limit the client refuses by.
+/// Read limit for a value, far above any cluster's limit, which the client enforces.
 const VALUE_BYTES_READ_MAX: u64 = 64 << 20;
 
-/// All of a file or of standard input, and no more than shows that it is too long.
+/// Reads a file or standard input, up to the read limit.
 fn read_bounded(file: Option<PathBuf>) -> Result<Vec<u8>, Failure> {
     let mut value = Vec::new();
     let mut read = |source: &mut dyn Read| source.take(VALUE_BYTES_READ_MAX).read_to_end(&mut value);
@@ -63,13 +63,13 @@ pub(crate) async fn get(client: &Client, output: OutputFormat, key: &[u8]) -> Re
     Ok(())
 }
 
-/// Until when a key stays, and on what its write depends.
+/// A key's expiry, and the lease that its write requires.
 #[derive(Debug, Args)]
 pub(crate) struct StayArgs {
-    /// Remove the key after so long, unless it is written again before: 500ms, 30s, 5m
+    /// Expire the key after this time, unless it is overwritten first: 500ms, 30s, 5m
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "lease")]
     ttl: Option<Duration>,
-    /// Remove the key when this lease ends, unless it is written again before
+    /// Expire the key with this lease, unless it is overwritten first
     #[arg(long, value_name = "LEASE")]
     lease: Option<u64>,
     /// Write only while this lease is alive
@@ -140,7 +140,7 @@ pub(crate) async fn compare_and_set(
     report_written(output, &client, written)
 }
 
-/// Tells what was written, and by `client`, which has written nothing else, its token.
+/// Prints the write's result and the token of `client`, which has written nothing else.
 fn report_written(output: OutputFormat, client: &Client, written: Written) -> Result<(), Failure> {
     let Written { version, revision, length } = written;
     let json =

@@ -1,4 +1,4 @@
-//! `flotilla kv txn`: conditions, and what to do where they hold or do not, in the JSON that nodes take.
+//! `flotilla kv txn`: runs a transaction given in the HTTP API's JSON.
 
 use super::format::JsonPair;
 use super::single::{ValueArgs, record_json};
@@ -11,15 +11,15 @@ use service_cli::Failure;
 use service_cli::output::{OutputFormat, field, write_bytes, write_line};
 use std::time::Duration;
 
-pub(super) const ABOUT: &str = "Carry out a transaction
+pub(super) const ABOUT: &str = "Run a transaction
 
-Over any keys of any spaces, at one moment. It is said in JSON, as a POST to /v1/txn takes it:
+It applies atomically to any keys of any spaces. Give it in JSON, as a POST to /v1/txn takes it:
 
   flotilla kv txn '{\"if\":[{\"key\":\"owner\",\"exists\":false}],\"then\":[{\"op\":\"put\",\"key\":\"owner\",\"value\":\"me\"}],
                    \"else\":[{\"op\":\"get\",\"key\":\"owner\"}]}'
 
-A condition has exists, value, or version; an action is a get, a put (with a lease or a ttl in milliseconds, if you like)
-or a delete. What is read is printed: the key, a tab and its value. Where the conditions do not hold, the exit code is 4
+A condition has exists, value, or version; an action is a get, a put (optionally with a lease or a ttl in milliseconds)
+or a delete. Each get prints the key, a tab and its value. If the conditions do not hold, the exit code is 4
 unless \"else\" says what to do.";
 
 #[derive(Deserialize)]

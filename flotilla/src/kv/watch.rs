@@ -1,4 +1,4 @@
-//! `flotilla kv watch`: a line for each change, until it is stopped.
+//! `flotilla kv watch`: prints a line per change until stopped.
 
 use super::bytes;
 use super::format::JsonPair;
@@ -11,25 +11,25 @@ use std::ffi::OsString;
 pub(super) const ABOUT: &str = "Print changes as they happen
 
 A line for each change: put, the key and its value, or delete and the key, with tabs between them. A value is missing
-where a later change has replaced it already, which comes as well. With --output json each line also has the key's version
-and the revision of its shard, and the last of what came together the token to go on --from. Where some changes are
-forgotten, for the token is too old, a line says compacted: list the keys then; what follows comes after that.";
+if a later change, which is also printed, has replaced it. With --output json each line also has the key's version
+and the revision of its shard, and the last line of a batch has the token for --from. If changes are
+missing because the token is too old, a line says compacted: list the keys again; what follows comes after that.";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// The key
     #[arg(required_unless_present_any = ["prefix", "all"])]
     key: Option<OsString>,
-    /// All keys that start so
+    /// All keys with this prefix
     #[arg(long, conflicts_with = "key")]
     prefix: Option<OsString>,
     /// All keys
     #[arg(long, conflicts_with_all = ["key", "prefix"])]
     all: bool,
-    /// What came after this token of an earlier watch of the same keys
+    /// Resume after this token from an earlier watch of the same keys
     #[arg(long, value_name = "TOKEN")]
     from: Option<String>,
-    /// Leave the values out
+    /// Omit the values
     #[arg(long)]
     keys_only: bool,
 }
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
     use client::{Revision, ShardId, Version};
 
-    /// Lines tell what happened, and any bytes come through in JSON.
+    /// Text lines show the change, and JSON preserves any bytes.
     #[test]
     fn changes_are_written() {
         let put = Change {

@@ -1,5 +1,5 @@
-//! What people write for a log level, as `tracing_subscriber::EnvFilter` reads it. That takes any word that it does not
-//! know for a module, of which it then logs everything, and of all else nothing: here such a word is refused.
+//! Normalises a user's log filter for `tracing_subscriber::EnvFilter`. That would treat an unknown word as a module and
+//! silence everything else, so such words are rejected here.
 
 use crate::likeness::nearest;
 
@@ -44,7 +44,7 @@ const OWN_MODULES: [&str; 10] = [
 const OTHER_MODULES: [&str; 12] =
     ["sled", "hyper", "hyper_util", "reqwest", "tokio", "axum", "tower", "h2", "mio", "tonic", "want", "log"];
 
-/// What the names of all our crates begin with.
+/// The name prefixes of our crates.
 const OWN_PREFIXES: [&str; 10] = [
     "flotilla",
     "kvserver",
@@ -64,7 +64,7 @@ pub(super) fn with_quiet_libraries(filter: &str) -> String {
     let (levels, named): (Vec<&str>, Vec<&str>) =
         split(filter).into_iter().partition(|part| level(part).is_ok());
     let Some(&own_level) = levels.last() else { return filter.to_owned() };
-    // Of two directives the one with the longer name wins, which must not be one of these.
+    // The directive with the longer name wins, so omit defaults that would override the user's.
     let is_named = |module: &str| {
         let mut names = named.iter().filter_map(|part| part.split('=').next());
         names.any(|name| module.starts_with(name))
@@ -77,10 +77,10 @@ pub(super) fn with_quiet_libraries(filter: &str) -> String {
     [library_level.to_owned()].into_iter().chain(defaults).chain(named).collect::<Vec<_>>().join(",")
 }
 
-/// `text` in the filter's own notation: a level, or levels by module with commas. Empty where nothing is said.
+/// Normalises `text`: a level, or comma-separated levels by module. Empty input stays empty.
 ///
 /// # Errors
-/// What is wrong, to follow the name of the setting.
+/// A message to follow the setting's name.
 pub(crate) fn canonical(text: &str) -> Result<String, String> {
     let parts = split(text).into_iter().map(str::trim).filter(|part| !part.is_empty());
     let parts = parts.map(directive).collect::<Result<Vec<String>, String>>();
@@ -90,7 +90,7 @@ pub(crate) fn canonical(text: &str) -> Result<String, String> {
     })
 }
 
-/// The parts between commas; those in the brackets of a span belong to it.
+/// Splits at commas outside a span's brackets.
 fn split(text: &str) -> Vec<&str> {
     let mut depth = 0_usize;
     text.split(|c| {
@@ -111,7 +111,7 @@ fn directive(part: &str) -> Result<String, String> {
         Some((module, level)) => {
             check_module(module)?;
             let level = level[1..].trim();
-            // As the filter has it: a module alone is logged wholly.
+            // As in `EnvFilter`, a module without a level logs everything.
             let level = if level.is_empty() { "trace" } else { self::level(level)? };
             Ok(format!("{}={level}", module.trim()))
         }
@@ -127,7 +127,7 @@ fn level(text: &str) -> Result<&'static str, String> {
     let said = text.to_lowercase();
     let known = LEVELS.iter().find(|(level, others)| *level == said || others.contains(&said.as_str()));
     known.map(|(level, _)| *level).ok_or_else(|| {
-        // Of words of two or three letters each is near another.
+        // Very short words are all close to each other.
         let spellings = LEVELS.iter().flat_map(|(level, others)| std::iter::once(level).chain(*others));
         let near = nearest(&said, spellings.copied().filter(|spelling| spelling.len() > 3));
         let hint = near.map_or_else(String::new, |near| format!(", did you mean {near}?"));
@@ -139,10 +139,10 @@ fn is_module(name: &str) -> bool {
     OWN_MODULES.iter().chain(&OTHER_MODULES).any(|module| *module == name)
 }
 
-/// A module's name that is nearly one of ours would never be met.
+/// Rejects a near miss of one of our modules, which would never match.
 fn check_module(path: &str) -> Result<(), String> {
     let name = path.split([':', '[']).next().unwrap_or(path).trim();
-    // The filter takes the beginning of a name for all that begin so.
+    // The filter matches names by prefix.
     let begins_one = OWN_MODULES.iter().chain(&OTHER_MODULES).any(|module| module.starts_with(name));
     match nearest(name, OWN_MODULES).filter(|_| !begins_one) {
         Some(near) => Err(format!("\"{name}\" is no module, did you mean {near}?")),
@@ -154,7 +154,7 @@ fn check_module(path: &str) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    /// The usual spellings of levels are taken in any letter case, alone and by module.
+    /// Common spellings of levels are accepted in any case, alone and by module.
     #[test]
     fn spellings() {
         for (text, filter) in [
@@ -180,7 +180,7 @@ mod tests {
         }
     }
 
-    /// Any other word is refused by its name, with the one that it is near to, wherever it stands.
+    /// Any other word is rejected with a suggestion.
     #[test]
     fn slips() {
         for (text, why) in [

@@ -1,4 +1,4 @@
-//! The way of the log's lines into its tail, which the console shows: the same events that are printed, as plain text.
+//! Copies log events, as plain text, into the tail that the console shows.
 
 use raftstore::{Clock, SystemClock};
 use service_cli::escape;
@@ -10,7 +10,7 @@ use tracing::{Event, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
-/// Writes every event to the tail that it is made of.
+/// Writes every event to the tail.
 pub(super) struct TailLayer(pub(super) Arc<LogTail>);
 
 impl<S: Subscriber> Layer<S> for TailLayer {
@@ -29,7 +29,7 @@ impl<S: Subscriber> Layer<S> for TailLayer {
     }
 }
 
-/// What an event says.
+/// Collects an event's fields.
 #[derive(Default)]
 struct Fields {
     /// The field `node`, which most of our own events have.
@@ -47,13 +47,13 @@ impl Visit for Fields {
             name => write!(self.text, " {name}={value:?}"),
         };
         if written.is_err() {
-            // What a value could not say of itself is missing; the rest of the line stands.
+            // A value failed to format; keep the rest of the line.
             self.text.0.push('?');
         }
     }
 }
 
-/// One line without control characters, which could end it or colour it: they are written out.
+/// A line with control characters escaped.
 #[derive(Default)]
 struct PlainText(String);
 
@@ -77,7 +77,7 @@ mod tests {
     use tracing_subscriber::EnvFilter;
     use tracing_subscriber::layer::SubscriberExt;
 
-    /// The tail holds what the filter lets through: who said it, and one line of plain text.
+    /// The tail holds each event that passes the filter, with its source, as one plain line.
     #[test]
     fn events_become_lines() {
         let tail = Arc::new(LogTail::new(10));

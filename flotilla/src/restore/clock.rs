@@ -1,4 +1,4 @@
-//! A restored cluster goes on with the backup's cluster time.
+//! A restored cluster continues from the backup's cluster time.
 //!
 //! Services store deadlines in cluster time, which lags the time of day by as long as their cluster was down. The clock must
 //! therefore come before any other key: by a new cluster's own time those deadlines would pass early.
@@ -9,7 +9,7 @@ use service_cli::Failure;
 use service_host::{CLOCK_KEY, CLOCK_SPACE};
 use tokio::task::coop::consume_budget;
 
-/// Writes the backup's clock, where it has one. A cluster that is not new keeps its own: its keys go by that.
+/// Writes the backup's clock, if it has one. An existing cluster keeps its own, on which its keys depend.
 ///
 /// # Errors
 /// What cannot be read or written.

@@ -1,8 +1,7 @@
-//! How far a restore has come, and what is to hold again where it is broken off: noted in the cluster itself, where it is true
-//! whichever machine goes on.
+//! A restore's progress, and the rules to reinstate if it is interrupted. Stored in the cluster, so that any machine can
+//! resume.
 //!
-//! Owns who may write: of several commands, as where a machine slept in the middle of one, the last that has
-//! gone on with the restore. Must let no other change what is noted.
+//! Fences concurrent commands, as after a machine slept mid-restore: only the latest to take over may change the checkpoint.
 
 pub(super) use crate::backup::RESTORE_SPACE as SPACE;
 use crate::backup::{Place, random};
@@ -15,42 +14,40 @@ use service_cli::Failure;
 
 const KEY: &str = "note";
 
-/// Where the number of the [`RestoreRun`] is that may write.
+/// The key of the id of the [`RestoreRun`] that may write.
 const RUN: &str = "run";
 
-/// Where [`Before`] is, as JSON.
+/// The key of [`Before`], as JSON.
 const BEFORE: &str = "before";
 
-/// See the [module](self).
+/// A restore's progress.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Note {
-    /// The backup's number, and after a blank the options that select its spaces, where there are any.
+    /// The backup's id, then a space and the options that select its spaces, if any.
     backup: String,
-    /// All up to there is restored.
+    /// Everything up to here is restored.
     place: Option<Place>,
 }
 
-/// What the cluster was before the restore.
+/// The cluster's state before the restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Before {
-    /// Whether it was new. Where that is not known it was not: its tokens are left alone then.
+    /// Whether the cluster was new. False if unknown, so that its tokens are left alone.
     pub(super) is_new: bool,
-    /// Spaces that have no rules for the restore's sake, with those that are to hold again where it is broken off.
+    /// Spaces whose rules are lifted for the restore, with the rules to reinstate if it is interrupted.
     pub(super) spaces: Vec<SpaceJson>,
 }
 
-/// A command that carries the restore out: the one that has gone on with it last, as far as it knows.
+/// One command's claim to run the restore.
 #[derive(Clone, Debug)]
 pub(super) struct RestoreRun {
-    /// Asks the space of the notes.
+    /// A client for the checkpoint's space.
     client: Client,
-    /// `None` where no command has gone on with the restore since it was begun, or only one of an earlier
-    /// build.
+    /// `None` if no command has taken over yet, or only one of an earlier build.
     number: Option<Bytes>,
 }
 
-/// What was noted of a restore that has not come to its end, and the run that does; `None` where none has
-/// begun.
+/// The state of an unfinished restore; `None` if there is none.
 pub(super) async fn read(
     client: &Client,
     spaces: &[SpaceJson],
@@ -59,8 +56,7 @@ pub(super) async fn read(
         return Ok(None);
     }
     let client = client.space(SPACE);
-    // First, so that what is read behind it is as new: where another run comes between, this one cannot take
-    // over.
+    // Read first, so that taking over fails if another run intervenes.
     let number = client.get(RUN).await?.map(|number| number.bytes);
     let Some(note) = client.get(KEY).await? else { return Ok(None) };
     let note = proto::decode(&note.bytes).map_err(|error| unread(&error))?;
@@ -72,7 +68,7 @@ pub(super) async fn read(
     Ok(Some((note, before, RestoreRun { client, number })))
 }
 
-/// Notes that a restore of `backup` has begun, unless another has: says whether it was noted.
+/// Records the start of a restore of `backup`; returns false if one has begun already.
 pub(super) async fn begin(client: &Client, backup: &str, before: &Before) -> Result<bool, Failure> {
     let note = Note { backup: backup.to_owned(), place: None };
     let begun = client.space(SPACE).transaction().when(KEY, Expect::Absent);
@@ -81,7 +77,7 @@ pub(super) async fn begin(client: &Client, backup: &str, before: &Before) -> Res
 }
 
 impl RestoreRun {
-    /// A change that takes effect only as long as no other run has gone on with the restore.
+    /// A transaction that commits only if no other run has taken over.
     fn change(&self) -> Transaction {
         let change = self.client.transaction();
         match &self.number {
@@ -90,10 +86,10 @@ impl RestoreRun {
         }
     }
 
-    /// Goes on with the restore: whoever did so before finds that out with its next note.
+    /// Takes over the restore; the previous run fails at its next checkpoint.
     ///
     /// # Errors
-    /// Where another was quicker.
+    /// If another run took over first.
     pub(super) async fn take_over(&mut self) -> Result<(), Failure> {
         let number = Bytes::from(format!("{:016x}", random()));
         done(self.change().put(RUN, &number).commit().await)?;
@@ -104,22 +100,22 @@ impl RestoreRun {
     async fn write(&self, key: &str, value: &[u8]) -> Result<(), Failure> {
         let write = || self.change().put(key, value).commit();
         done(match write().await {
-            // A node has died, perhaps. To write the same twice does no harm.
+            // A node may have died. The write is idempotent.
             Err(Error::Indeterminate { .. }) => write().await,
             written => written,
         })
     }
 
-    /// Whether no other run has gone on with the restore.
+    /// Whether no other run has taken over.
     ///
     /// # Errors
-    /// Also where the space of the notes is gone.
+    /// Also if the checkpoint's space is gone.
     pub(super) async fn is_last(&self) -> Result<bool, Failure> {
         Ok(self.client.get(RUN).await?.map(|number| number.bytes) == self.number)
     }
 }
 
-/// What a run's change has come to.
+/// Converts the result of a fenced transaction.
 fn done(change: Result<Transacted, Error>) -> Result<(), Failure> {
     match change {
         Ok(Transacted { held: true, .. }) => Ok(()),
@@ -131,7 +127,7 @@ fn done(change: Result<Transacted, Error>) -> Result<(), Failure> {
 }
 
 impl Note {
-    /// Refuses to go on with another backup, or with other spaces of it, than the restore was begun with.
+    /// Rejects resuming with another backup or other spaces.
     pub(super) fn check(&self, backup: &str) -> Result<(), Failure> {
         if self.backup == backup {
             return Ok(());
@@ -150,10 +146,10 @@ impl Note {
         self.place.as_ref()
     }
 
-    /// Notes that all up to `place` is restored; without one, that it is as far as before.
+    /// Records progress up to `place`; `None` keeps the previous position.
     ///
     /// # Errors
-    /// Also where another run has gone on with the restore.
+    /// Also if another run has taken over.
     pub(super) async fn write(&mut self, run: &RestoreRun, place: Option<Place>) -> Result<(), Failure> {
         self.place = place.or(self.place.take());
         run.write(KEY, &proto::encode(self)).await
@@ -183,7 +179,7 @@ mod tests {
     use super::*;
     use kvserver::service::AccessJson;
 
-    /// What a restore has noted is read by whichever build goes on with it.
+    /// The checkpoint's format is stable across builds.
     #[test]
     fn golden_notes() {
         let note = Note { backup: "ab".into(), place: Some(Place { key: b"k".into(), ..Place::default() }) };

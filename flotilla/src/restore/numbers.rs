@@ -1,7 +1,6 @@
-//! Sequences go on behind the last numbers that the backup holds of them.
+//! Raises sequences to the last numbers in the backup.
 //!
-//! Must come before any key is restored: whoever takes a number meanwhile would take that of a key that is still to come, and
-//! what was there before would not be told from what was restored.
+//! This must precede restoring keys: otherwise a client could take the number of a key that is yet to be restored.
 
 use crate::backup::{self, Backup, Entries, Entry, Thing};
 use client::{Client, Code, Error};
@@ -15,7 +14,7 @@ use tokio::task::coop::consume_budget;
 /// How many sequences are raised at once.
 const AT_ONCE_MAX: usize = 100;
 
-/// Raises all sequences of `spaces`, as the backup names them. It does no harm to do so again.
+/// Raises all sequences of `spaces`. Idempotent.
 ///
 /// # Errors
 /// What cannot be read or written.
@@ -43,18 +42,19 @@ pub(super) async fn raise(chain: &[Backup], client: &Client, spaces: &[&SpaceJso
 fn failure(error: Error) -> Failure {
     match error {
         Error::Rejected { code: Code::NotFound, .. } => Failure::Failed(
-            "a node runs an earlier build, which cannot go on behind the backup's sequences: exchange it first".to_owned(),
+            "a node runs an earlier build, which cannot continue the backup's sequences: upgrade it first"
+                .to_owned(),
         ),
         error => error.into(),
     }
 }
 
-/// The backup with its last parts alone: sequences come behind all keys.
+/// The backup reduced to its last parts, since sequences sort after all keys.
 fn end(backup: &Backup) -> Result<Backup, Failure> {
     let mut end = backup.clone();
     for name in std::mem::take(&mut end.manifest.parts).into_iter().rev() {
         end.manifest.parts.insert(0, name);
-        // An entry of something that is no more does not tell what it was.
+        // A tombstone does not show what kind of value it replaced.
         if let Some(Entry { held: Some(Thing::Key { .. }), .. }) = end.read().next()? {
             break;
         }
@@ -70,7 +70,7 @@ mod tests {
     use flate2::write::GzEncoder;
     use std::io::Write;
 
-    /// However many parts a backup has, all those are read in which sequences are, and not those in front of them.
+    /// Only the parts that hold sequences are read.
     #[test]
     fn sequences_are_at_the_end() {
         let folder = tempfile::tempdir().expect("a folder");

@@ -1,5 +1,5 @@
-//! What nodes write of themselves: in the spaces of services which of them does a task and where it hears gossip, among the
-//! tokens who they are. It is there in a cluster that is new, and false in any other.
+//! Keys that nodes write about themselves: task ownership and gossip addresses in the services' spaces, and node tokens.
+//! Even a new cluster has them, and they are wrong in any other cluster.
 
 use crate::services;
 use client::{Client, Range};
@@ -8,13 +8,13 @@ use service_cli::Failure;
 use service_host::CLOCK_SPACE;
 use std::collections::BTreeSet;
 
-/// How the keys begin.
+/// The keys' prefixes.
 const OWN: [&[u8]; 2] = [b"tasks/", b"gossip/"];
 
-/// There are no more of them in a space than this.
+/// Upper bound on such keys per space.
 const OWN_MAX: u32 = 1_000;
 
-/// See the [module](self).
+/// Recognises the keys that nodes write about themselves.
 pub(super) struct Own(BTreeSet<&'static str>);
 
 impl Own {
@@ -22,7 +22,7 @@ impl Own {
         Self(services::all().iter().map(|service| service.name()).collect())
     }
 
-    /// Whether a key of a space says only what a node says of itself.
+    /// Whether a key only describes a node.
     pub(super) fn has(&self, space: &str, key: &[u8]) -> bool {
         match space {
             access::SPACE => kvserver::is_node_token(key),
@@ -32,10 +32,10 @@ impl Own {
         }
     }
 
-    /// Whether a space holds nothing else. All groups have to say so: one that does not answer may hold keys.
+    /// Whether a space holds only such keys. All groups must respond, since a silent one may hold others.
     ///
     /// # Errors
-    /// Where it cannot be looked into.
+    /// If the scan fails.
     pub(super) async fn is_all_of(&self, client: &Client, space: &str) -> Result<bool, Failure> {
         let range = Range { page_records: OWN_MAX, ..Range::default() };
         let client = client.space(space).with_consistency(Consistency::Linearizable);
@@ -53,7 +53,7 @@ impl Own {
 mod tests {
     use super::*;
 
-    /// What nodes say of themselves is known by its place, and what others keep beside it is theirs.
+    /// Node keys are recognised by space and prefix; other keys are not.
     #[test]
     fn nodes_own_little() {
         let own = Own::new();

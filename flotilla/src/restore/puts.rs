@@ -1,4 +1,4 @@
-//! Writes keys of a backup to a cluster, many at the same time.
+//! Writes a backup's keys to a cluster concurrently.
 
 use crate::backup::{Place, Stay};
 use client::{Client, Error, Expect};
@@ -9,25 +9,25 @@ use service_cli::Failure;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How many keys are on their way at once, and about how many bytes.
+/// Maximum keys, and approximate bytes, in flight.
 const KEYS_MAX: usize = 1_000;
 const BYTES_MAX: usize = 16 << 20;
 
-/// How often it is noted how far all writes have come.
+/// The checkpoint interval.
 const NOTE_PACE: Duration = Duration::from_secs(5);
 
-/// See the [module](self).
+/// The restore's puts in flight.
 pub(super) struct Puts {
-    /// The moment that the backup shows.
+    /// The time of the backup.
     taken_ms: u64,
-    /// Each gives back its bytes.
+    /// Each yields its size in bytes.
     on_the_way: FuturesUnordered<BoxFuture<'static, Result<usize, Error>>>,
     bytes: usize,
     last: Option<Place>,
     noted: Instant,
 }
 
-/// A value, and until when its key stays.
+/// A value and its expiry.
 pub(super) type Held = (Vec<u8>, Stay);
 
 impl Puts {
@@ -36,10 +36,10 @@ impl Puts {
         Self { taken_ms, on_the_way, bytes: 0, last: None, noted }
     }
 
-    /// Begins to write a key to the space of `client`, where `expect` holds of it.
+    /// Starts writing a key to `client`'s space, subject to `expect`.
     ///
     /// # Errors
-    /// Where one before it was not written.
+    /// If an earlier write failed.
     pub(super) async fn put(
         &mut self,
         client: &Client,
@@ -67,10 +67,10 @@ impl Puts {
         Ok(())
     }
 
-    /// Waits for all that is on its way, and says up to which place everything is written.
+    /// Waits for all puts in flight and returns the last position written.
     ///
     /// # Errors
-    /// Where it was not written.
+    /// If a write failed.
     pub(super) async fn settle(&mut self) -> Result<Option<Place>, Failure> {
         while !self.on_the_way.is_empty() {
             self.settle_one().await?;
@@ -78,7 +78,7 @@ impl Puts {
         Ok(self.last.clone())
     }
 
-    /// Every few seconds, the place up to which everything is written.
+    /// If a checkpoint is due, flushes and returns the last position written.
     ///
     /// # Errors
     /// As [`settle`](Self::settle).
@@ -102,7 +102,7 @@ async fn write(
     let for_ms = |ms| client.transaction().put_for(key, &value, Duration::from_millis(ms));
     match stay {
         Stay::Forever => match client.put_if(key, &value, expect).await {
-            // Where it is to be absent, what is there stays.
+            // With `Expect::Absent`, an existing key stays.
             Ok(_) | Err(Error::VersionMismatch { .. }) => Ok(()),
             Err(error) => Err(error),
         },
@@ -110,7 +110,7 @@ async fn write(
             0 => Ok(()),
             left_ms => for_ms(left_ms).when(key, expect).commit().await.map(drop),
         },
-        // Whoever holds it here by now holds it.
+        // Do not overwrite the key's current holder.
         Stay::Lease(ttl_ms) => for_ms(ttl_ms).when(key, Expect::Absent).commit().await.map(drop),
     }
 }

@@ -1,8 +1,7 @@
-//! The spaces that a restore writes to. Their rules would stand in its way: while it is under way they have none.
+//! The spaces that a restore writes to. Their rules (limits and access) would block it, so they are lifted while it runs.
 //!
-//! Owns what is to hold again. That is noted before anything is opened, and put back however the restore
-//! ends, so that no space stays open that was closed; what a restore that was killed has left open is closed
-//! by the next one. Must leave alone what others have made of a space meanwhile.
+//! The rules are recorded before they are lifted and reinstated however the restore ends; after a kill, the next restore
+//! does so. Changes that others made to a space meanwhile are left alone.
 
 use super::note::{self, Before, RestoreRun};
 use crate::admin::{self, AdminArgs, Asking};
@@ -14,11 +13,11 @@ use serde_json::json;
 use service_cli::nodes::REQUEST_TIMEOUT;
 use service_cli::{Failure, Nodes};
 
-/// See the [module](self).
+/// Lifts and reinstates the rules of the spaces being restored.
 pub(super) struct Spaces {
     admin: AdminArgs,
     client: Client,
-    /// As they were when the command began.
+    /// The spaces when the command began.
     there: Vec<SpaceJson>,
     before: Before,
     run: RestoreRun,
@@ -27,7 +26,7 @@ pub(super) struct Spaces {
 }
 
 impl Spaces {
-    /// Those that are `there`, some of which another restore may have left open: `before` has their rules.
+    /// `there` lists the existing spaces; `before` has the rules that an earlier restore lifted.
     pub(super) fn new(
         nodes: Nodes,
         client: Client,
@@ -35,13 +34,13 @@ impl Spaces {
         mut before: Before,
         run: RestoreRun,
     ) -> Self {
-        // Where one has rules, somebody has given it some since.
+        // A space that has rules was given them since.
         before.spaces.retain(|space| named(&there, &space.name).is_some_and(is_open));
         let admin = AdminArgs::asking(nodes, REQUEST_TIMEOUT);
         Self { admin, client, there, before, run, settled: Vec::new() }
     }
 
-    /// Goes on with the restore, in the place of whoever has done so.
+    /// Takes over the restore from any previous run.
     ///
     /// # Errors
     /// As [`RestoreRun::take_over`].
@@ -50,7 +49,7 @@ impl Spaces {
         Ok(self.run.clone())
     }
 
-    /// Has all of the backup's spaces be there, without rules.
+    /// Creates the backup's spaces and lifts their rules.
     pub(super) async fn open(&mut self, wanted: &[&SpaceJson]) -> Result<(), Failure> {
         self.before.spaces = rules(&self.there, wanted, std::mem::take(&mut self.before.spaces));
         self.before.write(&self.run).await?;
@@ -64,7 +63,7 @@ impl Spaces {
         Ok(())
     }
 
-    /// Gives all of them the backup's rules, for good.
+    /// Applies the backup's rules permanently.
     pub(super) async fn settle(&mut self, wanted: &[&SpaceJson]) -> Result<(), Failure> {
         for space in wanted.iter().filter(|space| !is_open(space)) {
             self.settled.push((*space).clone());
@@ -74,10 +73,10 @@ impl Spaces {
         Ok(())
     }
 
-    /// Has the restore be over, once everything else is done.
+    /// Ends the restore by removing its space.
     ///
     /// # Errors
-    /// Where it is not known to be.
+    /// If the removal is not confirmed.
     pub(super) async fn end(&self) -> Result<(), Failure> {
         let removal = Asking::delete(format!("/v1/spaces/{}", note::SPACE));
         let Err(failure) = admin::fetch::<ChangedJson>(&self.admin, removal).await else { return Ok(()) };
@@ -92,8 +91,7 @@ impl Spaces {
         backup::spaces(&self.client, &self.admin.nodes).await
     }
 
-    /// Leaves out of what is to be put back what is not this run's to change: spaces that are not as it has
-    /// left them, and all where another run goes on.
+    /// Excludes spaces that others have changed from reinstatement, or all if another run has taken over.
     async fn look_again(&mut self) -> Result<(), Failure> {
         let there = self.listed().await?;
         let settled = &self.settled;
@@ -108,11 +106,10 @@ impl Spaces {
         Ok(())
     }
 
-    /// Puts the rules back that held before. Those that could not be put back are [`left`](Self::left), also where this is
-    /// dropped in the middle.
+    /// Reinstates the previous rules. Spaces not done remain in [`left`](Self::left), even if this future is dropped.
     pub(super) async fn close(&mut self) {
         if let Err(error) = self.look_again().await {
-            tracing::debug!(%error, "it is not known which spaces are to be closed");
+            tracing::debug!(%error, "cannot determine which spaces need their rules back");
             return;
         }
         let mut at = 0;
@@ -127,11 +124,11 @@ impl Spaces {
             }
         }
         if let Err(error) = self.before.write(&self.run).await {
-            tracing::debug!(%error, "it is not noted which spaces are closed again");
+            tracing::debug!(%error, "cannot record which spaces have their rules back");
         }
     }
 
-    /// The spaces that are open still, and the command that puts the rules of each back.
+    /// The spaces still without their rules, each with the command that reinstates them.
     pub(super) fn left(&self) -> impl Iterator<Item = (&str, String)> {
         self.before.spaces.iter().map(|space| (space.name.as_str(), command_for(space)))
     }
@@ -151,7 +148,7 @@ pub(super) async fn add(admin: &AdminArgs, name: &str) -> Result<(), Failure> {
     }
 }
 
-/// Gives a space its limits, and says what callers may do in it.
+/// Sets a space's limits and access.
 async fn rule(admin: &AdminArgs, space: &SpaceJson) -> Result<(), Failure> {
     let asking = Asking::put(format!("/v1/spaces/{}", space.name), json!(rules_of(space)));
     admin::fetch::<ChangedJson>(admin, asking).await.map(drop)
@@ -179,8 +176,8 @@ fn is_open(space: &SpaceJson) -> bool {
     rules_of(space) == rules_of(&SpaceJson::default())
 }
 
-/// The rules that are to hold where the restore is broken off: those that were `left` by another, then those of the spaces that
-/// are `there`, then the backup's.
+/// The rules to reinstate after an interruption: those `left` by an earlier restore, else the existing space's, else the
+/// backup's.
 fn rules(there: &[SpaceJson], wanted: &[&SpaceJson], left: Vec<SpaceJson>) -> Vec<SpaceJson> {
     let others = wanted.iter().filter(|space| named(&left, &space.name).is_none());
     let others = others.map(|space| named(there, &space.name).unwrap_or(space));
@@ -196,8 +193,7 @@ mod tests {
         SpaceJson { keys_max: Some(keys_max), ..open(name) }
     }
 
-    /// A space whose restore is broken off gets the rules that it had: before an earlier restore that left it open, or as it
-    /// is, or, where it was not there, the backup's. One without rules gets none.
+    /// After an interruption a space gets its earlier rules, or the backup's if it is new; one without rules gets none.
     #[test]
     fn old_rules_are_known() {
         let there = [limited("limited", 1), open("left"), open("open")];

@@ -17,10 +17,10 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 use traces::Tracer;
 
-/// How long the controller may take to create a space.
+/// Timeout for creating a space.
 const CREATION_TIME: Duration = Duration::from_secs(5);
 
-/// See the module.
+/// Passes services' requests directly to their node.
 #[derive(Clone)]
 pub(super) struct InProcessTransport {
     node: Arc<dyn Service>,

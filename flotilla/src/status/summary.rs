@@ -9,21 +9,21 @@ use service_cli::terminal::{human_bytes, human_time, table};
 use service_host::ClockSkew;
 use std::collections::BTreeMap;
 
-/// What is the case with an idle node, after its name, and how to give it work.
+/// The description of an idle node, and advice for it.
 pub(crate) const IDLE: &str = "holds no data and only forwards requests";
 pub(crate) const IDLE_ADVICE: &str =
     "`flotilla group add` gives it a share, and `flotilla node drain` moves another node's replicas to it";
 
-/// The cluster at a glance.
+/// The output of `flotilla status`.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Summary {
     pub(super) cluster: String,
     pub(super) nodes: Vec<Report>,
     #[serde(flatten)]
     pub(super) health: ClusterHealth,
-    /// The moves under way, by shard, as the nodes say that drive them.
+    /// The moves in progress, by shard, as reported by the nodes that drive them.
     pub(super) moves: Vec<MoveStatus>,
-    /// `default` first; none where no node told them.
+    /// `default` first; empty if no node reported them.
     pub(super) spaces: Vec<SpaceJson>,
     /// By node, how far its clock is at least ahead of most nodes'; negative if it is behind.
     pub(super) clock_skew_ms: BTreeMap<u64, i64>,
@@ -40,8 +40,7 @@ impl Summary {
         Self { cluster, health: survey.health(), moves, nodes: survey.reports, ..Self::default() }
     }
 
-    /// A table of nodes, one of groups, one of spaces where there are others than `default`, and one of moves where any is
-    /// under way.
+    /// Tables of nodes and groups, plus spaces and moves if there are any besides `default`.
     pub(super) fn to_text(&self) -> String {
         let header = ["NODE", "ADDRESS", "VERSION", "UPTIME", "DISK", "MEMORY", "REPLICAS", "LEADS"];
         let nodes = table(&header, self.nodes.iter().map(Report::row));
@@ -68,7 +67,7 @@ pub(crate) fn groups_table(health: &ClusterHealth) -> String {
     table(&header, health.groups.iter().map(group_row))
 }
 
-/// The replicas of `group` that are behind or away, as `n2 by 7, n3 (unreachable)`; none if all are well.
+/// The lagging or unreachable replicas of `group`, as `n2 by 7, n3 (unreachable)`; `None` if all are healthy.
 pub(crate) fn lagging(group: &GroupHealth) -> Option<String> {
     let complaints: Vec<String> = group.replicas.iter().filter_map(complaint).collect();
     (!complaints.is_empty()).then(|| complaints.join(", "))
@@ -207,7 +206,7 @@ mod tests {
         summary_of(reports, &[group])
     }
 
-    /// The leader of the newest term is shown with its laggards, and a node that does not answer as such.
+    /// The newest term's leader is shown with its lagging replicas, and a silent node as unreachable.
     #[test]
     fn a_group_that_serves() {
         let summary = summary(vec![
@@ -229,7 +228,7 @@ mod tests {
         assert_eq!(serde_json::to_string(&summary_of(vec![unreachable(1)], &[group])).unwrap(), wanted);
     }
 
-    /// A node that takes no new data says so below the nodes, with the reason, and one that soon will not as well.
+    /// A node that rejects new data, or soon will, is listed with the reason.
     #[test]
     fn nodes_that_are_short_of_something() {
         let mut reports = vec![report(1, Role::Leader, 7, Some(1)), report(2, Role::Follower, 7, Some(1))];
@@ -243,7 +242,7 @@ mod tests {
         assert!(text.contains("\nn1 takes no new data: disk is full\nn2: disk is filling up: 90"), "{text}");
     }
 
-    /// Spaces are shown once there is another than `default`, which alone holds what the groups hold.
+    /// Spaces are shown only if there is one besides `default`.
     #[test]
     fn spaces_are_shown() {
         let of = |names: &[&str]| {
@@ -258,7 +257,7 @@ mod tests {
         assert!(of(&["default", "billing"]).contains("\nSPACE    KEYS"), "{}", of(&["default", "billing"]));
     }
 
-    /// A replica that lacked nothing when it was last heard of is shown all the same once it does not answer.
+    /// An unreachable replica is shown even if it had no lag when last seen.
     #[test]
     fn a_dead_replica_is_not_hidden() {
         let reports =
@@ -267,7 +266,7 @@ mod tests {
         assert!(text.contains("  n2 (unreachable), n3 by 2\n"), "{text}");
     }
 
-    /// How far a replica is behind of which its leader has not heard is not known, unless it says so itself.
+    /// The lag of a replica that its leader has not heard from is unknown, unless the replica reports it.
     #[test]
     fn a_replica_not_heard_of() {
         let mut leader = report(1, Role::Leader, 7, Some(1));
@@ -277,8 +276,8 @@ mod tests {
         assert!(text.ends_with("  n3 (unreachable)\n"), "{text}");
     }
 
-    /// A leader that does not serve, whyever, is shown as its group's leader, leads nothing, and the group does not
-    /// serve; nothing is said of a quorum, which it may have.
+    /// A leader that does not serve is shown as its group's leader, but leads nothing and the group is not serving; quorum
+    /// is not mentioned.
     #[test]
     fn a_leader_that_does_not_serve() {
         let mut alone = report(1, Role::Leader, 7, Some(1));
@@ -290,7 +289,7 @@ mod tests {
         assert!(text.contains("n2 (unreachable), n3 by 2 (unreachable)"), "{text}");
     }
 
-    /// One who still believes to lead an older term, or whose leader does not answer, leaves the group unled.
+    /// A stale leader of an older term, or a silent leader, leaves the group leaderless.
     #[test]
     fn an_unled_group() {
         let deposed = vec![report(1, Role::Leader, 6, Some(1)), report(2, Role::Candidate, 7, None)];
@@ -302,8 +301,8 @@ mod tests {
         assert!(!summary(vec![]).health.all_serve());
     }
 
-    /// Where the leader cannot be reached from here, a follower that has just heard from it speaks for the group; one that
-    /// has not for a while, or that names a node which says otherwise itself, does not.
+    /// If the leader is unreachable from here, a follower that has just heard from it vouches for the group, unless that
+    /// node denies leading.
     #[test]
     fn a_leader_out_of_reach() {
         let follower = |lag_ms| {
@@ -320,7 +319,7 @@ mod tests {
         assert!(!denied.health.all_serve(), "{denied:?}");
     }
 
-    /// A group none of whose nodes answers is shown as such, beside those that serve, and is not counted as serving.
+    /// A group with no answering node is shown, and does not count as serving.
     #[test]
     fn a_group_out_of_reach() {
         let reports = vec![report(1, Role::Leader, 7, Some(1)), unreachable(2), unreachable(3)];
@@ -334,8 +333,7 @@ mod tests {
         assert!(lost.ends_with("  n2 (unreachable), n3 (unreachable)"), "{text}");
     }
 
-    /// The controller's group is shown among the others, without keys, and counts: a cluster whose controller is unled
-    /// does not wholly serve, and a controller alone serves nothing.
+    /// The controller is listed without keys and counts: the cluster serves only if it and the data groups do.
     #[test]
     fn the_controller_is_counted() {
         let own = |node, role, leader| GroupStatus {
@@ -373,7 +371,7 @@ mod tests {
         assert!(text.contains("  n1 (unreachable), n2 by 4\n"), "{text}");
     }
 
-    /// A move is shown with how far it has come, whichever node drives it; where none is, there is no table.
+    /// Moves are shown with their progress; without any there is no table.
     #[test]
     fn moves_are_shown() {
         let mut reports = vec![report(1, Role::Leader, 2, Some(1)), report(2, Role::Follower, 2, Some(1))];

@@ -1,5 +1,5 @@
-//! Collects the reports of a cluster's nodes for `status`, `doctor` and `top`. Asks all nodes at once, each with a deadline, so
-//! that a dead node costs no more than that.
+//! Collects node reports for `status`, `doctor` and `top`. Queries all nodes concurrently with a timeout, which bounds the
+//! cost of a dead node.
 
 use cluster_health::status::{ClusterView, NodeStatus};
 use cluster_health::{ClusterHealth, NodeReader};
@@ -15,14 +15,13 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-/// The most nodes that are asked.
+/// Maximum nodes to query.
 const NODES_MAX: usize = 1 << 10;
 
-/// How much longer than the first seed to answer the others are waited for: one may know a later map, and one that is
-/// dead is to cost no more.
+/// How long to wait for other seeds after the first responds, since one may know a later map.
 const OTHERS_TIME: Duration = Duration::from_millis(250);
 
-/// No node's answer is longer.
+/// Maximum response size.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// The cluster, and one report for each of its nodes, by id.
@@ -58,7 +57,7 @@ impl Survey {
         self.reports.iter().filter(|it| it.status.is_some()).map(|it| it.address.clone()).collect()
     }
 
-    /// Calls `read` concurrently with the address of each node that answered, and returns what it finds, by node.
+    /// Calls `read` concurrently for each node that answered, and returns the results by node.
     pub(crate) async fn read_each<'a, T, F: Future<Output = Option<T>>>(
         &'a self,
         read: impl Fn(&'a str) -> F,
@@ -80,7 +79,7 @@ pub(crate) struct Surveyor {
 }
 
 impl Surveyor {
-    /// Begins with `nodes`, or those of `flotilla dev`, and waits `timeout` for each answer.
+    /// Uses `nodes`, or those of `flotilla dev`, as seeds, with `timeout` per request.
     pub(crate) fn new(nodes: &Nodes, timeout: Duration) -> Result<Self, Failure> {
         let http = credentials::own().http().timeout(timeout).build();
         let http = http.map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))?;
@@ -150,9 +149,8 @@ impl NodeReader for HttpReader {
     }
 }
 
-/// The cluster as the seed with the latest map describes it, of those that answer not long after the first;
-/// an empty one where none does. One that was cut off, or has not caught up, would name nodes that are gone
-/// and leave out those that came.
+/// The view with the latest map among the seeds that respond promptly; empty if none does. A partitioned or lagging seed
+/// would list outdated members.
 async fn cluster(reader: &HttpReader, seeds: &BTreeSet<String>) -> ClusterView {
     let mut asking = JoinSet::new();
     for seed in seeds {
@@ -177,18 +175,15 @@ async fn cluster(reader: &HttpReader, seeds: &BTreeSet<String>) -> ClusterView {
     }
 }
 
-/// The members of the cluster by address, with their ids, and the seeds that the cluster does not know by
-/// that address: another name of a member, perhaps the only one by which it is reached from here, or of no
-/// member.
+/// The addresses to query: the members' with their ids, and other seeds, which may be the only route to a member.
 fn by_address(cluster: &ClusterView, seeds: &BTreeSet<String>) -> BTreeMap<String, Option<u64>> {
     let nodes = cluster.nodes.iter().take(NODES_MAX).map(|node| (node.http.clone(), Some(node.id)));
     // A seed that is a member's address is known by its id.
     seeds.iter().map(|seed| (seed.clone(), None)).chain(nodes).collect()
 }
 
-/// One report for each node, by id; those whose id is not known last, by address. Of several the one that has an answer,
-/// best by the address at which the cluster knows the node. Where the members are known, whatever is none is left out: a
-/// seed that does not answer, or a node of another cluster.
+/// Keeps one report per node, sorted by id, unknown ids last. Prefers one with a status, then the advertised address. If the
+/// members are known, drops non-members.
 fn one_for_each(cluster: &ClusterView, mut reports: Vec<Report>) -> Vec<Report> {
     let is_member = |report: &Report| {
         let of_ours = report.status.as_ref().is_none_or(|status| status.cluster == cluster.cluster);
@@ -203,7 +198,7 @@ fn one_for_each(cluster: &ClusterView, mut reports: Vec<Report>) -> Vec<Report> 
     reports
 }
 
-/// Why none of them has answered, where that is so, and what to do.
+/// The errors with advice, if no node responded.
 fn all_unreachable(reports: &[Report]) -> Option<String> {
     let errors =
         reports.iter().filter_map(|report| Some(format!("{}: {}", report.address, report.error.as_ref()?)));
@@ -224,7 +219,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    /// A node that answers once, however it is asked, that the map is at `epoch`; its address.
+    /// Starts a stub node that reports `epoch` once, and returns its address.
     async fn node_at(tasks: &mut JoinSet<()>, epoch: u64) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("a bound address").to_string();
@@ -242,7 +237,7 @@ mod tests {
         address
     }
 
-    /// A node is shown once, by an address that answers; what is no member only where no member is known.
+    /// A node is shown once, at an address that responds; non-members only if no member is known.
     #[test]
     fn each_node_is_shown_once() {
         let report = |id: Option<u64>, address: &str, cluster: Option<&str>| Report {
@@ -272,7 +267,7 @@ mod tests {
         assert_eq!(shown(&ClusterView::default(), &reports[2..3]), ["stranger:1"]);
     }
 
-    /// Of several descriptions of the cluster the one by the latest map counts, whichever comes first.
+    /// The view with the latest map wins, in any order of arrival.
     #[tokio::test]
     async fn the_latest_map_counts() {
         let (mut tasks, mut seeds) = (JoinSet::new(), BTreeSet::new());

@@ -1,4 +1,4 @@
-//! What happened between two looks at a cluster: pure data in, tables or JSON out.
+//! Computes the load between two samples of a cluster and formats it as tables or JSON. No I/O.
 
 use crate::status::summary::{group_names, groups_table};
 use crate::status::survey::{Report, Survey};
@@ -12,19 +12,19 @@ use tokio::time::Instant;
 /// The busiest shards that are shown.
 const SHARDS_SHOWN: usize = 10;
 
-/// One look at all nodes.
+/// One sample of all nodes.
 pub(super) struct Moment {
     pub(super) at: Instant,
     pub(super) survey: Survey,
-    /// What each node counts, by id.
+    /// Each node's metrics, by id.
     pub(super) metrics: BTreeMap<u64, Metrics>,
 }
 
-/// See the module.
+/// A cluster's load between two samples.
 #[derive(Debug, Serialize)]
 pub(super) struct Scene {
     cluster: String,
-    /// Of all nodes together.
+    /// The total over all nodes.
     requests: Load,
     nodes: Vec<Node>,
     /// The members that `nodes` lacks.
@@ -35,16 +35,16 @@ pub(super) struct Scene {
     groups: String,
 }
 
-/// Requests, a second, and how long they took.
+/// A rate per second with its latencies.
 #[derive(Debug, PartialEq, Serialize)]
 struct Load {
     per_second: f64,
-    /// How many microseconds half of them took at most, and 99 of 100; none where there were none.
+    /// The median and 99th percentile in microseconds; `None` without samples.
     median_us: Option<u64>,
     p99_us: Option<u64>,
 }
 
-/// What one node did.
+/// One node's load.
 #[derive(Debug, Serialize)]
 struct Node {
     id: u64,
@@ -81,11 +81,11 @@ impl DownNode {
     }
 }
 
-/// What was done on a shard, a second.
+/// A shard's operations per second.
 #[derive(Debug, PartialEq, Serialize)]
 struct Shard {
     id: u32,
-    /// Who serves it; none where no node knows.
+    /// The group that serves it, if known.
     group: Option<u64>,
     reads_per_second: f64,
     writes_per_second: f64,
@@ -106,7 +106,7 @@ impl Load {
     }
 }
 
-/// What a counter grew by; all of it where the node has started in between.
+/// A counter's increase; its whole value after a restart.
 fn growth(before: f64, after: f64) -> f64 {
     if after < before { after } else { after - before }
 }
@@ -118,7 +118,7 @@ impl Scene {
         let nodes = after.survey.reports.iter().filter_map(|report| {
             let id = report.status.as_ref()?.id;
             let (earlier, metrics) = (before.metrics.get(&id), after.metrics.get(&id)?);
-            // What a node did before it was first seen is not of this time.
+            // Ignore what a node counted before it was first sampled.
             let earlier = earlier.unwrap_or(metrics);
             let requests = metrics.requests().since(&earlier.requests());
             all.merge(&requests);
@@ -175,7 +175,7 @@ impl Scene {
     }
 }
 
-/// The shards on which most was done, the busiest first.
+/// The busiest shards, in descending order.
 fn hottest(before: &Moment, after: &Moment, seconds: f64) -> Vec<Shard> {
     let mut grown: BTreeMap<u32, (f64, f64)> = BTreeMap::new();
     for (id, metrics) in &after.metrics {
@@ -211,7 +211,7 @@ fn operations(metrics: &Metrics) -> BTreeMap<(u32, bool), f64> {
 }
 
 impl Node {
-    /// What a node did between two looks, beside `requests`.
+    /// A node's load between two samples.
     fn between(
         report: &Report,
         requests: Load,
@@ -258,7 +258,7 @@ impl Shard {
     }
 }
 
-/// So many a second, with a digit behind the point where there are few.
+/// Formats a rate, with one decimal below 10.
 fn rate(per_second: f64) -> String {
     if per_second < 10.0 { format!("{per_second:.1}") } else { format!("{per_second:.0}") }
 }
@@ -297,7 +297,7 @@ mod tests {
         );
     }
 
-    /// What a node counted between two looks is told by the second; looking at the cluster is no load.
+    /// Counts between two samples become rates; status queries are not load.
     #[test]
     fn between_two_looks() {
         let page = |count: u32, shard: u32| {

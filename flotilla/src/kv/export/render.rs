@@ -1,16 +1,16 @@
-//! Keys and values as lines of a file, such that an import of that file gives the same ones: what a format cannot hold so
-//! is refused with the format that can.
+//! Formats keys and values as lines that import back unchanged. Data that a format cannot hold is rejected, naming a format
+//! that can.
 
 use super::format::{BYTE_ORDER_MARK, Format, JsonPair, is_called, reads_as_formula};
 
-/// An import looks for the names of columns in no later line.
+/// An import looks for a header only within this many lines.
 const NAMES_WITHIN: u64 = 20;
 
 pub(crate) struct Rendering {
     format: Format,
-    /// Each byte as it is, where the format has that; an import takes it with `--raw`.
+    /// Writes bytes unescaped if the format allows; needs `--raw` on import.
     is_raw: bool,
-    /// So many keys were added.
+    /// The number of keys added.
     keys: u64,
 }
 
@@ -19,12 +19,12 @@ impl Rendering {
         Self { format, is_raw, keys: 0 }
     }
 
-    /// What stands above the first key.
+    /// The header line, if any.
     pub(crate) fn header(&self) -> &'static [u8] {
         if self.format == Format::Csv { b"key,value\n" } else { b"" }
     }
 
-    /// Adds what stands for `key` and `value`, with its line break, or says why the format cannot hold it.
+    /// Appends the line for `key` and `value`, or says why the format cannot hold them.
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8], lines: &mut Vec<u8>) -> Result<(), String> {
         let added = match self.format {
             Format::Jsonl => add_json(key, value, lines),
@@ -96,8 +96,7 @@ fn add_word(key: &str, lines: &mut Vec<u8>) -> Result<(), String> {
     Ok(())
 }
 
-/// A cell of a csv. What a spreadsheet would calculate has an apostrophe before it, by which it stays text there, and
-/// which an import takes away.
+/// Appends a csv cell. Text that looks like a formula gets a leading apostrophe, which an import removes.
 fn add_cell(text: &str, lines: &mut Vec<u8>) {
     let apostrophe = if reads_as_formula(text) { "'" } else { "" };
     let needs_quotes = text.contains([',', '"', '\r', '\n']) || text.trim().len() < text.len();
@@ -108,7 +107,7 @@ fn add_cell(text: &str, lines: &mut Vec<u8>) {
     lines.extend_from_slice(text.as_bytes());
 }
 
-/// A cell of a tsv, as it is but where that could be misread.
+/// Appends a tsv cell, quoted only if it could be misread.
 fn add_plain_cell(text: &str, lines: &mut Vec<u8>) {
     match text.starts_with('"') || text.contains(['\t', '\r', '\n']) {
         true => add_in_quotes(text, lines),
@@ -132,7 +131,7 @@ mod tests {
         Ok(lines.escape_ascii().to_string())
     }
 
-    /// Each format writes plain text as people know it, and quotes or marks what could be misread.
+    /// Each format writes plain text conventionally, and quotes or marks ambiguous text.
     #[test]
     fn lines_are_as_people_know_them() {
         for (format, key, value, expected) in [

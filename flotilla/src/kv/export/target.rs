@@ -6,7 +6,7 @@ use service_cli::output::DataWriter;
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-/// An export has the permissions of any file that its user makes.
+/// The usual mode of a new file, before the umask.
 const MODE: u32 = 0o666;
 
 pub(super) enum Target {
@@ -19,7 +19,7 @@ impl Target {
         Self::Stdout(BufWriter::new(DataWriter::default()))
     }
 
-    /// A file that takes the place of `place`, or of what `place` links to.
+    /// A file that replaces `place`, or its link target.
     pub(super) fn file(place: &Path) -> Result<Self, Failure> {
         let place = resolve(place)?;
         WholeFile::create(place.clone(), MODE).map(Self::File).map_err(|error| failed(&place, &error))
@@ -32,7 +32,7 @@ impl Target {
         }
     }
 
-    /// Puts a file in its place, durably.
+    /// Flushes the output; a file is durably moved into place.
     pub(super) fn complete(self) -> Result<(), Failure> {
         match self {
             Self::Stdout(mut stdout) => Ok(stdout.flush()?),
@@ -44,7 +44,7 @@ impl Target {
     }
 }
 
-/// Where the file at `place` really lies, or `place` itself where nothing is yet.
+/// Resolves links in `place`; returns it unchanged if it does not exist.
 fn resolve(place: &Path) -> Result<PathBuf, Failure> {
     let refused = |what| Err(Failure::Usage(format!("expected a file, not {what}: {}", place.display())));
     match place.metadata() {
@@ -66,7 +66,7 @@ fn failed(place: &Path, error: &io::Error) -> Failure {
 mod tests {
     use super::*;
 
-    /// An export that is given up leaves the earlier file as it was and nothing beside it.
+    /// An aborted export leaves the earlier file unchanged and no temporary file.
     #[test]
     fn incomplete_exports_leave_nothing() {
         let folder = tempfile::tempdir().unwrap();
@@ -100,7 +100,7 @@ mod tests {
         assert_eq!(std::fs::read(&place).unwrap(), b"new");
     }
 
-    /// What is there and is no regular file is refused, and stays what it is.
+    /// Anything but a regular file is rejected and left unchanged.
     #[test]
     fn only_regular_files_are_replaced() {
         let folder = tempfile::tempdir().unwrap();

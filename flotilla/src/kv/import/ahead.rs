@@ -1,18 +1,18 @@
-//! A look at what comes before it is read: how a file begins tells how to read it.
+//! A reader with lookahead, for detecting a file's format from its start.
 
 use std::io::{self, ErrorKind, Read};
 
-/// So much is looked at, at most.
+/// Maximum lookahead.
 const BYTES_MAX: usize = 64 << 10;
 
 pub(super) struct Ahead<R> {
     rest: R,
     seen: Vec<u8>,
-    /// So much of `seen` was read since.
+    /// Bytes of `seen` already consumed.
     read: usize,
     /// `rest` has ended or failed.
     is_over: bool,
-    /// Why `rest` failed, until the reader comes to it.
+    /// The error of `rest`, held until the reader reaches it.
     failed: Option<io::Error>,
 }
 
@@ -21,8 +21,8 @@ impl<R: Read> Ahead<R> {
         Self { rest, seen: Vec::new(), read: 0, is_over: false, failed: None }
     }
 
-    /// What comes next. More of it is awaited until `is_enough` says so, until there is no more, or until it is as much as
-    /// is ever looked at. How much is there beyond that depends on how it arrives: nothing may follow from it.
+    /// Peeks until `is_enough`, the end of input or the lookahead limit. It may return more, depending on how input arrives,
+    /// so callers must not rely on the excess.
     pub(super) fn look(&mut self, is_enough: impl Fn(&[u8]) -> bool) -> &[u8] {
         let mut more = [0; 8 << 10];
         while !self.is_over && self.coming().len() < BYTES_MAX && !is_enough(self.coming()) {
@@ -39,7 +39,7 @@ impl<R: Read> Ahead<R> {
         self.coming()
     }
 
-    /// Leaves out the next `bytes`, which were seen.
+    /// Skips `bytes` that were already peeked.
     pub(super) fn skip(&mut self, bytes: usize) {
         assert!(self.read + bytes <= self.seen.len(), "only what was seen is skipped");
         self.read += bytes;
@@ -58,7 +58,7 @@ impl<R: Read> Read for Ahead<R> {
             self.read += read;
             return Ok(read);
         }
-        // It is not needed again, and an import may last for hours.
+        // Free the buffer: an import may last for hours.
         self.seen = Vec::new();
         self.read = 0;
         match self.failed.take() {
@@ -73,7 +73,7 @@ impl<R: Read> Read for Ahead<R> {
 mod tests {
     use super::*;
 
-    /// What was looked at is read all the same, and no more of it than was asked for is awaited.
+    /// Peeked bytes are still read, and peeking waits for no more than requested.
     #[test]
     fn looking_takes_nothing() {
         struct Pieces(Vec<&'static str>);

@@ -1,33 +1,33 @@
-//! Which columns of a table hold the keys and the values: what separates them, the line that names them and what stands
-//! above it, told by the table's first lines. What these leave open is refused with the option that decides it.
+//! Detects a table's delimiter, header, title lines and key and value columns from its first lines. Ambiguity is an error
+//! that names the option to resolve it.
 
 use super::format::{Format, is_called, is_number};
 use super::lines::{Ends, Lines};
 use super::options::Reading;
 use super::rows::Rows;
 
-/// So many lines of a table are looked at.
+/// The number of lines examined.
 const LINES: usize = 20;
 
-/// What may separate columns where no option says it.
+/// Candidate delimiters if no option sets one.
 const DELIMITERS: [u8; 3] = *b",;\t";
 
-/// So many rows of numbers below a first row without any make that row look like names.
+/// A non-numeric first row above this many numeric rows looks like a header.
 const NUMBERS_BELOW: usize = 3;
 
 #[derive(Debug)]
 pub(super) struct Columns {
     pub(super) delimiter: u8,
-    /// From 0, as `value` is.
+    /// Zero-based, like `value`.
     pub(super) key: usize,
     pub(super) value: usize,
-    /// A row has no more cells that hold something.
+    /// Maximum non-empty cells per row.
     pub(super) width: usize,
     /// The line that data begins with.
     pub(super) first_line: u64,
     /// Whether a line names the columns.
     pub(super) has_header: bool,
-    /// What the user should know of that.
+    /// A remark for the user about the detection.
     pub(super) remark: Option<String>,
     /// Whether delimiters are followed by a blank that belongs to no cell.
     pub(super) is_padded: bool,
@@ -39,8 +39,7 @@ struct Row {
     /// The number of the line that follows it.
     next: u64,
     cells: Vec<String>,
-    /// Whether its cells behind delimiters begin with a blank, those in quotes or without anything apart: nothing where
-    /// there are no others.
+    /// Whether all unquoted, non-empty cells after the first start with a space; `None` if there are none.
     is_padded: Option<bool>,
 }
 
@@ -54,13 +53,13 @@ impl Row {
         self.cells.iter().rposition(|cell| !cell.trim().is_empty()).map_or(0, |last| last + 1)
     }
 
-    /// Whether it may stand above a table: nothing, a title or a remark.
+    /// Whether the row may precede a table: blank, a title or a comment.
     fn is_title(&self) -> bool {
         let filled = self.cells.iter().filter(|cell| !cell.trim().is_empty()).count();
         filled < 2 || self.cells[0].starts_with('#')
     }
 
-    /// What should be known of a row that names columns, of which two are `taken`.
+    /// The remark for a header row, of which two columns are `taken`.
     fn remark(&self, taken: [usize; 2]) -> String {
         let others = self.cells.iter().enumerate().filter(|(index, _)| !taken.contains(index));
         let others: Vec<&str> = others.map(|(_, cell)| cell.trim()).filter(|name| !name.is_empty()).collect();
@@ -73,8 +72,8 @@ impl Row {
     }
 }
 
-/// The columns of a table that begins with `head`. `is_plain` where it may be an export: without anything that only
-/// spreadsheets write, and to be taken as it stands.
+/// Detects the layout of a table that starts with `head`. `is_plain` means it may be an export, with no spreadsheet
+/// features, and is taken literally.
 pub(super) fn find(
     head: &[u8],
     ends: Ends,
@@ -113,13 +112,13 @@ pub(super) fn find(
     Ok(Columns { delimiter, key, value, width, first_line, has_header: false, remark, is_padded })
 }
 
-/// The lines of `head` that are looked at, once they are all there.
+/// The lines to examine, once `head` holds them all.
 pub(super) fn first_lines(head: &[u8], ends: Ends) -> Option<&[u8]> {
     let ended = |(at, byte): (usize, &u8)| (*byte == ends.last_byte()).then_some(at + 1);
     head.iter().enumerate().filter_map(ended).nth(LINES - 1).map(|length| &head[..length])
 }
 
-/// Whether a whole line of `head` is surely data or names: something before a tab and behind it, and no remark.
+/// Whether a complete line of `head` is certainly data or a header: two tab-separated cells, and not a comment.
 pub(super) fn is_data(head: &[u8], ends: Ends) -> bool {
     let lines = head.split_inclusive(|byte| *byte == ends.last_byte());
     lines.filter(|line| line.ends_with(&[ends.last_byte()]) && !line.starts_with(b"#")).any(|line| {
@@ -127,7 +126,7 @@ pub(super) fn is_data(head: &[u8], ends: Ends) -> bool {
     })
 }
 
-/// Whether a table that begins with `head` says so itself: it names its delimiter, or its columns as they are asked for.
+/// Whether `head` declares a delimiter or has a header with the requested columns.
 pub(super) fn are_named(head: &[u8], ends: Ends, reading: &Reading) -> bool {
     let has_names = |delimiter| rows(head, ends, delimiter).iter().any(|row| names(row, reading).is_some());
     hint(head).is_some() || DELIMITERS.into_iter().any(has_names)
@@ -141,7 +140,7 @@ fn hint(head: &[u8]) -> Option<u8> {
     }
 }
 
-/// The first rows, as far as they can be read: what is wrong with others is told when it is their turn.
+/// The readable first rows; errors in others are reported when they are imported.
 fn rows(head: &[u8], ends: Ends, delimiter: u8) -> Vec<Row> {
     let mut rows = Rows::new(Lines::new(head, ends), delimiter);
     let mut found = Vec::new();
@@ -158,7 +157,7 @@ fn rows(head: &[u8], ends: Ends, delimiter: u8) -> Vec<Row> {
                 found.push(Row { number, next: rows.lines().next_number(), cells, is_padded });
             }
             Ok(Some(Err(_))) => {}
-            // Memory can always be read.
+            // Reading from memory cannot fail.
             Ok(None) | Err(_) => return found,
         }
     }
@@ -195,7 +194,7 @@ fn find_delimiter(head: &[u8], ends: Ends, reading: &Reading) -> Result<u8, Stri
     }
 }
 
-/// What people call a delimiter.
+/// A delimiter's name for messages.
 pub(super) fn name(delimiter: u8) -> String {
     match delimiter {
         b'\t' => "tab".into(),
@@ -205,8 +204,7 @@ pub(super) fn name(delimiter: u8) -> String {
     }
 }
 
-/// The row that names the columns, with those of the keys and the values. Rows above it hold no data: titles,
-/// or, unless the table `is_plain`, rows to leave out.
+/// The header row and its key and value columns. Rows above it are titles or, unless the table `is_plain`, skipped rows.
 fn header<'r>(
     rows: &'r [Row],
     is_plain: bool,
@@ -222,7 +220,7 @@ fn header<'r>(
         if let Some((key, value)) = names(row, reading) {
             return Ok(Some((row, key, value)));
         }
-        // Where a line is said to name columns, `,count` and `#word,count` do; `Report` and `# made, today` do not.
+        // With `--header`, `,count` and `#word,count` are headers; `Report` and `# made, today` are not.
         let is_remark = row.width() < 2 || row.cells[0].starts_with("# ");
         if row.is_title() && (is_remark || !reading.header || pair(row, asked).is_none()) {
             continue;
@@ -248,10 +246,10 @@ fn header<'r>(
     Ok(None)
 }
 
-/// The columns of the keys and the values where a row has them by name.
+/// The key and value columns, if `row` names them.
 fn names(row: &Row, reading: &Reading) -> Option<(usize, usize)> {
     let mut asked = [&reading.key_column, &reading.value_column].into_iter().flatten().peekable();
-    // Numbers alone are places: a row of data may hold just these.
+    // Plain numbers are positions: a data row might contain the same numbers.
     if !reading.header && asked.peek().is_some() && asked.all(|column| number(column).is_some()) {
         return None;
     }
@@ -259,7 +257,7 @@ fn names(row: &Row, reading: &Reading) -> Option<(usize, usize)> {
     Some((position(&reading.key_column, "key")?, position(&reading.value_column, "value")?))
 }
 
-/// The same in a row that is known to name columns: by their numbers, too, or as one and the other of two.
+/// The key and value columns of a known header: by name, by number, or as the other of two.
 fn pair(row: &Row, asked: [Option<&str>; 2]) -> Option<(usize, usize)> {
     let numbered = |column: &str| number(column).filter(|column| *column < row.cells.len());
     let position = |name: Option<&str>, usual| match name {
@@ -277,12 +275,12 @@ fn pair(row: &Row, asked: [Option<&str>; 2]) -> Option<(usize, usize)> {
     }
 }
 
-/// A column that was asked for by its number, from 0.
+/// Parses a one-based column number into an index.
 fn number(column: &str) -> Option<usize> {
     column.trim().parse::<usize>().ok()?.checked_sub(1)
 }
 
-/// The columns of the keys and the values where no line names them.
+/// The key and value columns of a table without a header.
 fn numbered(reading: &Reading, width: usize) -> Result<(usize, usize), String> {
     let asked = |column: &Option<String>| column.as_deref().and_then(number);
     match (asked(&reading.key_column), asked(&reading.value_column)) {
@@ -297,7 +295,7 @@ fn numbered(reading: &Reading, width: usize) -> Result<(usize, usize), String> {
     }
 }
 
-/// Refuses a table whose first row, which holds something, may be no data, though nothing says so.
+/// Rejects a table whose first non-empty row may be a title or header, if no option decides.
 fn doubt(rows: &[Row], is_plain: bool) -> Result<(), String> {
     let [first, below @ ..] = rows else { return Ok(()) };
     if first.is_title() && below.first().is_some_and(|row| row.cells.iter().all(String::is_empty)) {
@@ -374,7 +372,7 @@ mod tests {
         }
     }
 
-    /// A table that two characters divide alike is taken apart by neither.
+    /// A table that two delimiters split equally well is rejected.
     #[test]
     fn decimal_commas_are_no_columns() {
         for text in ["rent;950,00\npower;80,50;estimated\n", "a;1,5\nb;2,5\n"] {
@@ -383,7 +381,7 @@ mod tests {
         }
     }
 
-    /// What was left out of a table is told.
+    /// Omitted columns are reported.
     #[test]
     fn other_columns_are_told() {
         let remark = |text| read(text, &Reading::default()).expect("columns").remark;
@@ -393,7 +391,7 @@ mod tests {
         assert!(remark("a,1\n").is_some_and(|said| said.contains("taken for data")));
     }
 
-    /// Options name or number the columns where nothing else tells them.
+    /// Options select columns by name or number.
     #[test]
     fn columns_are_named() {
         let named = |key: &str, value: &str| Reading {
@@ -418,7 +416,7 @@ mod tests {
         assert_eq!(found("all,of it\nkey,value\na,1\n", &skipped), (',', 0, 1, 3));
     }
 
-    /// What a table leaves open is refused with the option that decides it.
+    /// An ambiguous table is rejected with the option that resolves it.
     #[test]
     fn doubts_are_told() {
         let usual = Reading::default();

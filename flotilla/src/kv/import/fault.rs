@@ -1,9 +1,9 @@
-//! What can be wrong with a line of a file to import.
+//! Errors in the lines of an import file.
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// This line cannot be put; others can.
+    /// Only this line fails.
     Line(String),
-    /// The file may not be what it is taken for, so that further lines could be misread: they are not tried.
+    /// The file may have been misdetected, so the import stops.
     File(String),
 }

@@ -1,4 +1,4 @@
-//! Made-up files to import. Also what fuzzing runs.
+//! Fuzz target and property tests for import files.
 
 use super::format::Format;
 use super::options::Reading;
@@ -9,7 +9,7 @@ use clap::ValueEnum;
 use std::io::Cursor;
 use std::path::Path;
 
-/// The keys and values of a file in `format`, and whether all of it was read and made sense.
+/// The pairs of a file in `format`, and whether it was read without errors.
 pub(crate) fn pairs(file: &[u8], format: Format, is_raw: bool) -> (Vec<Pair>, bool) {
     let reading = Reading { format: Some(format), raw: is_raw, ..Reading::default() };
     let Ok(mut records) = Records::open(Box::new(Cursor::new(file.to_vec())), Path::new("-"), &reading)
@@ -28,7 +28,7 @@ pub(crate) fn pairs(file: &[u8], format: Format, is_raw: bool) -> (Vec<Pair>, bo
     (pairs, is_whole)
 }
 
-/// What an export of `pairs` writes, or nothing where the format cannot hold them.
+/// The export of `pairs`, or `None` if the format cannot hold them.
 pub(crate) fn written(pairs: &[Pair], format: Format, is_raw: bool) -> Option<Vec<u8>> {
     let mut rendering = Rendering::new(format, is_raw);
     let mut file = rendering.header().to_vec();
@@ -36,7 +36,7 @@ pub(crate) fn written(pairs: &[Pair], format: Format, is_raw: bool) -> Option<Ve
     Some(file)
 }
 
-/// Reads `file` in every format. What is read is exported in every format that can hold it, and read as the same.
+/// Reads `file` in every format, and checks that the result round-trips through every format that can hold it.
 pub(crate) fn read(file: &[u8]) {
     for format in Format::value_variants() {
         for is_raw in [false, true] {
@@ -72,14 +72,14 @@ mod tests {
     use proptest::prelude::*;
     use proptest::sample::select;
 
-    /// A file is held as what was read of it, as what is written of that, and once more; readers have buffers.
+    /// Memory bound: the parsed, exported and reparsed data, plus read buffers.
     const BOUND: Bound = Bound { own: 2 << 20, each: 400 };
 
     fn bounded(file: &[u8]) {
         BOUND.hold(file, || read(file));
     }
 
-    /// Samples are read whole in some format, and what has no bottom is refused.
+    /// Each sample parses in some format, and deep nesting is rejected.
     #[test]
     fn samples_are_read() {
         for file in samples() {
@@ -98,7 +98,7 @@ mod tests {
         }
     }
 
-    /// What tables and lines may stumble over.
+    /// Text with characters that are special in tables and lines.
     fn text() -> impl Strategy<Value = Vec<u8>> {
         let parts = [
             "key", "value", "Key", "a", "b", "12", "-3", "\"", "\"\"", ",", ";", "\t", "\n", "\r", "\r\n",
@@ -110,8 +110,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..Default::default() })]
 
-        /// Any file is read or refused, and so are good ones that were damaged, and what is made of the parts of
-        /// JSON and tables.
+        /// Random bytes, damaged samples and random JSON or table tokens are read or rejected.
         #[test]
         fn any_file(
             any in prop::collection::vec(any::<u8>(), 0..100),
@@ -136,7 +135,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..Default::default() })]
 
-        /// Whatever keys and values a cluster holds, an export of them comes back as it was, or is refused.
+        /// Any keys and values round-trip through an export, or the export is rejected.
         #[test]
         fn exports_come_back(
             texts in prop::collection::btree_map(text(), text(), 0..6),

@@ -1,37 +1,35 @@
-//! Lines of text, whatever ends them: a line feed as on Unix, a carriage return before it as on Windows or, in a file
-//! that has no line feeds, carriage returns alone.
+//! Reads lines that end in LF, CRLF or, in a file without line feeds, CR.
 
 use super::fault::Fault;
 use std::io::{self, BufRead, BufReader, Read};
 
-/// A longer line is refused: a value of the largest size that can be configured, below 4 MiB, fits even where every
-/// byte of it is one of JSON's escapes.
+/// Maximum line length. It fits the largest configurable value, below 4 MiB, even with every byte JSON-escaped.
 pub(super) const LINE_BYTES_MAX: usize = 32 << 20;
 
-/// What ends a file's lines.
+/// A file's line ending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ends {
-    /// On Unix; some may have a carriage return before it all the same.
+    /// LF; some lines may still end in CRLF.
     LineFeed,
-    /// On Windows: with a carriage return before it.
+    /// CRLF.
     Windows,
-    /// A carriage return alone, as old programs on the Mac write.
+    /// CR alone, as on classic Mac OS.
     Return,
 }
 
-/// What may stand between two cells where nobody says it.
+/// Candidate cell separators if no option sets one.
 pub(super) const SEPARATORS: &[u8] = b",;\t| ";
 
 impl Ends {
-    /// What ends the lines of a file that begins with `head`, if that tells it already. A cell of a table may hold line
-    /// breaks in quotes, which end none; it begins behind one of `separators`.
+    /// Detects the line ending from `head`, if possible yet. Ignores line breaks in quoted cells, which start after one of
+    /// `separators`.
     pub(super) fn told_by(head: &[u8], separators: &[u8]) -> Option<Self> {
         let (mut is_quoted, mut closed, mut has_return) = (false, None, false);
         for (at, byte) in head.iter().enumerate() {
             let last = at.checked_sub(1).map(|last| head[last]);
             match byte {
                 b'"' if is_quoted => (is_quoted, closed) = (false, Some(at)),
-                // It opens a cell, or is the second of two within one.
+                // The quote opens a cell, or is the second of an escaped pair.
                 b'"' => {
                     let begins =
                         last.is_none_or(|last| b"\r\n".contains(&last) || separators.contains(&last));
@@ -47,7 +45,7 @@ impl Ends {
         None
     }
 
-    /// What ends the lines of a file of which no more than `head` can be seen before it is read.
+    /// Detects the line ending when no more than `head` is available.
     pub(super) fn of(head: &[u8], separators: &[u8]) -> Self {
         let without_feeds = || if head.contains(&b'\r') { Self::Return } else { Self::LineFeed };
         Self::told_by(head, separators).unwrap_or_else(without_feeds)
@@ -62,17 +60,17 @@ impl Ends {
     }
 }
 
-/// `line` without what ends it.
+/// `line` without its line ending.
 pub(super) fn without_end(line: &[u8]) -> &[u8] {
     let line = line.strip_suffix(b"\n").unwrap_or(line);
     line.strip_suffix(b"\r").unwrap_or(line)
 }
 
-/// A file's lines one by one, counted.
+/// Reads and counts a file's lines.
 pub(super) struct Lines<R> {
     reader: BufReader<R>,
     last_byte: u8,
-    /// So many were read.
+    /// The number of lines read.
     count: u64,
 }
 
@@ -86,12 +84,12 @@ impl<R: Read> Lines<R> {
         self.count + 1
     }
 
-    /// Whether something of the next line is there without waiting for it.
+    /// Whether part of the next line is buffered.
     pub(super) fn is_at_hand(&self) -> bool {
         !self.reader.buffer().is_empty()
     }
 
-    /// Leaves lines out until `number` comes next, or until the file is over.
+    /// Skips to line `number`, or to the end of the file.
     pub(super) fn skip_to(&mut self, number: u64) -> io::Result<()> {
         while self.next_number() < number && self.reader.skip_until(self.last_byte)? > 0 {
             self.count += 1;
@@ -99,7 +97,7 @@ impl<R: Read> Lines<R> {
         Ok(())
     }
 
-    /// Adds the next line to `text`, with what ends it. Nothing is left where the answer is `None`.
+    /// Appends the next line and its ending to `text`; `None` at the end of the file.
     pub(super) fn read(&mut self, text: &mut Vec<u8>) -> io::Result<Option<Result<(), Fault>>> {
         let read = self.reader.by_ref().take(LINE_BYTES_MAX as u64 + 1).read_until(self.last_byte, text)?;
         if read == 0 {
@@ -118,8 +116,7 @@ impl<R: Read> Lines<R> {
 mod tests {
     use super::*;
 
-    /// What ends lines is told by the first end, by quotes where a cell holds line breaks, and only at the end of what can
-    /// be seen where there are no line feeds.
+    /// The first unquoted line ending decides; CR alone is chosen only if no line feed is seen.
     #[test]
     fn ends_are_told() {
         for (head, told, ends) in [
@@ -143,7 +140,7 @@ mod tests {
         );
     }
 
-    /// Lines are counted whether they are read or left out, and the last one may lack its end.
+    /// Skipped lines are counted too, and the last line may lack its ending.
     #[test]
     fn lines_are_counted() {
         let mut lines = Lines::new(&b"a\nb\n\nd"[..], Ends::LineFeed);

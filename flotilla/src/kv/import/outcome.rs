@@ -1,4 +1,4 @@
-//! What came of an import, and how to go on where it ended early.
+//! The result of an import, and where to resume if it ended early.
 
 use client::{Error, Written};
 use serde_json::json;
@@ -6,21 +6,21 @@ use service_cli::output::{OutputFormat, write_line};
 use service_cli::{Failure, Signal};
 use std::fmt::Write;
 
-/// After so many failures the rest is not tried.
+/// The import aborts after this many failures.
 const FAILURES_MAX: usize = 100;
 
-/// So many failed lines are named.
+/// Maximum failed lines to list.
 const FAILURES_NAMED: usize = 10;
 
-/// Why no further lines are put.
+/// Why the import stopped.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) enum End {
-    /// There are none.
+    /// The input ended.
     #[default]
     Read,
     /// Too many have failed, or the cluster did not answer in time.
     GaveUp,
-    /// The file cannot be read or may mean something else than it seems to, from this line on; 0 stands for all of it.
+    /// The file is unreadable or ambiguous from this line on; 0 means the whole file.
     Refused(u64, String),
     /// A signal came.
     Interrupted(Signal),
@@ -34,15 +34,15 @@ pub(super) struct Outcome {
     /// Empty lines.
     pub(super) skipped: u64,
     failures: usize,
-    /// Whether a put had no answer within its time: others will fare no better.
+    /// Whether a put timed out, in which case others would too.
     is_unanswered: bool,
-    /// Whether a put that failed may have happened all the same.
+    /// Whether a failed put may have taken effect.
     is_unknown: bool,
     /// The first [`FAILURES_NAMED`], by line.
     named: Vec<(u64, String)>,
-    /// Every line before it was taken, and those that did not fail are confirmed.
+    /// All earlier lines were processed: confirmed unless they failed.
     pub(super) next_line: u64,
-    /// What should be known of how the file was read.
+    /// Remarks for the user on how the file was parsed.
     pub(super) remarks: Vec<String>,
 }
 
@@ -71,12 +71,12 @@ impl Outcome {
         self.named.truncate(FAILURES_NAMED);
     }
 
-    /// Whether further lines are not worth trying.
+    /// Whether to stop trying further lines.
     pub(super) fn is_hopeless(&self) -> bool {
         self.failures >= FAILURES_MAX || self.is_unanswered
     }
 
-    /// Notes that the puts from `line` on were not awaited.
+    /// Records that the puts from `line` on have an unknown outcome.
     pub(super) fn leave_open(&mut self, line: u64) {
         self.next_line = line;
         self.is_unknown = true;
@@ -87,7 +87,7 @@ impl Outcome {
         matches!(self.end, End::Read | End::Refused(..))
     }
 
-    /// Says what was done. What failed is built first: a reader that went away hides the summary, not the failure.
+    /// Prints the summary. The failure is built first, so that a closed pipe does not hide it.
     pub(super) fn report(self, output: OutputFormat) -> Result<(), Failure> {
         let failure = self.failure();
         let said = write_line(&self.summary(output));
@@ -97,7 +97,7 @@ impl Outcome {
         }
     }
 
-    /// The first line that was not confirmed, where there may be one.
+    /// The first unconfirmed line, if any.
     fn way_on(&self) -> Option<u64> {
         let failed = self.named.first().map(|(line, _)| *line);
         let untried = (self.end != End::Read).then_some(self.next_line);
@@ -169,7 +169,7 @@ mod tests {
         outcome
     }
 
-    /// The user hears from which line to go on: the first that failed, or else the first that was not tried.
+    /// The resume line is the first that failed, or else the first not tried.
     #[test]
     fn the_way_on_is_told() {
         let interrupted = || End::Interrupted(Signal::Interrupt);

@@ -1,4 +1,4 @@
-//! Keeps the puts of an import on their way, and knows how far it came.
+//! Keeps an import's puts in flight and tracks its progress.
 
 use super::fault::Fault;
 use super::outcome::{End, Outcome};
@@ -12,32 +12,32 @@ use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// No further line is put while keys and values of more bytes than this are on their way; one of any size may be.
+/// Maximum key and value bytes in flight; a single put may exceed it.
 const ON_THE_WAY_BYTES_MAX: usize = 64 << 20;
 
-/// How long answers to what is on its way are awaited after a signal.
+/// How long to wait for in-flight puts after a signal.
 const LAST_ANSWERS: Duration = Duration::from_secs(2);
 
-/// A line's put that has ended.
+/// A completed put.
 struct Ended {
     key: Vec<u8>,
-    /// Of the key and the value.
+    /// The size of the key and value.
     bytes: usize,
     result: Result<Written, Error>,
 }
 
-/// What is on its way, and what may join it.
+/// Limits the puts in flight.
 struct Window {
-    /// How many puts may be on their way at once.
+    /// Maximum puts in flight.
     concurrency: usize,
-    /// No key twice; with the line of each.
+    /// The keys in flight, each at most once, with their lines.
     keys: HashMap<Vec<u8>, u64>,
-    /// Of the keys and values.
+    /// The size of the keys and values in flight.
     bytes: usize,
 }
 
 impl Window {
-    /// Whether a put may start now. Always so while nothing is on its way.
+    /// Whether a put may start now; always true if none is in flight.
     fn has_room(&self, (key, value): &Pair) -> bool {
         self.keys.is_empty()
             || (!self.keys.contains_key(key)
@@ -49,9 +49,9 @@ impl Window {
 pub(super) struct Puts<'c> {
     client: &'c Client,
     on_the_way: FuturesUnordered<BoxFuture<'c, Ended>>,
-    /// Of `on_the_way`.
+    /// Tracks `on_the_way`.
     window: Window,
-    /// Handed over, not yet put.
+    /// Records received and not yet put.
     waiting: VecDeque<Record>,
     outcome: Outcome,
 }
@@ -67,8 +67,8 @@ impl<'c> Puts<'c> {
         }
     }
 
-    /// Puts what comes, until the end, until too much has failed, or until a signal comes. What is on its way is always
-    /// awaited, though not for long after a signal.
+    /// Puts records until the end, too many failures or a signal. Then waits for in-flight puts, only briefly after a
+    /// signal.
     pub(super) async fn put_all(&mut self, records: mpsc::Receiver<Vec<Record>>, signals: &mut Signals) {
         self.outcome.end = self.put_until_end(records, signals).await;
         if !matches!(self.outcome.end, End::Interrupted(_)) {
@@ -104,7 +104,7 @@ impl<'c> Puts<'c> {
         }
     }
 
-    /// Starts the puts that have room, and says whether to start no more.
+    /// Starts the puts that fit the window; returns a reason if the import must stop.
     fn put_waiting(&mut self) -> Option<End> {
         while let Some(record) = self.waiting.pop_front() {
             if self.outcome.is_hopeless() {
@@ -148,7 +148,7 @@ impl<'c> Puts<'c> {
         }
     }
 
-    /// What came of it; what is still on its way counts as not confirmed.
+    /// The outcome; puts still in flight count as unconfirmed.
     pub(super) fn into_outcome(mut self) -> Outcome {
         if let Some(first) = self.window.keys.values().min() {
             self.outcome.leave_open(*first);
@@ -161,7 +161,7 @@ impl<'c> Puts<'c> {
 mod tests {
     use super::*;
 
-    /// Puts are bounded by number and by bytes, one key is never on its way twice, and one put always may be.
+    /// In-flight puts are bounded by count and bytes, a key is never in flight twice, and one put is always allowed.
     #[test]
     fn what_is_on_its_way_is_bounded() {
         let pair = |key: &[u8], bytes| (key.to_vec(), vec![0; bytes - key.len()]);

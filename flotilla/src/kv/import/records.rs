@@ -1,4 +1,4 @@
-//! Keys and values from a file to import, in whichever format and however it was saved.
+//! Reads keys and values from an import file in any format and encoding.
 
 use super::ahead::Ahead;
 use super::columns;
@@ -12,19 +12,19 @@ use super::text::{self, Letters, Text};
 use std::io::{self, Read};
 use std::path::Path;
 
-/// What a file says next.
+/// One record of an import file.
 #[derive(Debug)]
 pub(crate) struct Record {
     /// Its line, or the first of several.
     pub(crate) line: u64,
     /// The line that follows it.
     pub(crate) next_line: u64,
-    /// Nothing where it is empty.
+    /// `None` for an empty line.
     pub(crate) pair: Result<Option<Pair>, Fault>,
 }
 
 impl Record {
-    /// In place of what cannot be read from `line` on; 0 stands for the file as a whole.
+    /// A record that rejects the file from `line` on; 0 means the whole file.
     pub(crate) fn refused(line: u64, why: String) -> Self {
         Self { line, next_line: line, pair: Err(Fault::File(why)) }
     }
@@ -37,17 +37,17 @@ pub(crate) struct Records {
 
 enum Source {
     Table(Box<Table<Text>>),
-    /// One record a line.
+    /// One record per line.
     Lines {
         lines: Lines<Text>,
         kind: Kind,
-        /// The one that is being read.
+        /// The current line.
         line: Vec<u8>,
     },
 }
 
 enum Kind {
-    /// A word, which is the key; its line number is the value.
+    /// The line is the key, and its number is the value.
     Word(Blanks),
     Json,
     /// As `tsv` or `lines`, byte for byte.
@@ -55,7 +55,7 @@ enum Kind {
 }
 
 impl Records {
-    /// What `file` holds, whose bytes come from `source`. What keeps it from being read at all is told with its remedy.
+    /// Opens `file`, whose bytes come from `source`. Errors include advice.
     pub(crate) fn open(source: Box<dyn Read + Send>, file: &Path, reading: &Reading) -> Result<Self, String> {
         let format = reading.format.or_else(|| Format::of_ending(file));
         let mut source = match reading.raw {
@@ -98,12 +98,12 @@ impl Records {
         self.source.lines().next_number()
     }
 
-    /// Whether something of the next record is there without waiting for it.
+    /// Whether part of the next record is buffered.
     pub(crate) fn is_at_hand(&mut self) -> bool {
         self.source.lines().is_at_hand()
     }
 
-    /// What the user should know of how the file was read.
+    /// Remarks for the user on how the file was parsed.
     pub(crate) fn remarks(&self) -> Vec<String> {
         let (columns, blanks) = match &self.source {
             Source::Table(table) => (table.columns.remark.clone(), table.blanks.kept),
@@ -127,7 +127,7 @@ impl Source {
 }
 
 impl Kind {
-    /// What the line `number` stands for.
+    /// Parses line `number`.
     fn parse(&mut self, number: u64, line: &[u8], letters: &mut Letters) -> Result<Option<Pair>, Fault> {
         match self {
             Self::Raw(format) => {
@@ -149,7 +149,7 @@ impl Kind {
     }
 }
 
-/// Lines whose every byte counts.
+/// Opens the source for `--raw`.
 fn as_bytes(source: Box<dyn Read + Send>, format: Option<Format>) -> Result<Source, String> {
     match format {
         Some(format @ (Format::Tsv | Format::Lines)) => {
@@ -174,14 +174,14 @@ fn parse_raw(format: Format, number: u64, line: &[u8]) -> Result<Option<Pair>, S
 fn parse_json(text: &str) -> Result<Pair, String> {
     let pair: JsonPair = serde_json::from_str(text).map_err(|error| {
         let what = error.to_string();
-        // It counts lines within this one.
+        // serde's line number is relative to this line.
         let what = what.split(" at line ").next().unwrap_or_default();
         format!("line is not {{\"key\": \"…\", \"value\": \"…\"}}: {what} at column {}", error.column())
     })?;
     pair.bytes()
 }
 
-/// Text, as its first lines tell to read it.
+/// Opens the source as text, detecting its layout from the first lines.
 fn as_text(
     source: Box<dyn Read + Send>,
     format: Option<Format>,
@@ -226,8 +226,7 @@ fn table(
     is_plain: bool,
     reading: &Reading,
 ) -> Result<Table<Text>, String> {
-    // A program that writes an export's like line by line does not wait for further ones, where the first
-    // tells all.
+    // If the first line settles the layout, do not wait for more: a program may be writing line by line.
     let is_enough =
         |head: &[u8]| columns::first_lines(head, ends).is_some() || is_plain && columns::is_data(head, ends);
     let head = text.look(is_enough);
@@ -247,13 +246,13 @@ fn table(
     })
 }
 
-/// The first line of `head` that holds something, with its end if that was seen.
+/// The first non-blank line of `head`, with its ending if present.
 fn first_line(head: &[u8], ends: Ends) -> &[u8] {
     let mut lines = head.split_inclusive(|byte| *byte == ends.last_byte());
     lines.find(|line| !line.trim_ascii().is_empty()).unwrap_or_default()
 }
 
-/// What the lines of a file mean that begins with the line `first`, where no option says it.
+/// Detects the format of a file that starts with the line `first`.
 fn guess(text: &mut Text, ends: Ends, first: &[u8], reading: &Reading) -> Result<Format, String> {
     if matches!(first.trim_ascii(), [] | [b'{' | b'[', ..]) {
         return Ok(Format::Jsonl);
@@ -271,7 +270,7 @@ fn guess(text: &mut Text, ends: Ends, first: &[u8], reading: &Reading) -> Result
         .into())
 }
 
-/// Refuses JSON that is not an object a line, which would fail line by line.
+/// Rejects JSON that is not one object per line, rather than failing on every line.
 fn check_json(first: &[u8]) -> Result<(), String> {
     match first.trim_ascii() {
         [b'[', ..] => {

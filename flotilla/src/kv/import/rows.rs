@@ -1,7 +1,7 @@
-//! The rows of a table: cells between delimiters, which may stand in quotes and then hold delimiters and line breaks.
+//! Splits a table into rows and cells. Quoted cells may hold delimiters and line breaks.
 //!
-//! csv-core takes the quotes away. It forgives where quotes contradict each other; a key or a value may not be guessed,
-//! so what it read is held against what stands in the file, and refused where that is not how it is written.
+//! csv-core removes the quotes but tolerates malformed quoting. Keys and values must not be guessed, so its output is
+//! compared with the file's bytes and rejected if they disagree.
 
 use super::fault::Fault;
 use super::lines::{LINE_BYTES_MAX, Lines, without_end};
@@ -19,12 +19,12 @@ pub(super) struct Rows<R> {
     lines: Lines<R>,
     delimiter: u8,
     parser: Reader,
-    /// The row as it stands in the file.
+    /// The row's raw bytes.
     raw: Vec<u8>,
-    /// What its cells hold, one after the other.
+    /// The cells' contents, concatenated.
     text: Vec<u8>,
     cells: Vec<Cell>,
-    /// Where the parser found cells to end in `text`.
+    /// The cells' end offsets in `text`.
     ends: Vec<usize>,
 }
 
@@ -39,7 +39,7 @@ impl<R: Read> Rows<R> {
         &mut self.lines
     }
 
-    /// The row that was read, as it stands in the file.
+    /// The raw bytes of the current row.
     pub(super) fn raw(&self) -> &[u8] {
         &self.raw
     }
@@ -49,7 +49,7 @@ impl<R: Read> Rows<R> {
         self.cells.len()
     }
 
-    /// What a cell holds, and whether it stands in quotes.
+    /// A cell's content, and whether it was quoted.
     pub(super) fn cell(&self, index: usize) -> (&[u8], bool) {
         let cell = &self.cells[index];
         (&self.text[cell.place.clone()], cell.is_quoted)
@@ -81,13 +81,13 @@ impl<R: Read> Rows<R> {
         Ok(())
     }
 
-    /// Finds the cells of a row with quotes, which goes on in further lines while one is open.
+    /// Parses a row with quotes, reading more lines while a quote is open.
     fn unquote(&mut self) -> io::Result<Result<(), Fault>> {
         let (mut read, mut written, mut cells) = (0, 0, 0);
         let mut is_over = false;
         self.close_gaps(0);
         loop {
-            // Each has more room than can be needed, or the parser would ask for it.
+            // Oversize both buffers, so that the parser does not run out of space.
             self.text.resize(self.raw.len() + 1, 0);
             self.ends.resize(self.ends.len().max(cells + 16), 0);
             let input = if is_over { b"\n" } else { &self.raw[read..] };
@@ -117,8 +117,8 @@ impl<R: Read> Rows<R> {
         Ok(self.check(read, cells))
     }
 
-    /// Takes away the blanks between a delimiter and a quotation mark, which people type and no cell holds. What is in
-    /// `raw` from `line` on is the row's first line or goes on within quotes.
+    /// Removes spaces between a delimiter and an opening quote. `raw` from `line` on is the row's first line, or continues a
+    /// quoted cell.
     fn close_gaps(&mut self, line: usize) {
         #[derive(Clone, Copy, PartialEq)]
         enum At {
@@ -126,7 +126,7 @@ impl<R: Read> Rows<R> {
             Start,
             Plain,
             Quoted,
-            /// Behind a quotation mark that closes, or is the first of two.
+            /// After a closing quote, or the first of an escaped pair.
             Closed,
         }
         let has_gap = |pair: &[u8]| pair == [self.delimiter, b' '] || pair == [b' ', b'"'];
@@ -162,7 +162,7 @@ impl<R: Read> Rows<R> {
         Fault::File(format!("a quotation mark opens a cell in this line that is not closed {until}"))
     }
 
-    /// Whether the first `cells` that were parsed are written as the row's first `read` bytes are.
+    /// Verifies that the first `cells` parsed cells match the row's first `read` bytes.
     fn check(&mut self, read: usize, cells: usize) -> Result<(), Fault> {
         if !matches!(&self.raw[read..], b"" | b"\n") {
             self.parser = parser(self.delimiter);
@@ -187,14 +187,14 @@ impl<R: Read> Rows<R> {
     }
 }
 
-/// A parser for rows: it would take what looks like a byte-order mark from the first one, which is an empty line.
+/// Creates a parser and feeds it an empty line, so that it does not strip a byte-order mark from the first row.
 fn parser(delimiter: u8) -> Reader {
     let mut parser = ReaderBuilder::new().delimiter(delimiter).build();
     parser.read_record(b"\n", &mut [0], &mut [0]);
     parser
 }
 
-/// How many bytes `text` takes at the beginning of `raw` in quotes; nothing where it does not stand there.
+/// The length of `text` in quoted form at the start of `raw`; `None` if it does not match.
 fn length_in_quotes(raw: &[u8], text: &[u8]) -> Option<usize> {
     let mut raw_bytes = raw.iter().skip(1);
     let mut length = 2;
@@ -241,7 +241,7 @@ mod tests {
         }
     }
 
-    /// Rows are split at delimiters that stand in no quotes, and are numbered by the lines of the file.
+    /// Rows are split at unquoted delimiters and numbered by file line.
     #[test]
     fn cells_are_found() {
         let text = "a,b\r\n\"a, b\",\"say \"\"hi\"\"\"\r\n\"two\r\nlines\",\r\n5\" pipe,\"\"";
@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(rows(text, b',').as_deref(), Ok(&expected[..]));
     }
 
-    /// A blank before a quotation mark belongs to no cell, one within quotes or without any does.
+    /// A space before an opening quote is dropped; other spaces are kept.
     #[test]
     fn blanks_before_quotes_are_left_out() {
         let text = " \"a, \"\"b\"\"\",  \"c\n, \"\"d\", e, \"\"\n5\" x, y,\"z, \"\n";
@@ -268,7 +268,7 @@ mod tests {
         assert_eq!(rows("a\t \"b\"\n", b'\t').as_deref(), Ok(&tabs[..]));
     }
 
-    /// Quotes that contradict each other are refused, and so are line ends of another kind.
+    /// Malformed quoting and mixed line endings are rejected.
     #[test]
     fn contradictions_are_refused() {
         for (text, cause) in [
@@ -308,7 +308,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..Default::default() })]
 
-        /// What a well-known library writes is read as it was, whichever delimiter, quotes and line ends it uses.
+        /// Tables written by csv-core round-trip, with any delimiter, quoting and line ending.
         #[test]
         fn written_tables_are_read(
             cells in prop::collection::vec(

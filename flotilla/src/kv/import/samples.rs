@@ -1,6 +1,6 @@
-//! What tests of hostile files begin with, and fuzzing.
+//! Seed inputs for the import's property tests and fuzzing.
 
-/// Files that are read, in some format each.
+/// Files that are each valid in some format.
 pub(crate) fn samples() -> Vec<Vec<u8>> {
     let files: [&[u8]; 12] = [
         b"key\tvalue",

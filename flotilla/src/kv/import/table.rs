@@ -14,15 +14,15 @@ pub(super) type Pair = (Vec<u8>, Vec<u8>);
 pub(super) struct Table<R> {
     pub(super) rows: Rows<R>,
     pub(super) columns: Columns,
-    /// Only there an apostrophe may stand before a text to keep it from being calculated.
+    /// Only in a csv may an apostrophe escape a formula.
     pub(super) is_csv: bool,
-    /// It may be an export rather than a spreadsheet's: what stands in it is not an apostrophe or quotes too many.
+    /// The file may be an export rather than a spreadsheet's, so apostrophes and quotes may be data.
     pub(super) is_plain: bool,
     pub(super) blanks: Blanks,
 }
 
 impl<R: Read> Table<R> {
-    /// The next row's key and value, or nothing where the row holds nothing.
+    /// The next row's key and value; no pair for an empty row.
     pub(super) fn read(&mut self, letters: &mut Letters) -> io::Result<Option<Result<Option<Pair>, Fault>>> {
         Ok(match self.rows.read()? {
             None => None,
@@ -66,7 +66,7 @@ impl<R: Read> Table<R> {
 
     fn cell(&mut self, index: usize) -> Result<Vec<u8>, Fault> {
         let (text, is_quoted) = self.rows.cell(index);
-        // It was read as text before.
+        // Already validated as UTF-8.
         let text = String::from_utf8_lossy(text);
         if !is_quoted {
             let text = self.blanks.of(&text, self.columns.is_padded)?;
@@ -81,21 +81,21 @@ impl<R: Read> Table<R> {
     }
 }
 
-/// A text as spreadsheets show it: without the apostrophe that keeps them from calculating it.
+/// Removes the apostrophe that escapes a formula.
 fn shown(text: &str) -> &str {
     text.strip_prefix('\'').filter(|text| reads_as_formula(text)).unwrap_or(text)
 }
 
-/// What becomes of blanks around keys and values that stand in no quotes.
+/// Applies the policy for whitespace around unquoted keys and values.
 pub(super) struct Blanks {
-    /// Nothing where they are in doubt.
+    /// `None` rejects such whitespace as ambiguous.
     pub(super) spaces: Option<Spaces>,
-    /// So many keys and values kept theirs.
+    /// The number of keys and values that kept whitespace.
     pub(super) kept: u64,
 }
 
 impl Blanks {
-    /// `text` with or without its blanks; `is_padded` where one before it belongs to the delimiter.
+    /// Applies the policy to `text`; with `is_padded`, one leading space belongs to the delimiter.
     pub(super) fn of<'t>(&mut self, text: &'t str, is_padded: bool) -> Result<&'t str, Fault> {
         let trimmed = text.trim_matches([' ', '\t']);
         if trimmed.len() == text.len() {

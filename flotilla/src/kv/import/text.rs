@@ -1,11 +1,11 @@
-//! From a file's bytes to text in UTF-8: byte-order marks, encodings, and files that hold no text at all.
+//! Decodes a file to UTF-8: byte-order marks, encodings and detection of binary files.
 
 use super::ahead::Ahead;
 use super::fault::Fault;
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, WINDOWS_1252};
 use std::io::{self, ErrorKind, Read};
 
-/// What files begin with that people take for tables, what these are, and what to do.
+/// Magic bytes of binary files that users mistake for tables, with advice.
 const NO_TEXT: [(&[u8], &str); 8] = [
     (b"\x1f\x8b", "the file is compressed: unpack it first, as with gunzip"),
     (b"\x28\xb5\x2f\xfd", "the file is compressed: unpack it first, as with unzstd"),
@@ -17,19 +17,19 @@ const NO_TEXT: [(&[u8], &str); 8] = [
     (b"\x89PNG", "the file is an image, not text"),
 ];
 
-/// So much shows what an archive holds: the name of its first file.
+/// Enough of an archive to see its first file's name.
 const ARCHIVE_BYTES: usize = 100;
 
 /// Text in UTF-8, without a byte-order mark.
 pub(super) type Text = Ahead<Box<dyn Read + Send>>;
 
-/// What `source` holds as text, and whether a byte-order mark said how it is stored; otherwise it is taken for `encoding`.
+/// Decodes `source` by its byte-order mark, or else as `encoding`. Also returns whether it had a mark.
 pub(super) fn open(
     source: Box<dyn Read + Send>,
     encoding: Option<&'static Encoding>,
 ) -> Result<(Text, bool), String> {
     let mut source = Ahead::new(source);
-    // A short line that a user types is handed on before there is more.
+    // Do not wait for more input after a short typed line.
     let head = source.look(|head| head.len() >= 16 || head.contains(&b'\n'));
     if head.starts_with(b"PK\x03\x04") {
         return Err(archive(source.look(|head| head.len() >= ARCHIVE_BYTES)).into());
@@ -47,7 +47,7 @@ pub(super) fn open(
     Ok((Ahead::new(text), mark.is_some()))
 }
 
-/// What an archive is that begins with `head`.
+/// Describes the archive that starts with `head`.
 fn archive(head: &[u8]) -> &'static str {
     let holds = |name: &[u8]| head.windows(name.len()).any(|part| part == name);
     if holds(b"[Content_Types].xml") || holds(b"opendocument") || holds(b"xl/") {
@@ -57,12 +57,12 @@ fn archive(head: &[u8]) -> &'static str {
     }
 }
 
-/// Text in UTF-8 from text in another encoding.
+/// A reader that transcodes to UTF-8.
 struct Decoded<R> {
     rest: R,
     decoder: Decoder,
     bytes: Vec<u8>,
-    /// From `read` on still to be handed on.
+    /// Decoded text, unread from `read` on.
     text: Vec<u8>,
     read: usize,
     state: State,
@@ -73,7 +73,7 @@ enum State {
     Decoding,
     /// Nothing follows `text`.
     Done,
-    /// What follows `text` makes no sense.
+    /// Malformed input follows `text`.
     Torn,
 }
 
@@ -119,15 +119,15 @@ impl<R: Read> Read for Decoded<R> {
     }
 }
 
-/// Tells text in UTF-8 from anything else, line by line.
+/// Validates UTF-8 line by line.
 #[derive(Debug, Default)]
 pub(super) struct Letters {
-    /// Some text was neither ASCII nor anything but UTF-8.
+    /// Whether valid non-ASCII UTF-8 has been seen.
     has_more_than_ascii: bool,
 }
 
 impl Letters {
-    /// `line` as text. Anything else is refused with what it may be.
+    /// Returns `line` as text, or an error with the likely encoding.
     pub(super) fn read<'l>(&mut self, line: &'l [u8]) -> Result<&'l str, Fault> {
         let text = match std::str::from_utf8(line) {
             Ok(text) if !text.contains('\0') => text,
@@ -138,7 +138,7 @@ impl Letters {
         Ok(text)
     }
 
-    /// Why `line` is no UTF-8 from its byte `at` on.
+    /// Explains why `line` is invalid UTF-8 at byte `at`.
     fn explain(&self, line: &[u8], at: usize) -> String {
         let (before, after) = line.split_at(at);
         if after.contains(&0) {
@@ -149,7 +149,7 @@ impl Letters {
         if self.has_more_than_ascii || !before.is_ascii() {
             let byte = after[0];
             return format!(
-                "byte 0x{byte:02x} in {word:?} is not UTF-8, though other text is: mend it there"
+                "byte 0x{byte:02x} in {word:?} is not UTF-8, though other text is: fix it in the file"
             );
         }
         format!(
@@ -167,7 +167,7 @@ fn explain_nul(line: &[u8]) -> String {
     format!("line holds NUL bytes, which are no text.{order}")
 }
 
-/// The word that ends `before` and goes on `after` it, as far as a message has room for it.
+/// The word that spans the end of `before` and the start of `after`, shortened for a message.
 fn word_around(before: &[u8], after: &[u8]) -> Vec<u8> {
     const BYTES_MAX: usize = 24;
     let is_within = |byte: &&u8| !byte.is_ascii() || byte.is_ascii_alphanumeric();
@@ -191,7 +191,7 @@ mod tests {
         text.encode_utf16().flat_map(bytes).collect()
     }
 
-    /// The same text comes out whichever way it was stored, long ones across all buffers.
+    /// Every encoding yields the same text, also across buffer boundaries.
     #[test]
     fn text_is_the_same() {
         for content in ["Zürich\t1\n".to_owned(), "aé€😀\n".repeat(40_000), String::new()] {
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(text(b"Z\xfcrich", Some(WINDOWS_1252)).as_deref(), Ok("Zürich"));
     }
 
-    /// What was read before a place that makes no sense is handed on, and the place is then told, once and for all.
+    /// Text before malformed input is returned, and then the error repeats.
     #[test]
     fn torn_text_is_told() {
         let mut bytes = b"\xff\xfe".to_vec();
@@ -220,7 +220,7 @@ mod tests {
         assert!(error.to_string().contains("UTF-16LE"), "{error}");
     }
 
-    /// Files that are no text are called by their names.
+    /// Binary files are rejected with their type.
     #[test]
     fn other_files_are_named() {
         let workbook = [&b"PK\x03\x04\x14\0"[..], &[0; 24], b"[Content_Types].xml", &[0; 99]].concat();
@@ -235,7 +235,7 @@ mod tests {
         }
     }
 
-    /// What is not UTF-8 is refused with how it would read, and with what to do.
+    /// Invalid UTF-8 is rejected with a likely reading and advice.
     #[test]
     fn other_letters_are_explained() {
         let why = |lines: &[&[u8]]| {
