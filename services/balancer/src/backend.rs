@@ -1,4 +1,4 @@
-//! One program that requests are sent to: what it has to do, how it fares, and connections that wait for the next request.
+//! One upstream server: its load, its health and its idle connections.
 
 use crate::config::Pool;
 use crate::http2_pool::Http2Pool;
@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{Instant, timeout};
 
-/// So many connections to one program wait for their next request at most, and for so long.
+/// The most idle connections per backend, and their idle timeout.
 const IDLE_MAX: usize = 256;
 const IDLE_TIME: Duration = Duration::from_secs(20);
 
@@ -25,34 +25,34 @@ const IDLE_TIME: Duration = Duration::from_secs(20);
 /// after as little as 2 s, and a request that crosses the close is lost.
 const FRESH_IDLE_TIME: Duration = Duration::from_secs(1);
 
-/// So many failures one after the other have a program rest for a while.
+/// Consecutive failures after which a backend is ejected for a while.
 const FAILURES_MAX: u32 = 5;
 
-/// How long it rests: each time longer, up to the most.
+/// The ejection time, which grows with each ejection up to the maximum.
 const REST: Duration = Duration::from_secs(5);
 const REST_MAX: Duration = Duration::from_secs(60);
 
-/// See the module. It outlives changes of the configuration.
+/// An upstream server. Its state survives configuration changes.
 #[derive(Debug)]
 pub(crate) struct Backend {
     /// `host:port`.
     pub(crate) address: String,
-    /// The same, where it is no name.
+    /// The parsed address, unless it is a host name.
     place: Option<SocketAddr>,
     idle: Mutex<Vec<(Http1Connection, Instant)>>,
     http2: Mutex<Http2Pool>,
-    /// Requests and connections that it has at present.
+    /// Requests and connections in flight.
     at_work: AtomicU32,
-    /// Whether its last check was good; where none is made, it is.
+    /// Whether the last health check passed; true without checks.
     is_well: AtomicBool,
     /// The symptom and the output of the last check, if that failed.
     check_failure: Mutex<Option<(Symptom, String)>>,
     /// How a request or connection last failed.
     last_failure: Mutex<Option<Symptom>>,
     failures_in_a_row: AtomicU32,
-    /// How often it had to rest since it last answered.
+    /// Ejections since its last success.
     rests: AtomicU32,
-    /// Until when it rests, in ms since `began`.
+    /// The end of its ejection, in ms since `began`.
     rests_until: AtomicU64,
     began: Instant,
     pub(crate) requests: AtomicU64,
@@ -73,7 +73,7 @@ impl Http1Connection {
     }
 }
 
-/// A request that a program works on. Ends when it is dropped.
+/// Counts a request as in flight until dropped.
 #[derive(Debug)]
 pub(crate) struct AtWork(Arc<Backend>);
 
@@ -141,7 +141,7 @@ impl Backend {
         self.is_well.load(Relaxed)
     }
 
-    /// Whether it rests because it failed.
+    /// Whether it is ejected because of failures.
     pub(crate) fn rests(&self) -> bool {
         match self.rests_until.load(Relaxed) {
             0 => false,
@@ -154,15 +154,15 @@ impl Backend {
     }
 
     pub(crate) fn succeeded(&self) {
-        // Mostly nothing is to be written.
+        // Avoids writes in the common case.
         if self.failures_in_a_row.load(Relaxed) != 0 {
             self.failures_in_a_row.store(0, Relaxed);
             self.rests.store(0, Relaxed);
         }
     }
 
-    /// Counts a failure, and has the program rest after too many, where `may_rest` says that others can do its work. After its
-    /// rest a single failure is one too many.
+    /// Counts a failure, and ejects the backend after too many if `may_rest` allows it. After an ejection, one failure
+    /// ejects it again.
     pub(crate) fn failed(&self, symptom: Symptom, may_rest: impl FnOnce() -> bool) {
         *lock(&self.last_failure) = Some(symptom);
         self.failures.fetch_add(1, Relaxed);
@@ -171,15 +171,15 @@ impl Backend {
         }
         let rest = (REST * (self.rests.fetch_add(1, Relaxed) + 1)).min(REST_MAX);
         self.rests_until.store(self.now() + u64::try_from(rest.as_millis()).unwrap_or(u64::MAX), Relaxed);
-        tracing::warn!(backend = self.address, "program fails again and again: it rests for {rest:?}");
+        tracing::warn!(backend = self.address, "backend keeps failing: ejected for {rest:?}");
     }
 
     pub(crate) fn http2(&self) -> MutexGuard<'_, Http2Pool> {
         lock(&self.http2)
     }
 
-    /// A connection that has waited, on which nothing has come since. `is_safe` says that the request can be resent if the
-    /// backend closes the connection meanwhile.
+    /// Takes an idle connection with no unread data. `is_safe` means that the request can be resent if the backend closes
+    /// the connection meanwhile.
     pub(crate) fn waiting(&self, is_safe: bool) -> Option<Http1Connection> {
         loop {
             let (connection, since) = lock(&self.idle).pop()?;
@@ -199,7 +199,7 @@ impl Backend {
         }
     }
 
-    /// Has a connection wait for the next request.
+    /// Returns a connection to the idle pool.
     pub(crate) fn keep(&self, connection: Http1Connection) {
         let mut idle = lock(&self.idle);
         if idle.len() < IDLE_MAX {
@@ -207,7 +207,7 @@ impl Backend {
         }
     }
 
-    /// A new connection, on which the program was told who comes, where it wants to know.
+    /// Opens a connection, and sends the PROXY header if the pool uses one.
     pub(crate) async fn connect(
         &self,
         pool: &Pool,
@@ -265,7 +265,7 @@ mod tests {
         }
     }
 
-    /// Who fails again and again rests, longer each time, and not where nobody else is there; an answer makes up for it.
+    /// A failing backend is ejected for longer each time, unless it is the last one; a success resets the count.
     #[tokio::test(start_paused = true)]
     async fn who_fails_rests() {
         let backend = Backend::new("10.0.0.7:80".into());

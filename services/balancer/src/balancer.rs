@@ -1,4 +1,4 @@
-//! What all connections of a node share: the table, which follows the configuration and the registry.
+//! A node's balancer state: the routing table, which follows the configuration and the registry.
 
 use crate::document::ConfigDocument;
 use crate::limit::Budget;
@@ -14,13 +14,13 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How often programs by name are checked.
+/// The health check interval of static backends.
 const CHECK_PACE: Duration = Duration::from_secs(2);
 
-/// Changes come in crowds: so long they are gathered.
+/// How long to wait so that a burst of changes causes one rebuild.
 const GATHERING_TIME: Duration = Duration::from_millis(10);
 
-/// See the module.
+/// The state that a node's connections share.
 #[derive(Debug)]
 pub(crate) struct Balancer {
     pub(crate) host: Host,
@@ -28,7 +28,7 @@ pub(crate) struct Balancer {
     kept: Mirror<Kept>,
     catalogue: Catalogue,
     pub(crate) budget: Budget,
-    /// Answers of the balancer's own, by their status.
+    /// Counts of the balancer's own responses, by status.
     refused: Mutex<BTreeMap<u16, u64>>,
     pub(crate) connections: AtomicU64,
 }
@@ -57,7 +57,7 @@ impl Balancer {
             && self.kept.get(CONFIG).is_none_or(|kept| kept.revision == self.table().revision)
     }
 
-    /// Counts an answer of the balancer's own.
+    /// Counts a response that the balancer generated.
     pub(crate) fn refused(&self, status: u16) {
         *self.refused.lock().unwrap_or_else(PoisonError::into_inner).entry(status).or_default() += 1;
     }
@@ -70,17 +70,17 @@ impl Balancer {
         self.connections.fetch_add(1, Relaxed);
     }
 
-    /// Hears of configurations.
+    /// Watches the configuration.
     pub(crate) async fn follow_config(&self) -> Error {
         self.kept.follow(&self.host.space(), CONFIG).await
     }
 
-    /// Hears of programs.
+    /// Watches the registry's instances.
     pub(crate) async fn follow_registry(&self) -> Error {
         self.catalogue.follow(&self.host.client().space(service_registry::SPACE)).await
     }
 
-    /// Makes a new table after each change of the configuration, or of who is there.
+    /// Rebuilds the table after each change of the configuration or the registry.
     pub(crate) async fn keep_table(&self) -> Result<(), Failure> {
         let (mut configs, mut programs) = (self.kept.changes(), self.catalogue.changes());
         let mut readable = None;
@@ -109,12 +109,12 @@ impl Balancer {
         }
     }
 
-    /// Asks programs by name whether they are well.
+    /// Runs the health checks of static backends.
     pub(crate) async fn check(&self) -> Result<(), Failure> {
         let prober = Prober::new()?;
         loop {
             let table = self.table();
-            // Whom nobody asks counts as well, whatever an earlier configuration's check has found.
+            // A backend without a check is healthy, whatever an earlier configuration's check found.
             let unchecked = table.pools.values().filter(|pool| pool.config.check.is_none());
             unchecked.flat_map(|pool| &pool.members).for_each(|member| member.backend.checked(None));
             let prober = &prober;
@@ -128,7 +128,7 @@ impl Balancer {
 }
 
 impl Kept {
-    /// What the configuration's key holds.
+    /// Parses the configuration's record.
     fn of(record: &client::Record) -> Option<Self> {
         if record.key != CONFIG.as_bytes() {
             return None;

@@ -1,25 +1,25 @@
-//! Who is at the other end of a connection, or behind the proxy there.
+//! The client of a connection, possibly behind a proxy.
 
 use crate::trusts::TrustedRange;
 use service_recipes::draw;
 use std::net::{IpAddr, SocketAddr};
 
-/// See the module.
+/// A client's addresses and whether it is trusted.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
-    /// Where the connection comes from, as far as is known.
+    /// The remote address, as far as it is known.
     pub(crate) peer: SocketAddr,
-    /// Where it came to.
+    /// The local address.
     pub(crate) local: SocketAddr,
-    /// The peer's address as programs are told it.
+    /// The peer's address as it is forwarded to backends.
     pub(crate) peer_text: String,
-    /// Who is counted, and told apart from others.
+    /// The address used for rate limits and hashing.
     pub(crate) address: IpAddr,
-    /// What stands for that.
+    /// The hash of that address.
     pub(crate) key: u64,
-    /// Whether what it says of others is believed.
+    /// Whether its forwarding headers are trusted.
     pub(crate) is_trusted: bool,
-    /// Whether it has come by TLS, which is known once it has spoken.
+    /// Whether it uses TLS; known after its first bytes.
     pub(crate) is_secure: bool,
 }
 
@@ -32,8 +32,7 @@ impl Caller {
         Self { peer, local, peer_text, address, key, is_trusted, is_secure: false }
     }
 
-    /// Who asks through a proxy that is trusted, as it says last in a request's lines of `x-forwarded-for`. Some proxies add a
-    /// line of their own behind the caller's.
+    /// The client behind a trusted proxy: the last address in `x-forwarded-for`. Some proxies append a separate header line.
     pub(crate) fn behind<'l>(&self, lines: impl Iterator<Item = &'l [u8]>) -> Option<IpAddr> {
         let last = lines.last().filter(|_| self.is_trusted)?;
         let last = last.rsplit(|byte| *byte == b',').next()?;

@@ -1,4 +1,4 @@
-//! Which of a pool's programs does what comes next.
+//! Load balancing algorithms.
 
 use crate::backend::Backend;
 use crate::config::Choice;
@@ -6,24 +6,24 @@ use service_recipes::draw;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Points that a program has on the ring for each of its weight.
+/// Ring points per unit of weight.
 const POINTS: u64 = 100;
 
-/// Places in Maglev's table: a prime, many times the number of programs.
+/// The size of the Maglev table: a prime, much larger than the number of backends.
 const PLACES: usize = 65_537;
 
-/// A program with its share of what comes.
+/// A backend with its weight.
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
     pub(crate) backend: Arc<Backend>,
     pub(crate) weight: u16,
 }
 
-/// Chooses among members by their places in the list.
+/// Selects a pool member by index.
 #[derive(Debug)]
 pub(crate) struct Chooser {
     choice: Choice,
-    /// What is looked up: turns, points on the ring, or Maglev's table.
+    /// The precomputed schedule, ring or Maglev table.
     order: Order,
     turns: AtomicU64,
 }
@@ -31,7 +31,7 @@ pub(crate) struct Chooser {
 #[derive(Debug)]
 enum Order {
     None,
-    /// Members, as often as their weights say, and as far apart.
+    /// The smooth weighted round-robin schedule.
     Turns(Vec<u32>),
     /// Where members are on the ring, in the order of their points.
     Ring(Vec<(u64, u32)>),
@@ -49,7 +49,7 @@ impl Chooser {
         Self { choice, order, turns: AtomicU64::new(0) }
     }
 
-    /// A member that `is_free`, for a caller with this key; `None` where none is.
+    /// Selects a member that `is_free` for this hash key, if there is one.
     pub(crate) fn choose(
         &self,
         members: &[Member],
@@ -62,7 +62,7 @@ impl Chooser {
         let by_load = |one: &usize, other: &usize| load(&members[*one]).total_cmp(&load(&members[*other]));
         match &self.order {
             Order::Turns(turns) => {
-                // Whose turn it is not gives it to the next one for good, so that nobody gets two.
+                // An unavailable member's turn is consumed, so the next member does not get two.
                 let next = || self.turns.fetch_add(1, Relaxed) % turns.len() as u64;
                 let taken = turns.iter().map(|_| turns[usize::try_from(next()).unwrap_or_default()]);
                 // Concurrent requests can take every turn of the free members, so the plain order follows.
@@ -74,7 +74,7 @@ impl Chooser {
             }
             Order::Table(table) if !table.is_empty() => {
                 let place = usize::try_from(key % table.len() as u64).unwrap_or_default();
-                // Where that one is not free each other draws for the key, so that a lost one's share is spread.
+                // If that member is unavailable, rendezvous hashing spreads its share over the others.
                 let free = |member: &usize| is_free(*member);
                 let drawn = |member: &usize| draw(&key.to_le_bytes(), *member as u64);
                 first_free(Box::new([table[place]].into_iter()))
@@ -97,12 +97,12 @@ impl Chooser {
     }
 }
 
-/// How much a member has to do for its weight; without weight it gets nothing.
+/// A member's load relative to its weight; infinite for weight 0.
 fn load(member: &Member) -> f64 {
     f64::from(member.backend.at_work() + 1) / f64::from(member.weight)
 }
 
-/// Each member as often as its weight says, and those of one as far apart as can be.
+/// Lists each member as often as its weight, spread evenly.
 fn turns(members: &[Member]) -> Vec<u32> {
     let total: i64 = members.iter().map(|member| i64::from(member.weight)).sum();
     let mut credit = vec![0; members.len()];
@@ -111,7 +111,7 @@ fn turns(members: &[Member]) -> Vec<u32> {
             for (credit, member) in credit.iter_mut().zip(members) {
                 *credit += i64::from(member.weight);
             }
-            // The first of those with the most.
+            // The first member with the most credit.
             let richest = (0..members.len()).rev().max_by_key(|member| credit[*member])?;
             credit[richest] -= total;
             u32::try_from(richest).ok()
@@ -130,8 +130,8 @@ fn ring(members: &[Member]) -> Vec<(u64, u32)> {
     points
 }
 
-/// Maglev's table: members take turns, as their weights say, and each takes the next free place on a way of its own
-/// (Eisenbud and others, 2016, section 3.4).
+/// Builds the Maglev table: members take weighted turns, each claiming the next free slot in its own permutation (Eisenbud
+/// and others, 2016, section 3.4).
 fn table(members: &[Member]) -> Vec<u32> {
     const FREE: u32 = u32::MAX;
     let turns = turns(members);
@@ -184,7 +184,7 @@ mod tests {
         counts
     }
 
-    /// Each way shares out as the weights say, passes over who is not free, and finds nobody where nobody is.
+    /// Every algorithm follows the weights, skips unavailable members, and returns nothing if none is available.
     #[test]
     fn shares_follow_weights() {
         for choice in [Choice::RoundRobin, Choice::Ring, Choice::Maglev] {
@@ -215,7 +215,7 @@ mod tests {
         assert_eq!(chooser.choose(&members, 0, is_free), Some(1));
     }
 
-    /// Who has less to do for its weight gets what comes next.
+    /// The member with the lower weighted load gets the next request.
     #[test]
     fn load_counts() {
         let members = members(&[1, 2, 1]);
@@ -225,7 +225,7 @@ mod tests {
         assert_eq!(chooser.choose(&members, 0, |_| true), Some(1));
     }
 
-    /// A program that leaves takes only its own keys along, or hardly more.
+    /// Removing a backend moves its own keys and few others.
     #[test]
     fn keys_stay() {
         for (choice, moved_max) in [(Choice::Ring, 0), (Choice::Maglev, 600)] {

@@ -1,27 +1,26 @@
-//! What operators say: which requests go where, and how programs are chosen there. It is one document, so that all of it changes at
-//! one moment.
+//! The balancer's configuration: routes and pools. It is one document, so changes are atomic.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// No document has more routes, or pools, or backends of a pool.
+/// The most routes, pools, or backends per pool.
 const ENTRIES_MAX: usize = 10_000;
 
-/// No program has a greater weight.
+/// The maximum weight.
 const WEIGHT_MAX: u16 = 256;
 
-/// See the module.
+/// Routes, pools, TCP ports and trusted proxies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// Where requests by HTTP go: the most particular route counts.
+    /// HTTP routes; the most specific one wins.
     pub routes: Vec<Route>,
-    /// Programs that serve the same, by the name of their pool.
+    /// Backend pools by name.
     pub pools: BTreeMap<String, Pool>,
-    /// Where connections at other doors go: a pool for each door's name.
+    /// The pool for each TCP listener, by listener name.
     pub ports: BTreeMap<String, String>,
-    /// Proxies before this one, by their addresses: what they say of their callers is believed.
+    /// Addresses of proxies whose forwarding headers are trusted.
     pub trusts: Vec<std::net::IpAddr>,
 }
 
@@ -29,15 +28,15 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Route {
-    /// The host that is asked, or `*.example.test` for all below one; any, where it is not said.
+    /// The host to match, or `*.example.test` for subdomains; any host by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// The path, with all that is below it.
+    /// The path prefix to match.
     #[serde(default = "everywhere")]
     pub path: String,
-    /// Where they go.
+    /// The pool that receives the requests.
     pub pool: String,
-    /// So many requests a second are taken from one address; more are answered 429.
+    /// Requests per second allowed from one address; excess requests get 429.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub per_second: Option<u32>,
     /// Whether each request is logged.
@@ -49,35 +48,35 @@ fn everywhere() -> String {
     "/".to_owned()
 }
 
-/// How one of a pool's programs is chosen.
+/// The load balancing algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Choice {
-    /// The one with less to do of two that are drawn.
+    /// The less loaded of two random backends.
     #[default]
     TwoChoices,
-    /// One after the other.
+    /// Weighted round-robin.
     RoundRobin,
-    /// The one with the least to do.
+    /// The least loaded backend.
     LeastConnections,
-    /// The same one for the same key: on a ring.
+    /// Consistent hashing on a ring.
     Ring,
-    /// The same one for the same key: by Maglev's table, which spreads keys more evenly and moves a few more of them.
+    /// Maglev hashing, which spreads keys more evenly and moves slightly more of them.
     Maglev,
 }
 
-/// By what callers are told apart where they are to come to the same program: `address`, `path`, `header:NAME` or `cookie:NAME`.
+/// The hash key for session affinity: `address`, `path`, `header:NAME` or `cookie:NAME`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Key {
-    /// Where they come from.
+    /// The client's address.
     #[default]
     Address,
-    /// What they ask for.
+    /// The request path.
     Path,
-    /// What a header says.
+    /// A header's value.
     Header(String),
-    /// What a cookie says.
+    /// A cookie's value.
     Cookie(String),
 }
 
@@ -106,48 +105,48 @@ impl From<Key> for String {
     }
 }
 
-/// How a program is told where a connection comes from, before anything else.
+/// The PROXY protocol version, which passes the client's address to a backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ProxyProtocol {
-    /// In a line of text.
+    /// The text format.
     V1,
-    /// In bytes.
+    /// The binary format.
     V2,
 }
 
-/// Programs that serve the same: those of a `service` in the registry, or `backends` by name.
+/// Interchangeable backends: the instances of a `service` in the registry, or static `backends`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Pool {
-    /// The service in the registry. A program's weight there is its `meta` field `weight`.
+    /// The service in the registry. An instance's weight is its `meta` field `weight`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
-    /// Of those, only programs with this tag.
+    /// Use only instances with this tag.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tag: Option<String>,
-    /// Addresses, `host:port`, with their weights; one with 0 gets nothing new.
+    /// Addresses, `host:port`, with their weights; weight 0 gets no new traffic.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub backends: BTreeMap<String, u16>,
     /// A path that `backends` must answer 2xx, every two seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub check: Option<String>,
-    /// How one is chosen.
+    /// The balancing algorithm.
     pub choose: Choice,
-    /// By what callers are told apart, for `ring` and `maglev`.
+    /// The hash key for `ring` and `maglev`.
     pub key: Key,
-    /// Whether the programs are asked by HTTP/2.
+    /// Whether to use HTTP/2 to the backends.
     pub http2: bool,
-    /// Whether they are told who connects.
+    /// The PROXY protocol version to send, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy: Option<ProxyProtocol>,
-    /// The most requests, or connections, that one program has at once; 0 for any number.
+    /// The most concurrent requests or connections per backend; 0 for no limit.
     pub connections_max: u32,
     /// How many other backends are tried for a request that did not start.
     pub retries: u32,
-    /// How long a connection to a program may take to begin, in ms.
+    /// The connect timeout, in ms.
     pub connect_ms: u64,
-    /// How long a program may take to begin its answer, and be silent within it, in ms.
+    /// The timeout for the response head and between body reads, in ms.
     pub answer_ms: u64,
 }
 
@@ -224,7 +223,7 @@ impl Pool {
             return Err("it needs a service or backends, and not both".to_owned());
         }
         if self.tag.is_some() && self.service.is_none() {
-            return Err("tag chooses among the programs of a service".to_owned());
+            return Err("tag chooses among the instances of a service".to_owned());
         }
         if self.backends.len() > ENTRIES_MAX {
             return Err(format!("there are more than {ENTRIES_MAX} backends"));
@@ -255,7 +254,7 @@ impl Pool {
     }
 }
 
-/// The weight that a program says of itself.
+/// Parses an instance's weight; 1 by default.
 pub(crate) fn weight_of(text: Option<&String>) -> u16 {
     text.and_then(|text| text.parse().ok()).unwrap_or(1).min(WEIGHT_MAX)
 }
@@ -280,7 +279,7 @@ mod tests {
         assert_eq!(again, config);
     }
 
-    /// What is wrong is refused with its place.
+    /// Errors name the invalid field.
     #[test]
     fn errors_have_their_place() {
         let pool = r#""pools": {"web": {"service": "web"}}"#;

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// The newest format that this build reads.
 pub(crate) const FORMAT: u64 = 2;
 
-/// See the module.
+/// A parsed configuration of any format.
 #[derive(Debug)]
 pub(crate) struct ConfigDocument {
     /// Has the path of each check, and the single addresses of `trusts`.

@@ -70,7 +70,7 @@ pub(crate) async fn refuse(
     responder.send(BodyPart { data: data.into(), is_last: true, trailers: None }).await
 }
 
-/// Sends the request to one backend after the other, as long as none has started it.
+/// Tries backends in turn, as long as none has started the request.
 async fn try_backends(
     balancer: &Balancer,
     plan: &Plan<'_>,

@@ -13,7 +13,7 @@ const CONNECTIONS_MAX: usize = 64;
 /// A connection. Each request holds one reference while its stream is open, so the references count the streams.
 pub(crate) type Http2Connection = Arc<SendRequest<Bytes>>;
 
-/// See the module.
+/// The shared connections to one backend.
 #[derive(Debug, Default)]
 pub(crate) struct Http2Pool(Vec<Http2Connection>);
 

@@ -1,16 +1,16 @@
-//! A load balancer on every node: requests by HTTP/1.1 and HTTP/2, WebSockets and any other connections are shared out over programs
-//! that serve the same, which the registry knows or the configuration names.
+//! A load balancer on every node. It distributes HTTP/1.1, HTTP/2, WebSocket and TCP traffic over backends from the registry
+//! or the configuration.
 //!
 //! ```text
-//!   config in the store ──┬▶ table ──▶ route, pool ──▶ choose: a backend that has room, is well, and did not just fail
+//!   config in the store ──┬▶ table ──▶ route, pool ──▶ choose: a backend that has capacity, is healthy and not ejected
 //!   registry ─────────────┘
 //!
 //!   relay (HTTP/1) ──┬▶ plan ──▶ forward ──┬▶ http1_backend ──┬▶ service_http1::proxy
 //!   http2_client ────┘                     └▶ http2_backend ──┘
 //!   tcp: any protocol, as bytes
 //! ```
-//! All balancers follow one document in the store. A change of it is one change of the store, and takes effect everywhere as soon as
-//! that is heard, without a connection that ends. What a balancer remembers of programs' failures is its own.
+//! All balancers watch one document in the store. A change is atomic and takes effect on each node when its watch reports
+//! it, without closing connections. Each balancer tracks backend failures on its own.
 
 mod backend;
 mod balancer;
@@ -60,13 +60,13 @@ pub fn service() -> impl Service {
 #[derive(Clone, Copy, Debug)]
 pub struct Balance;
 
-/// The space in which its configuration is, which is also the service's name.
+/// The service's name, and the space that stores its configuration.
 pub const SPACE: &str = "balancer";
 
-/// The doors for connections in any protocol, as far as the settings name them.
+/// The TCP listeners that the settings can enable.
 const PORTS: [&str; 8] = ["tcp1", "tcp2", "tcp3", "tcp4", "tcp5", "tcp6", "tcp7", "tcp8"];
 
-/// What a connection that speaks HTTP/2 begins with.
+/// The HTTP/2 connection preface.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 impl Service for Balance {
@@ -122,7 +122,7 @@ impl Service for Balance {
     }
 }
 
-/// Serves a connection that speaks HTTP, in the version that it begins with.
+/// Detects a connection's HTTP version and serves it.
 async fn serve(balancer: Arc<Balancer>, connection: Connection) -> Result<(), Failure> {
     balancer.connected();
     let mut caller = Caller::new(connection.peer(), connection.local()?, &balancer.table().trusts);

@@ -1,4 +1,4 @@
-//! How much one caller may ask, and how much of the work may be done again.
+//! Per-client rate limits and the retry budget.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -7,14 +7,14 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// So many callers are remembered; when there are more, those that have been quiet are forgotten.
+/// The most clients tracked; at the limit, idle ones are evicted.
 const CALLERS_MAX: usize = 100_000;
 
-/// So many requests a second from each address, of which a second's worth may come at once.
+/// Limits requests per second from each address, with a burst of one second.
 #[derive(Debug)]
 pub(crate) struct Limit {
     pace: Duration,
-    /// When each would have come if it had kept the pace.
+    /// Each client's theoretical arrival time.
     callers: Mutex<HashMap<IpAddr, Instant>>,
 }
 
@@ -23,7 +23,7 @@ impl Limit {
         Self { pace: Duration::from_secs(1) / per_second, callers: Mutex::default() }
     }
 
-    /// Whether a request from there may pass now.
+    /// Whether a request from `caller` is allowed now.
     pub(crate) fn admits(&self, caller: IpAddr) -> bool {
         let now = Instant::now();
         let mut callers = self.callers.lock().unwrap_or_else(PoisonError::into_inner);
@@ -43,13 +43,13 @@ impl Limit {
     }
 }
 
-/// For so many requests one may be sent again.
+/// Requests that earn one retry.
 const REQUESTS_A_RETRY: i64 = 5;
 
-/// So many may be sent again at once.
+/// The largest burst of retries.
 const RETRIES_MAX: i64 = 100;
 
-/// Where everything fails, sending it all again would make it worse: a part of it may be.
+/// Limits retries to a fraction of requests, so that they do not worsen an outage.
 #[derive(Debug)]
 pub(crate) struct Budget(AtomicI64);
 
@@ -67,7 +67,7 @@ impl Budget {
         }
     }
 
-    /// Whether one may be sent again.
+    /// Takes one retry from the budget, if it has one.
     pub(crate) fn spend(&self) -> bool {
         let spent = self.0.fetch_sub(REQUESTS_A_RETRY, Relaxed) >= REQUESTS_A_RETRY;
         if !spent {

@@ -9,14 +9,14 @@ use std::sync::Weak;
 
 /// `/balancer` in the console.
 pub(crate) async fn page(balancer: Weak<Balancer>) -> Result<Markup, Failure> {
-    let balancer = balancer.upgrade().ok_or("this node's balancer has ended")?;
+    let balancer = balancer.upgrade().ok_or("the balancer on this node has ended")?;
     let Status { revision, pools, .. } = Status::of(&balancer);
     Ok(html! {
         @if revision == 0 {
             p.soft { "Nothing is configured. " code { "PUT /v1/balancer" } " does it." }
         } @else {
-            p { "Revision " (revision) ", as this node's balancer sees its programs:" }
-            (table("Pools and their programs", &["pool", "program", "state", "at work", "requests", "failures"], html! {
+            p { "Revision " (revision) ", as this node's balancer sees its backends:" }
+            (table("Pools and their backends", &["pool", "program", "state", "at work", "requests", "failures"], html! {
                 @for (pool, members) in &pools {
                     @if members.is_empty() {
                         tr { td { (pool) } td colspan="5" { "nobody" } }

@@ -79,7 +79,7 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// By what callers are told apart.
+/// Hashes the request's affinity key.
 fn key_of(
     key: &Key,
     (caller, behind): (&Caller, Option<IpAddr>),

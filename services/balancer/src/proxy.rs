@@ -1,4 +1,4 @@
-//! The PROXY protocol: who has connected, told before anything else
+//! The PROXY protocol, which sends the client's address ahead of the data
 //! (<https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt>).
 
 use crate::config::ProxyProtocol;
@@ -7,14 +7,14 @@ use std::net::{IpAddr, SocketAddr};
 /// What a connection begins with in version 2.
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 
-/// Version 2, on behalf of somebody.
+/// Version 2 with the PROXY command.
 const PROXY: u8 = 0x21;
 
 /// TCP over IPv4 and IPv6.
 const TCP4: u8 = 0x11;
 const TCP6: u8 = 0x21;
 
-/// What tells that a connection from `peer` to `local` is handed on.
+/// Encodes the header for a connection from `peer` to `local`.
 pub(crate) fn announcement(version: ProxyProtocol, peer: SocketAddr, local: SocketAddr) -> Vec<u8> {
     let (from, to) = (peer.ip().to_canonical(), local.ip().to_canonical());
     let ports = (peer.port(), local.port());
@@ -33,20 +33,20 @@ pub(crate) fn announcement(version: ProxyProtocol, peer: SocketAddr, local: Sock
     }
 }
 
-/// What a connection says of where it comes from.
+/// The result of parsing a PROXY header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Announced {
-    /// Nothing: it begins with something else.
+    /// There is no header.
     No,
-    /// It may, once more has come.
+    /// More bytes are needed.
     Perhaps,
-    /// Somebody is behind it, or nobody but its own peer; and how many bytes say so.
+    /// The original client, if any, and the header's length in bytes.
     Yes(Option<SocketAddr>, usize),
-    /// It begins to, and goes on with nonsense.
+    /// The header is malformed.
     Broken,
 }
 
-/// Who is behind a connection that begins with these bytes.
+/// Parses the PROXY header at the start of `bytes`.
 pub(crate) fn announced(bytes: &[u8]) -> Announced {
     const WORD: &[u8] = b"PROXY ";
     const LINE_MAX: usize = 107;
@@ -133,7 +133,7 @@ mod tests {
     }
 
     proptest! {
-        /// Any bytes announce somebody, or nobody, and never a panic.
+        /// No input causes a panic.
         #[test]
         fn any_bytes(kind in 0..3_usize, rest in prop::collection::vec(any::<u8>(), 0..60)) {
             announced(&[[&SIGNATURE[..], b"PROXY TCP4 ", b""][kind], &rest].concat());

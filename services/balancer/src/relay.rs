@@ -48,12 +48,12 @@ pub(crate) async fn serve(balancer: &Balancer, connection: Connection, caller: &
             return Ok(());
         }
     };
-    // The connection ends: the unread rest of a refused request cannot be told from the next one.
+    // Close the connection: the unread rest of a rejected request is indistinguishable from the next request.
     responder.client = ClientCapabilities::default();
     refuse(balancer, &mut responder, (status, &why), is_head).await
 }
 
-/// Lets both sides go on in the protocol that they have agreed on.
+/// Copies bytes both ways after a protocol upgrade.
 async fn tunnel(
     reader: Wire<ReadHalf<Connection>>,
     mut writer: WriteHalf<Connection>,

@@ -1,4 +1,4 @@
-//! The configuration in the cluster, with those before it: a change is one transaction, and so is the way back.
+//! Stores the configuration and its history. Each change or rollback is one transaction.
 
 use crate::document::{ConfigDocument, FORMAT};
 use client::{Client, Code, Error, Range, Value};
@@ -8,41 +8,41 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The configuration that holds. Its version is the revision that people see.
+/// The key of the active configuration. Its version is the revision.
 pub(crate) const CONFIG: &str = "{balancer}/config";
 
-/// Each configuration that there was, by its revision.
+/// The prefix of stored configurations, by revision.
 const REVISIONS: &str = "{balancer}/revisions/";
 
-/// So many are kept.
+/// How many revisions are retained.
 const REVISIONS_KEPT: u64 = 100;
 
-/// The pause after a write of which it is not known whether it took effect.
+/// The delay after a write with an unknown outcome.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a node may take to say which format its balancer reads.
 const FORMAT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The configuration that holds.
+/// The active configuration and its revision.
 #[derive(Clone, Debug)]
 pub(crate) struct Kept {
     pub(crate) revision: u64,
     pub(crate) config: Arc<ConfigDocument>,
 }
 
-/// The way to configurations.
+/// Reads and writes configuration revisions.
 #[derive(Clone, Debug)]
 pub struct Revisions {
     client: Client,
 }
 
 impl Revisions {
-    /// By a client of the space in which they are: `balancer`.
+    /// `client` must use the space `balancer`.
     pub fn new(client: Client) -> Self {
         Self { client }
     }
 
-    /// The configuration that holds, as it was written, and its revision.
+    /// The active configuration, as it was written, and its revision.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -51,12 +51,12 @@ impl Revisions {
         Ok(found.map(|Value { bytes, version, .. }| (version.0, bytes.to_vec())))
     }
 
-    /// Has another configuration hold, for all balancers at one moment; its revision. With `expected` only where that is the
-    /// revision before it, and 0 says that there is none.
+    /// Atomically replaces the configuration and returns its revision. If given, `expected` must be the current revision; 0
+    /// means none.
     ///
     /// # Errors
-    /// [`Error::VersionMismatch`] where another was faster; [`Error::Rejected`] with what is wrong in the document, or
-    /// with the node whose balancer is too old to read it.
+    /// [`Error::VersionMismatch`] after a concurrent change; [`Error::Rejected`] if the document is invalid, or a node's
+    /// balancer is too old to read it.
     pub async fn set(&self, json: &[u8], expected: Option<u64>) -> Result<u64, Error> {
         let rejected = |message| Error::Rejected { code: Code::BadRequest, message };
         if let Some(field) = ConfigDocument::read(json).map_err(rejected)?.format_2_field
@@ -70,7 +70,7 @@ impl Revisions {
             let found = self.client.get(CONFIG).await?;
             let before = found.as_ref().map_or(0, |found| found.version.0);
             if expected.is_some_and(|expected| expected != before) {
-                // This very document may be what an earlier try has written.
+                // An earlier attempt may have written this same document.
                 return match found {
                     Some(found) if expected == before.checked_sub(1) && found.bytes == json => Ok(before),
                     _ => Err(Error::VersionMismatch { current: client::Version(before) }),

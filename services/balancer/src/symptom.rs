@@ -10,7 +10,7 @@ use std::{fmt, io};
 /// A summary names at most this many different symptoms.
 const SYMPTOMS_MAX: usize = 5;
 
-/// See the module.
+/// The kind of a backend failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Symptom {
     Status(u16),

@@ -1,5 +1,5 @@
-//! The configuration put together with who is there: what each request looks up. A new one takes the place of the old as a whole, and
-//! requests that have begun go on with the one that they began with.
+//! The routing table: the configuration joined with the registry's instances. It is replaced atomically; requests in flight
+//! keep the old one.
 
 use crate::backend::{AtWork, Backend};
 use crate::choose::{Chooser, Member};
@@ -14,14 +14,14 @@ use service_registry::{Program, Status};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-/// See the module.
+/// Routes and pools for one configuration revision.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     /// The configuration's revision; 0 before the first.
     pub(crate) revision: u64,
-    /// By host: those of one host, the longest path first.
+    /// Routes by exact host, longest path first.
     hosts: HashMap<String, Vec<Arc<Route>>>,
-    /// Those for all hosts below one: the longest name first.
+    /// Wildcard routes, longest domain first.
     domains: Vec<(String, Vec<Arc<Route>>)>,
     anywhere: Vec<Arc<Route>>,
     pub(crate) pools: BTreeMap<String, Arc<Pool>>,
@@ -43,14 +43,14 @@ pub(crate) struct Pool {
     pub(crate) name: String,
     pub(crate) config: PoolConfig,
     pub(crate) members: Vec<Member>,
-    /// One for each instance that the registry calls critical. Those are no members.
+    /// One for each instance that is critical in the registry. Those are not members.
     critical: Vec<Symptom>,
     chooser: Chooser,
 }
 
 impl Table {
-    /// The table of `document`, with the programs that `serve` a service. Of `before` it takes over what is known of programs and
-    /// callers.
+    /// Builds the table of `document`; `serve` lists a service's instances. Backend and rate limiter state carries over from
+    /// `before`.
     pub(crate) fn new(
         revision: u64,
         document: &ConfigDocument,
@@ -115,9 +115,9 @@ impl Table {
         self.hosts.values().flatten().chain(domains).chain(&self.anywhere)
     }
 
-    /// The most particular route for a request: by its host first, then by its path.
+    /// The most specific route for a request: by host, then by path.
     pub(crate) fn route(&self, host: &str, target: &str) -> Option<&Arc<Route>> {
-        // `OPTIONS *` asks the server that has the root.
+        // `OPTIONS *` goes to the route for the root.
         let path = if target == "*" { "/" } else { target.split(['?', '#']).next().unwrap_or_default() };
         let of =
             |routes: &'_ Vec<Arc<Route>>| routes.iter().position(|route| is_below(path, &route.config.path));
@@ -140,13 +140,13 @@ fn canonical_name(name: &str) -> String {
     name.strip_suffix('.').unwrap_or(name).to_lowercase()
 }
 
-/// Whether a path is another, or below it.
+/// Whether `path` equals `above` or lies below it.
 fn is_below(path: &str, above: &str) -> bool {
     path.strip_prefix(above)
         .is_some_and(|rest| rest.is_empty() || above.ends_with('/') || rest.starts_with('/'))
 }
 
-/// The addresses of programs that can be used, with their weights, and the symptoms of those that are critical.
+/// The addresses and weights of usable instances, and the symptoms of critical ones.
 fn registered(programs: Vec<Program>, tag: Option<&String>) -> (BTreeMap<String, u16>, Vec<Symptom>) {
     let selected = programs.into_iter().filter(|program| {
         let registration = &program.instance.registration;
@@ -172,10 +172,10 @@ impl Pool {
         self.members.iter().map(of).eq(members.iter().map(of))
     }
 
-    /// Somebody who takes what comes next from a caller with this key, but for those that have `tried`.
+    /// Selects a backend for this hash key, excluding those in `tried`.
     ///
     /// # Errors
-    /// Why there is nobody.
+    /// Why no backend is available.
     pub(crate) fn choose(&self, key: u64, tried: &[usize]) -> Result<(usize, AtWork), String> {
         let most = self.config.connections_max;
         let is_free = |member: usize| {
@@ -200,7 +200,7 @@ impl Pool {
         let busy = backends().filter(|backend| most != 0 && backend.at_work() >= most).count();
         let resting = || backends().filter(|backend| backend.rests());
         let mut why = format!(
-            "pool {name} has nobody left of {count}: {unwell} are not well, {} rest after failures, {busy} have all \
+            "pool {name} has no available backend of {count}: {unwell} are unhealthy, {} are ejected after failures, {busy} have all \
              that they take",
             resting().count()
         );
@@ -215,7 +215,7 @@ impl Pool {
         why
     }
 
-    /// Counts a backend's response. One that reports that it is unavailable or too slow has failed.
+    /// Records a backend's response. 502, 503 and 504 count as failures.
     pub(crate) fn answered(&self, member: usize, status: u16) {
         match status {
             502..=504 => self.failed(member, Symptom::Status(status)),
@@ -223,7 +223,7 @@ impl Pool {
         }
     }
 
-    /// Counts that a program failed. No more than half of a pool rest.
+    /// Counts a backend's failure. At most half of a pool is ejected.
     pub(crate) fn failed(&self, member: usize, symptom: Symptom) {
         let others = || {
             let resting = self.members.iter().filter(|member| member.backend.rests()).count();
@@ -273,7 +273,7 @@ mod tests {
         assert!(Table::default().route("a", "/").is_none());
     }
 
-    /// A pool says why nobody is left, and at most half of it rest.
+    /// A pool explains why no backend is available, and ejects at most half of them.
     #[tokio::test(start_paused = true)]
     async fn nobody_is_explained() {
         let json =

@@ -1,4 +1,4 @@
-//! Connections in any protocol, each handed on to a program as a whole.
+//! Forwards TCP connections to backends.
 
 use crate::balancer::Balancer;
 use crate::caller::Caller;
@@ -7,7 +7,7 @@ use service_host::{Connection, Failure};
 use std::io;
 use tokio::io::copy_bidirectional;
 
-/// Hands a connection that came to `port` on to a program of its pool.
+/// Forwards a connection at `port` to a backend of its pool.
 pub(crate) async fn serve(
     balancer: &Balancer,
     port: &str,
@@ -26,16 +26,16 @@ pub(crate) async fn serve(
                 backend.succeeded();
                 return match copy_bidirectional(&mut connection, &mut program).await {
                     Ok(_) => Ok(()),
-                    // How most connections end, one way or the other.
+                    // A reset is a normal way for a connection to end.
                     Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(()),
                     Err(error) => Err(error.into()),
                 };
             }
             // The node's own shortage says nothing about the backend.
             Err(error) if error.kind() == io::ErrorKind::QuotaExceeded => return Err(error.into()),
-            // Nothing was handed on yet.
+            // No bytes were forwarded yet, so a retry is safe.
             Err(error) => {
-                tracing::debug!(backend = backend.address, %error, "a program takes no connection");
+                tracing::debug!(backend = backend.address, %error, "a backend accepts no connection");
                 pool.failed(member, Symptom::of_error(&error));
                 tried.push(member);
             }

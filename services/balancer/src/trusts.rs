@@ -1,4 +1,4 @@
-//! The address ranges of proxies whose forwarding headers the balancer believes.
+//! The address ranges of proxies whose forwarding headers the balancer trusts.
 
 use ipnet::IpNet;
 use serde::Deserialize;
