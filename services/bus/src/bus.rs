@@ -1,4 +1,4 @@
-//! Who wants what, at this node and at others.
+//! Tracks local and remote subscriptions, and routes published messages to them.
 
 use crate::feed::{Feed, Wanted};
 use crate::interest::Interest;
@@ -15,28 +15,29 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long other nodes may take to hear of a new wish. Who does not answer by then is cut off, and its messages would not arrive either.
+/// How long to wait for other nodes to acknowledge a new subscription. A node that takes longer is unreachable, so its
+/// messages would not arrive either.
 const PATIENCE: Duration = Duration::from_millis(1_500);
 
-/// The live messages of a node.
+/// A node's router for live messages.
 #[derive(Debug, Default)]
 pub struct Bus {
     last_ear: AtomicU64,
     state: Mutex<State>,
-    /// The number of the last change of what is wanted.
+    /// The version of the local subscriptions; increases with each change.
     pub(crate) wishes: watch::Sender<u64>,
-    /// Rises whenever another node has heard of a wish, or cannot.
+    /// Increases whenever another node acknowledges a version or its link closes.
     told: watch::Sender<u64>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     ears: HashMap<u64, Arc<Queue>>,
-    /// Wishes for one topic, by the topic.
+    /// Subscriptions to exact topics, by topic.
     topics: HashMap<Bytes, Vec<Wish>>,
     patterns: Vec<Wish>,
     pub(crate) feeds: HashMap<u64, Arc<Feed>>,
-    /// The nodes that are listened to, and the last wish that each has heard of.
+    /// The linked nodes, each with the last subscription version that it acknowledged.
     links: HashMap<NodeId, u64>,
     /// The feed for which each node last reported its subscriptions. After a partition, its earlier feed can stay open for a while.
     current_feeds: HashMap<NodeId, u64>,
@@ -51,26 +52,26 @@ struct Wish {
     group: Option<Bytes>,
 }
 
-/// Somebody who may get what is for one of a group.
+/// A candidate to receive a consumer group's message.
 enum Member {
     Ear(Arc<Queue>, Interest),
     Feed(u64),
 }
 
 impl Bus {
-    /// The one of this node: all of its services share it.
+    /// Returns this node's bus, which all of its services share.
     pub fn of(host: &Host) -> Arc<Self> {
         host.shared()
     }
 
-    /// Adds somebody who listens; their number.
+    /// Registers a subscriber and returns its id.
     pub(crate) fn add(&self, queue: Arc<Queue>) -> u64 {
         let id = self.last_ear.fetch_add(1, Relaxed);
         self.state.lock().ears.insert(id, queue);
         id
     }
 
-    /// Says something to all who want to hear it; how many that are, as far as this node knows.
+    /// Publishes a message and returns the number of receivers known to this node.
     pub fn say(&self, message: Message) -> usize {
         let message = Arc::new(message);
         let state = self.state.lock();
@@ -139,7 +140,7 @@ impl Bus {
         count
     }
 
-    /// Hands on what another node has sent.
+    /// Delivers a message from another node to the local subscribers.
     pub(crate) fn arrived(&self, Sent { message, is_for_all, groups }: Sent) {
         let message = Arc::new(message);
         let state = self.state.lock();
@@ -157,7 +158,7 @@ impl Bus {
         }
     }
 
-    /// Tells all who listen here that they have missed something.
+    /// Notifies all local subscribers that messages were lost.
     pub(crate) fn lost(&self, count: u64) {
         self.state.lock().ears.values().for_each(|queue| queue.lose(count));
     }
@@ -191,7 +192,7 @@ impl Bus {
             }
         };
         if timeout(PATIENCE, all_know).await.is_err() {
-            tracing::debug!("another node does not hear what is wanted here");
+            tracing::debug!("another node did not acknowledge this node's subscriptions in time");
         }
     }
 
@@ -208,7 +209,7 @@ impl Bus {
         self.wishes.send_modify(|wishes| *wishes += 1);
     }
 
-    /// All that is wanted here, for other nodes, and the number of the last change in it.
+    /// Returns the version of the local subscriptions and their encoding for other nodes.
     pub(crate) fn wanted(&self) -> (u64, Vec<u8>) {
         let number = *self.wishes.borrow();
         let mut all = BTreeMap::<(Vec<u8>, Option<Bytes>), u32>::new();
@@ -228,7 +229,7 @@ impl Bus {
         (number, bytes)
     }
 
-    /// A link to a node has heard of all wishes up to a number; `None` where it is no more.
+    /// Records the subscription version that a node acknowledged; `None` removes the link.
     pub(crate) fn link(&self, node: NodeId, knows: Option<u64>) {
         {
             let mut state = self.state.lock();
@@ -269,8 +270,8 @@ impl Bus {
         self.state.lock().feeds.remove(&id);
     }
 
-    /// The topics and patterns that have subscribers at any node, with their number. It asks no other node, for they report their
-    /// changes, and leaves silent nodes out.
+    /// Returns the subscriber count of each topic and pattern across the cluster, without silent nodes. Sends no request,
+    /// because other nodes report their changes.
     pub fn subscriptions(&self) -> HashMap<Interest, usize> {
         let (state, mut all) = (self.state.lock(), HashMap::new());
         for wish in state.topics.values().flatten().chain(&state.patterns) {
@@ -283,7 +284,7 @@ impl Bus {
         all
     }
 
-    /// The topics that somebody here listens to, with how many do; and the number of patterns.
+    /// Returns the local subscriber count of each topic, and the number of pattern subscriptions.
     pub fn topics(&self) -> (BTreeMap<Bytes, usize>, usize) {
         let state = self.state.lock();
         let topics = state.topics.iter().map(|(topic, wishes)| (topic.clone(), wishes.len()));
@@ -303,7 +304,7 @@ impl State {
         self.feeds.get(id).and_then(|feed| feed.listener).is_some_and(|node| self.silent.contains(&node))
     }
 
-    /// Has `tell` see each wish for a topic, with the queue of who has it.
+    /// Calls the closure for each subscription that matches a topic, with its subscriber's queue.
     fn each_wish(&self, topic: &Bytes, mut tell: impl FnMut(&Wish, &Arc<Queue>)) {
         let patterns = self.patterns.iter().filter(|wish| wish.interest.wants(topic));
         for wish in self.topics.get(topic).into_iter().flatten().chain(patterns) {

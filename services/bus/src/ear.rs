@@ -1,4 +1,4 @@
-//! Somebody who listens.
+//! A subscriber's handle to the bus.
 
 use crate::bus::Bus;
 use crate::interest::Interest;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;
 
-/// See the module; made by [`Bus::listen`]. Once it is dropped it wants nothing any more.
+/// Receives messages from the bus; created by [`Bus::listen`]. Dropping it cancels its subscriptions.
 pub struct Ear {
     pub(crate) id: u64,
     pub(crate) bus: Arc<Bus>,
@@ -15,7 +15,7 @@ pub struct Ear {
 }
 
 impl Bus {
-    /// Somebody who listens, and wants nothing yet.
+    /// Creates a subscriber without subscriptions.
     pub fn listen(self: &Arc<Self>, bounds: Bounds) -> Ear {
         self.listen_within(bounds, Arc::new(ByteBudget::new(usize::MAX)))
     }
@@ -28,22 +28,22 @@ impl Bus {
 }
 
 impl Ear {
-    /// Wants to hear something more. Once this has returned, whatever is said at any node that can be reached is heard.
+    /// Adds a subscription. Once this returns, the subscriber receives matching messages published at any reachable node.
     pub async fn want(&self, interest: Interest) {
         self.bus.want(self.id, interest, None).await;
     }
 
-    /// The same as one of a group: each message comes to one of its members only, wherever they are.
+    /// Subscribes as a member of a consumer group: each message goes to only one member, at any node.
     pub async fn want_with(&self, interest: Interest, group: Bytes) {
         self.bus.want(self.id, interest, Some(group)).await;
     }
 
-    /// Does not want to hear that any more.
+    /// Cancels a subscription.
     pub fn leave(&self, interest: &Interest) {
         self.bus.leave(self.id, interest);
     }
 
-    /// The next message; `None` once it is cut off for listening too slowly. Dropping the future loses nothing.
+    /// Waits for the next message; `None` once the subscriber is disconnected for being too slow. Cancel-safe.
     pub async fn next(&self) -> Option<Heard> {
         loop {
             match self.queue.pop() {
@@ -61,7 +61,7 @@ impl Ear {
         }
     }
 
-    /// The next message, where one waits.
+    /// Returns the next message if one is queued.
     pub fn try_next(&self) -> Option<Heard> {
         self.queue.pop().ok().flatten()
     }
@@ -75,7 +75,7 @@ impl Drop for Ear {
 
 impl fmt::Debug for Ear {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ear {}", self.id)
+        write!(f, "subscriber {}", self.id)
     }
 }
 
@@ -123,7 +123,7 @@ mod tests {
         }
     }
 
-    /// All hear what they want, and one of each group.
+    /// Each subscriber receives the messages that match, and each group receives one copy.
     #[tokio::test]
     async fn messages_find_their_way() {
         let bus = Arc::new(Bus::default());

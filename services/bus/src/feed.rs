@@ -1,4 +1,4 @@
-//! What goes from this node to another one: messages that are wanted there.
+//! The outgoing stream of messages that another node subscribes to.
 
 use crate::interest::Interest;
 use crate::message::put;
@@ -10,13 +10,13 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-/// So much may wait for another node, in bytes: beyond that the oldest messages are lost.
+/// The most bytes queued for another node; beyond that the oldest messages are dropped.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
-/// How often something is sent, be it nothing: so that the other node can tell silence from a break.
+/// How often an idle feed sends a heartbeat, so that the other node can distinguish it from a broken link.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(1);
 
-/// What another node wants: so many ears there, all of them or one.
+/// A subscription at another node, with its number of subscribers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub(crate) interest: Interest,
@@ -24,10 +24,10 @@ pub(crate) struct Wanted {
     pub(crate) ears: u32,
 }
 
-/// See the module.
+/// Another node's subscriptions and the frames queued for it.
 #[derive(Debug, Default)]
 pub(crate) struct Feed {
-    /// The node that listens; earlier releases do not say it.
+    /// The receiving node; earlier releases do not send its id.
     pub(crate) listener: Option<NodeId>,
     wanted: Mutex<Vec<Wanted>>,
     waiting: Mutex<Waiting>,
@@ -46,7 +46,7 @@ impl Feed {
         Self { listener, ..Self::default() }
     }
 
-    /// What is wanted there of a topic.
+    /// The other node's subscriptions that match a topic.
     pub(crate) fn wanted(&self, topic: &[u8]) -> Vec<Wanted> {
         let wanted = self.wanted.lock();
         wanted.iter().filter(|wanted| wanted.interest.wants(topic)).cloned().collect()
@@ -57,7 +57,7 @@ impl Feed {
         self.wanted.lock().clone()
     }
 
-    /// All that is wanted there from now on.
+    /// Replaces the other node's subscriptions.
     pub(crate) fn want(&self, all: Vec<Wanted>) {
         *self.wanted.lock() = all;
     }
@@ -75,14 +75,14 @@ impl Feed {
         self.ready.notify_one();
     }
 
-    /// All that waits, as one piece.
+    /// Drains the queued frames into one chunk.
     pub(crate) async fn next(&self) -> Bytes {
         let ready = async {
             while self.waiting.lock().frames.is_empty() {
                 self.ready.notified().await;
             }
         };
-        // Where nothing has come, that is said.
+        // After a timeout, the chunk serves as a heartbeat.
         drop(timeout(HEARTBEAT, ready).await);
         let Waiting { frames, bytes, lost } = std::mem::take(&mut *self.waiting.lock());
         let mut piece = Vec::with_capacity(bytes + 13);

@@ -1,40 +1,38 @@
-//! What somebody wants to hear.
+//! Topic filters, and the topics reserved for services.
 
 use crate::message::{Cursor, put};
 use crate::pattern::matches;
 use bytes::Bytes;
 
-/// Where people who chat are told what is for them alone, and who types.
+/// The prefix of the chat's topics for private notifications and typing indicators.
 const CHAT: &[u8] = b"_chat.";
 
-/// Services make topics for themselves that begin so: beside the chat's, those of who waits for an answer, and those of Redis'
-/// `SSUBSCRIBE`.
+/// Prefixes of internal topics: the chat's, reply inboxes, and the channels of Redis' `SSUBSCRIBE`.
 const OWN: [&[u8]; 3] = [CHAT, b"_inbox.", b"\0sharded\0"];
 
-/// Whether a topic is one that a service has made for itself. Patterns do not stand for it unless they begin as it does.
+/// Whether a topic is internal to a service. A pattern matches such a topic only if it has the same prefix.
 pub fn is_own(topic: &[u8]) -> bool {
     OWN.iter().any(|own| topic.starts_with(own))
 }
 
-/// Whether a topic, or what a pattern stands for, is nobody's but the service's that has made it: no door lets others speak or listen
-/// there.
+/// Whether a topic or pattern is private to a service: listeners must not let clients publish or subscribe to it.
 pub fn is_closed(name: &[u8]) -> bool {
     name.starts_with(CHAT)
 }
 
-/// Topics are any bytes.
+/// Selects the topics of a subscription. Topics are arbitrary bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Interest {
     /// One topic.
     Topic(Bytes),
-    /// Topics of words with points between them: `*` stands for one word, `>` at the end for one or more.
+    /// A pattern of dot-separated words: `*` matches one word, and a final `>` matches one or more.
     Words(Bytes),
-    /// Topics by a pattern as in Redis: `*` stands for any bytes, `?` for one.
+    /// A glob pattern as in Redis: `*` matches any bytes, `?` one byte.
     Glob(Bytes),
 }
 
 impl Interest {
-    /// Whether a topic is meant.
+    /// Whether the filter matches a topic.
     pub fn wants(&self, topic: &[u8]) -> bool {
         match self {
             Self::Topic(wanted) => wanted == topic,
@@ -43,7 +41,7 @@ impl Interest {
         }
     }
 
-    /// The topic or the pattern, as the caller has said it.
+    /// The topic or pattern as the caller supplied it.
     pub fn text(&self) -> &Bytes {
         match self {
             Self::Topic(text) | Self::Words(text) | Self::Glob(text) => text,
@@ -68,7 +66,7 @@ impl Interest {
     }
 }
 
-/// Whether who says a pattern can have thought of a topic: of services' own they must name the beginning.
+/// Whether a pattern may match a topic: for an internal topic it must have the same prefix.
 fn is_meant(pattern: &[u8], topic: &[u8]) -> bool {
     OWN.iter().all(|own| !topic.starts_with(own) || pattern.starts_with(own))
 }
@@ -104,7 +102,7 @@ mod tests {
         }
     }
 
-    /// Who wants to hear everything does not hear what services tell themselves.
+    /// Wildcard subscriptions do not match services' internal topics.
     #[test]
     fn patterns_pass_over_services_own_topics() {
         for topic in ["_chat.person.0a", "_inbox.0a", "\0sharded\0a"] {

@@ -1,11 +1,13 @@
-//! Live messages: whoever listens at any node hears what is said at any other, at once and at most once. Nothing is written to disks.
+//! Live messages: a subscriber at any node receives what is published at any other, immediately and at most once. Nothing is
+//! written to disk.
 //!
 //! ```text
-//!   who speaks ──▶ bus of this node ──┬──▶ ears at this node that want the topic
-//!                                     └──▶ feeds to other nodes, where somebody does ──▶ their ears
+//!   publishers ──▶ bus of this node ──┬──▶ local subscribers of the topic
+//!                                     └──▶ feeds to other nodes that subscribe ──▶ their subscribers
 //! ```
-//! Each node keeps a feed open from every other one, and says there what is wanted: so what nobody wants goes nowhere, and a node that is
-//! cut off hears nothing until it is back. Doors that carry messages for callers share the [`Bus`] of their node.
+//! Each node keeps a feed open from every other node and reports its subscriptions there. So a message without subscribers
+//! is not forwarded, and a partitioned node receives nothing until it reconnects. Listeners that carry clients' messages
+//! share their node's [`Bus`].
 
 mod bus;
 mod ear;
@@ -30,12 +32,12 @@ pub use queue::{Bounds, ByteBudget, Heard, Policy};
 
 use service_host::{Host, Parts, Service, Task};
 
-/// Makes the service for the binary's catalog.
+/// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {
     Messages
 }
 
-/// The service.
+/// The message bus service.
 #[derive(Clone, Copy, Debug)]
 pub struct Messages;
 

@@ -1,4 +1,4 @@
-//! What comes from other nodes: a feed of each is kept open, and told what is wanted here.
+//! Incoming links: keeps a feed open from each other node and reports the local subscriptions to it.
 
 use crate::bus::Bus;
 use crate::feed::HEARTBEAT;
@@ -13,17 +13,17 @@ use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
-/// How often it is looked who is in the cluster.
+/// How often the cluster's membership is polled.
 const ROLL_CALL: Duration = Duration::from_secs(2);
 
-/// The pause before a node is asked again that did not answer.
+/// The delay before reconnecting to a node.
 const PAUSE: Duration = Duration::from_millis(300);
 
 /// A node whose feed is quiet for this long counts as silent. The link stays for [`LINK_TIMEOUT`], so that a short pause loses nothing.
 const SILENCE_TIMEOUT: Duration = HEARTBEAT.saturating_mul(2);
 const LINK_TIMEOUT: Duration = HEARTBEAT.saturating_mul(4);
 
-/// Listens to all other nodes.
+/// Maintains a link to every other node.
 pub(crate) async fn keep(host: Host) -> Result<(), Failure> {
     let (bus, mut links) = (Bus::of(&host), HashMap::<NodeId, (String, AbortHandle)>::new());
     let mut tasks = JoinSet::new();
@@ -51,7 +51,7 @@ pub(crate) async fn keep(host: Host) -> Result<(), Failure> {
 async fn listen_to(transport: Arc<dyn Transport>, bus: Arc<Bus>, own: NodeId, node: Node) {
     loop {
         if let Err(error) = listen_once(&*transport, &bus, own, &node).await {
-            tracing::debug!(node = %node.id, %error, "another node is not heard");
+            tracing::debug!(node = %node.id, %error, "the bus link to another node failed; reconnecting");
         }
         bus.link(node.id, None);
         sleep(PAUSE).await;
@@ -123,7 +123,7 @@ fn check_status(status: u16) -> Result<(), Failure> {
     }
 }
 
-/// The next whole frame of what has arrived.
+/// Splits the next complete frame off the receive buffer.
 fn frame(arrived: &mut BytesMut) -> Result<Option<(u8, Bytes)>, Failure> {
     let Some(length) = arrived.get(1..5).and_then(<[u8]>::first_chunk::<4>) else { return Ok(None) };
     let length = u32::from_be_bytes(*length) as usize;

@@ -1,20 +1,20 @@
-//! A message, and how nodes write it to each other: each part behind a byte that says what it is and four with its length.
+//! Messages and their encoding between nodes: each part has a one-byte tag and a four-byte length.
 
 use bytes::{Buf, Bytes};
 
-/// No part is longer, in bytes.
+/// The maximum length of a part, in bytes.
 pub(crate) const PART_BYTES_MAX: usize = 16 << 20;
 
-/// What somebody has said.
+/// A published message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Message {
-    /// What it is about.
+    /// The topic that it was published to.
     pub topic: Bytes,
-    /// What was said.
+    /// The message body.
     pub payload: Bytes,
-    /// The topic on which an answer is awaited; empty where none is.
+    /// The topic for replies; empty if the publisher expects none.
     pub reply: Bytes,
-    /// Its number among those of its topic, where they have numbers; else 0.
+    /// Its sequence number in the topic, or 0 if the topic has none.
     pub number: u64,
 }
 
@@ -24,7 +24,7 @@ pub(crate) fn put(out: &mut Vec<u8>, kind: u8, part: &[u8]) {
     out.extend_from_slice(part);
 }
 
-/// Parts that are read one after the other.
+/// Reads tagged parts in sequence.
 pub(crate) struct Cursor(pub(crate) Bytes);
 
 impl Cursor {
@@ -39,11 +39,11 @@ impl Cursor {
     }
 }
 
-/// A message on its way to another node.
+/// A message forwarded to another node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sent {
     pub(crate) message: Message,
-    /// Whether all who want it are to hear it, and not only one of each of the groups.
+    /// Whether subscribers outside consumer groups receive it, in addition to one member of each listed group.
     pub(crate) is_for_all: bool,
     pub(crate) groups: Vec<Bytes>,
 }
@@ -63,7 +63,7 @@ impl Sent {
         frame.into()
     }
 
-    /// What a frame says; parts that are not known are passed over.
+    /// Decodes a frame, skipping unknown parts.
     pub(crate) fn read(frame: Bytes) -> Self {
         let (mut parts, mut sent) = (Cursor(frame), Self::default());
         while let Some((kind, part)) = parts.take() {

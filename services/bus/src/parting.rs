@@ -1,13 +1,13 @@
-//! How a WebSocket ends: with a word to the other side, as RFC 6455 wants it (section 7).
+//! The WebSocket closing handshake (RFC 6455, section 7).
 
 use axum::extract::ws::{CloseFrame, Message, WebSocket, close_code};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long the other side may take to hear it.
+/// How long to wait for the peer's side of the handshake.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Answers who has closed a connection, or says what was wrong with what came last.
+/// Replies to the peer's close frame, or sends a close code for the error in its last message.
 pub async fn part(mut socket: WebSocket, heard: Option<Result<Message, axum::Error>>) {
     if let Some(Err(error)) = &heard {
         let text = error.to_string();
@@ -17,10 +17,10 @@ pub async fn part(mut socket: WebSocket, heard: Option<Result<Message, axum::Err
             () => close_code::PROTOCOL,
         };
         if socket.send(Message::Close(Some(CloseFrame { code, reason: "".into() }))).await.is_err() {
-            tracing::debug!("who has sent what is no message has gone");
+            tracing::debug!("a WebSocket client disconnected after sending an invalid message");
         }
     }
-    // The answer to a close goes out with the next look at what comes.
+    // The next read flushes the reply to a close frame.
     drop(timeout(PATIENCE, socket.recv()).await);
 }
 

@@ -1,9 +1,9 @@
-//! Patterns as shells and Redis' callers write them: `*`, `?`, `[a-c]`, `[^a]` and `\`.
+//! Glob patterns as in shells and Redis: `*`, `?`, `[a-c]`, `[^a]` and `\`.
 
-/// Whether a text is as the pattern says. Takes no longer than the product of their lengths.
+/// Whether a text matches a glob pattern. The time is bounded by the product of their lengths.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut at, mut seen) = (0, 0);
-    // Behind the last star, and how much of the text it has taken so far.
+    // The position after the last star, and how much of the text it has consumed.
     let mut star: Option<(usize, usize)> = None;
     loop {
         if pattern.get(at) == Some(&b'*') {
@@ -27,7 +27,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     }
 }
 
-/// How long the pattern for one byte is, where it is that byte's.
+/// Returns the length of the pattern's first element if that matches the byte.
 fn one(pattern: &[u8], byte: u8) -> Option<usize> {
     match pattern {
         [b'?', ..] => Some(1),

@@ -1,4 +1,4 @@
-//! What waits for somebody who listens: so much, and a rule for when it is more.
+//! A subscriber's bounded message queue and its overflow policy.
 
 use crate::interest::Interest;
 use crate::message::Message;
@@ -8,24 +8,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use tokio::sync::Notify;
 
-/// What becomes of who listens too slowly.
+/// What happens when a subscriber reads too slowly.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Policy {
-    /// It misses the oldest messages that wait, and is told how many.
+    /// The oldest queued messages are dropped, and the subscriber receives their count.
     #[default]
     DropOldest,
-    /// It hears nothing more.
+    /// The subscriber receives no further messages.
     Disconnect,
 }
 
-/// How much may wait for somebody.
+/// The limits of a subscriber's queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// So many messages.
+    /// The maximum number of messages.
     pub messages: usize,
-    /// So many bytes of them.
+    /// The maximum total size, in bytes.
     pub bytes: usize,
-    /// What happens beyond that.
+    /// What happens when a limit is exceeded.
     pub policy: Policy,
 }
 
@@ -43,18 +43,18 @@ pub struct ByteBudget {
 }
 
 impl ByteBudget {
-    /// A budget of which nothing is used.
+    /// Creates an unused budget.
     pub fn new(bytes_max: usize) -> Self {
         Self { bytes_max, bytes: AtomicUsize::new(0) }
     }
 }
 
-/// What an ear hears.
+/// What a subscriber receives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// A message, and for which of its interests.
+    /// A message and the filter that it matched.
     Message(Interest, Arc<Message>),
-    /// So many messages were lost: it listens too slowly, or the way from another node was too narrow.
+    /// This many messages were lost, because the subscriber or the link from another node was too slow.
     Lost(u64),
 }
 
@@ -109,7 +109,7 @@ impl Queue {
         self.ready.notify_one();
     }
 
-    /// What waits; `None` where nothing does, an error where nothing will any more.
+    /// Takes the next delivery; `None` if the queue is empty, an error if it is closed.
     pub(crate) fn pop(&self) -> Result<Option<Heard>, ()> {
         let mut waiting = self.waiting.lock();
         if waiting.is_over {
@@ -157,7 +157,7 @@ mod tests {
         Arc::new(Message { payload: Bytes::copy_from_slice(payload.as_bytes()), ..Message::default() })
     }
 
-    /// A full queue loses its oldest messages and says so, or ends.
+    /// A full queue drops its oldest messages and reports that, or closes.
     #[test]
     fn queues_are_bounded() {
         let interest = Interest::Topic(Bytes::new());

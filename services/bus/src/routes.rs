@@ -1,4 +1,4 @@
-//! `/v1/bus/feeds`: how another node listens to this one.
+//! `/v1/bus/feeds`: the routes by which other nodes subscribe to this node's messages.
 
 use crate::bus::Bus;
 use crate::feed::{Feed, Wanted};
@@ -35,7 +35,7 @@ struct FeedQuery {
     node: Option<u64>,
 }
 
-/// Takes the feed away that another node does not listen to any more.
+/// Removes a feed when its response stream is dropped.
 struct Open(Arc<Bus>, u64);
 
 impl Drop for Open {
@@ -54,7 +54,7 @@ async fn listen(
     let frames = stream::unfold((feed, Open(bus, id)), async |(feed, open)| {
         Some((Ok::<_, io::Error>(feed.next().await), (feed, open)))
     });
-    // It ends with the node, and not only when the other one leaves.
+    // The stream also ends when this node shuts down.
     let frames = futures_util::StreamExt::take_until(frames, host.stopping());
     Ok(Response::new(Body::from_stream(frames)))
 }
