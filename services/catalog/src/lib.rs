@@ -5,7 +5,7 @@
 
 use service_host::Service;
 
-/// Every service, in the order in which they start.
+/// Every service, in start order.
 pub fn all() -> Vec<Box<dyn Service>> {
     let mut services: Vec<Box<dyn Service>> = include!(concat!(env!("OUT_DIR"), "/services.rs"));
     services.iter_mut().for_each(|service| service.link(all));
