@@ -79,7 +79,7 @@ impl PresenceState {
         }
     }
 
-    /// Has the presence task read the name again, after a write has failed its [`fence`](Self::fence).
+    /// Makes the presence task read the name again, after a write has failed its [`fence`](Self::fence).
     pub(crate) fn reconfirm(&self) {
         self.set_status(NameStatus::Unconfirmed);
         self.changed.notify_one();
@@ -92,7 +92,7 @@ impl PresenceState {
     }
 
     pub(crate) fn name_taken(&self) -> Problem {
-        Problem::bad_request(format!("{} is somebody else here: take another name", self.speaker.nick))
+        Problem::bad_request(format!("the name {} is taken: choose another", self.speaker.nick))
     }
 
     pub(crate) fn name_unconfirmed(&self) -> Problem {

@@ -1,34 +1,34 @@
-//! What happens in a room.
+//! The events in a room's log.
 
 use bytes::Bytes;
 use serde::Serialize;
 use service_redis::Reply;
 
-/// What it is, as callers see it.
+/// A room event, as clients receive it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Event {
     pub(crate) room: String,
-    /// From 1 on, without a gap.
+    /// Starts at 1 and has no gaps.
     pub(crate) number: u64,
     pub(crate) who: String,
     /// `say`, `me`, `topic`, `edit` or `delete`.
     pub(crate) kind: String,
-    /// `None` where it was deleted.
+    /// `None` if the message was deleted.
     pub(crate) text: Option<String>,
     /// In ms since 1970.
     pub(crate) time: u64,
     /// The message that is edited or deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) of: Option<u64>,
-    /// Who has said it, by the identity behind the name.
+    /// The author's identity.
     #[serde(skip)]
     pub(crate) by: String,
-    /// Where its text is.
+    /// The key that holds its text.
     #[serde(skip)]
     pub(crate) place: Bytes,
 }
 
-/// The events in the entries that a command has answered with, without their texts.
+/// Parses a stream command's reply into events, without their texts.
 pub(crate) fn events(room: &str, reply: &Reply) -> Option<Vec<Event>> {
     let rows = match reply {
         Reply::Array(rows) => rows.as_slice(),

@@ -1,4 +1,4 @@
-//! What happens in a room, as a node hears it: once for all who are in the room here.
+//! A node's cache of a room's recent events, shared by the room's local members.
 
 use crate::event::Event;
 use parking_lot::Mutex;
@@ -6,10 +6,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// So many events are remembered: who is further behind reads them from the cluster.
+/// The number of cached events. A client that is further behind reads from the cluster.
 const REMEMBERED: usize = 500;
 
-/// See the module.
+/// A room's recent events.
 #[derive(Debug)]
 pub(crate) struct Feed {
     pub(crate) room: String,
@@ -27,14 +27,14 @@ impl Feed {
         self.last.subscribe()
     }
 
-    /// The events after a number; `None` where they are not remembered.
+    /// The events after a number; `None` if they are not cached.
     pub(crate) fn after(&self, number: u64) -> Option<Vec<Arc<Event>>> {
         let events = self.events.lock();
         let first = events.front()?.number;
         (first <= number + 1).then(|| events.iter().filter(|event| event.number > number).cloned().collect())
     }
 
-    /// Adds what has happened since; `last` is the number of the last event in any case.
+    /// Appends new events. `last` is the number of the room's last event, even if there are no new ones.
     pub(crate) fn add(&self, new: Vec<Event>, last: u64) {
         {
             let mut events = self.events.lock();

@@ -1,4 +1,4 @@
-//! Rooms are followed by a node for as long as somebody is in them there.
+//! Watches a room for new events while it has members at this node.
 
 use crate::feed::Feed;
 use crate::rooms::Rooms;
@@ -6,11 +6,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The pause after the cluster did not answer.
+/// The retry delay after the cluster did not answer.
 const PAUSE: Duration = Duration::from_millis(300);
 
 impl Rooms {
-    /// What happens in a room, as all who are in it at this node share it.
+    /// Returns the feed that a room's local members share, starting it if necessary.
     pub(crate) fn feed(self: &Arc<Self>, room: &str) -> Arc<Feed> {
         let mut feeds = self.feeds.lock();
         if let Some(feed) = feeds.get(room).and_then(Weak::upgrade) {
@@ -24,7 +24,7 @@ impl Rooms {
     }
 }
 
-/// Follows a room for as long as somebody here is in it.
+/// Fills a room's feed until the last local member drops it.
 async fn follow(rooms: Weak<Rooms>, feed: Weak<Feed>) {
     let Some(mut changes) =
         rooms.upgrade().zip(feed.upgrade()).map(|(rooms, feed)| rooms.changes(&feed.room))
@@ -37,7 +37,7 @@ async fn follow(rooms: Weak<Rooms>, feed: Weak<Feed>) {
         let known = *feed_last.borrow();
         let new = match known {
             Some(last) => rooms.events_after(&feed.room, last).await,
-            // What came before is read by those who want it.
+            // Clients read older events on demand.
             None => rooms.last_events(&feed.room, None, 50).await,
         };
         match new {
@@ -54,7 +54,7 @@ async fn follow(rooms: Weak<Rooms>, feed: Weak<Feed>) {
                 feed.add(new, last);
             }
             Err(problem) => {
-                tracing::debug!(room = feed.room, %problem, "a room cannot be followed, it is tried again");
+                tracing::debug!(room = feed.room, %problem, "cannot read a room's new events; retrying");
                 sleep(PAUSE).await;
             }
         }

@@ -1,11 +1,11 @@
-//! Rooms in which people talk: from a browser, by a WebSocket, or with `nc`.
+//! Chat rooms for browsers, WebSocket clients and `nc`.
 //!
 //! ```text
-//!   page, WebSocket, lines ──▶ person ──▶ rooms: a log each, in the cluster ──▶ feed of each node ──▶ all who are in the room
-//!                                  └────▶ presence: who is here, on a lease of the node
+//!   page, WebSocket, lines ──▶ session ──▶ rooms: a log each, in the cluster ──▶ feed of each node ──▶ the room's members
+//!                                  └────▶ presence: online users, on the node's lease
 //! ```
-//! What is said in a room has numbers without a gap. Whoever comes back says the last one that it has, at any node, and is told all
-//! that came after it.
+//! A room's events are numbered without gaps. A client that reconnects, to any node, sends the last number it has and
+//! receives all later events.
 
 mod attendance;
 mod event;
@@ -24,12 +24,12 @@ use rooms::Rooms;
 use service_host::{Door, Host, Page, Parts, Right, Routes, Service, Settings, Task, with_state};
 use std::sync::Arc;
 
-/// Makes the service for the binary's catalog.
+/// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {
     Chat
 }
 
-/// The service.
+/// The chat service.
 #[derive(Clone, Copy, Debug)]
 pub struct Chat;
 

@@ -1,4 +1,4 @@
-//! The port for `nc` and `telnet`: what is typed is said, and what begins with a slash is a command.
+//! The listener for `nc` and `telnet`: each line is a message, or a command if it begins with a slash.
 
 use crate::event::Event;
 use crate::person::{Person, Told};
@@ -10,16 +10,16 @@ use std::sync::Arc;
 use tokio::io::AsyncWriteExt;
 
 const HELP: &str = "\
-/join room    go into a room, or back to it       /leave         leave it
-/who          who is here                         /rooms         where people are
-/msg ann hi   say it to ann alone                 /me waves      say what you do
-/topic text   what the room is about              /search text   what was said before
-/edit 7 text  say it in another way               /delete 7      take it back
-/mute ann     /unmute  /ban  /unban               for who came into the room first
+/join room    join a room, or switch to it       /leave         leave it
+/who          who is here                         /rooms         list the occupied rooms
+/msg ann hi   send ann a private message                 /me waves      describe an action
+/topic text   set the room's topic              /search text   search earlier messages
+/edit 7 text  edit message 7               /delete 7      delete message 7
+/mute ann     /unmute  /ban  /unban               only for the room's creator
 /quit
 ";
 
-/// Where everybody begins.
+/// The room that every user joins first.
 const LOBBY: &str = "lobby";
 
 pub(crate) async fn talk(rooms: Arc<Rooms>, mut connection: Connection) -> Result<(), Failure> {
@@ -70,7 +70,7 @@ async fn write_lines(connection: &mut Connection, lines: &[String]) -> Result<()
     Ok(connection.write_all(text.as_bytes()).await?)
 }
 
-/// An event as a line; `with` is the other one where two talk alone.
+/// Formats an event as a line; `with` is the other user in a private conversation.
 fn shown(event: &Event, with: Option<&String>) -> String {
     let Event { room, number, who, kind, text, of, .. } = event;
     let room = with.map_or_else(|| room.clone(), |with| format!("@{with}"));
@@ -146,7 +146,7 @@ async fn answer(
             person.rooms.judge(room, &person.speaker, list, first, !command.starts_with("un")).await?;
             return Ok(vec!["ok".to_owned()]);
         }
-        other => return Err(Problem::bad_request(format!("/help lists what there is, not /{other}"))),
+        other => return Err(Problem::bad_request(format!("unknown command /{other}; see /help"))),
     }
     Ok(Vec::new())
 }

@@ -1,23 +1,23 @@
-//! What people and rooms may be called, and who somebody is.
+//! Validates the names of users and rooms, and derives users' identities.
 
 use service_host::Problem;
 use service_recipes::to_hex;
 use sha2::{Digest, Sha256};
 
-/// No name has more letters.
+/// The maximum length of a name, in characters.
 const LETTERS_MAX: usize = 30;
 
-/// Who speaks.
+/// A user's nickname and identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Speaker {
     pub(crate) nick: String,
     pub(crate) identity: String,
 }
 
-/// Refuses a name that could be taken for something else.
+/// Rejects a name that could be mistaken for something else.
 pub(crate) fn check(what: &str, name: &str) -> Result<(), Problem> {
     let is_bad = |letter: char| {
-        // Also what turns text around, or is not seen.
+        // Also rejects invisible and bidirectional control characters.
         letter.is_whitespace()
             || letter.is_control()
             || "{}@,/:<>\"'`\\".contains(letter)
@@ -33,19 +33,19 @@ pub(crate) fn check(what: &str, name: &str) -> Result<(), Problem> {
     }
 }
 
-/// What others may know of who holds a secret.
+/// Derives a user's public identity from their secret.
 pub(crate) fn identity(secret: &str) -> String {
     let digest = Sha256::digest(secret.as_bytes());
     to_hex(&digest[..12])
 }
 
-/// The room of two people, whoever of them asks.
+/// The name of two users' private room, the same in either order.
 pub(crate) fn private(one: &str, other: &str) -> String {
     let (first, second) = if one < other { (one, other) } else { (other, one) };
     format!("@{first},{second}")
 }
 
-/// Whether somebody may be in a room: that of two people is theirs.
+/// Whether a user may enter a room: a private room admits only its two users.
 pub(crate) fn may_enter(room: &str, identity: &str) -> bool {
     // The name becomes part of keys and of lines, so the other half must be an identity, too.
     let is_identity =

@@ -1,4 +1,4 @@
-//! The page at `/chat`, and what it consists of.
+//! The page at `/chat` and its assets.
 
 use axum::extract::{Path, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
@@ -11,7 +11,7 @@ const STYLE: &str = include_str!("../assets/chat.css");
 
 const ICON: &str = include_str!("../assets/chat.svg");
 
-/// `GET /v1/chat/chat.js`, and its like.
+/// Serves `GET /v1/chat/chat.js` and the other assets.
 pub(crate) async fn asset(Path(name): Path<String>) -> Result<Response, Problem> {
     let (kind, text) = match name.as_str() {
         "chat.js" => ("text/javascript; charset=utf-8", SCRIPT),
@@ -24,7 +24,7 @@ pub(crate) async fn asset(Path(name): Path<String>) -> Result<Response, Problem>
 
 /// `GET /chat`
 pub(crate) async fn show(State(host): State<Host>) -> Response {
-    // Where this node does not answer any more, the page goes on at another one.
+    // If this node stops responding, the page fails over to another one.
     let nodes = host.nodes().await.unwrap_or_default();
     let nodes: Vec<&str> =
         nodes.iter().map(|node| node.http.as_str()).filter(|address| is_plain(address)).collect();
@@ -88,12 +88,12 @@ pub(crate) async fn show(State(host): State<Host>) -> Response {
     (headers, Html(page.into_string())).into_response()
 }
 
-/// Whether an address can stand in a header.
+/// Whether an address is safe to put in a header.
 fn is_plain(address: &str) -> bool {
     address.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".:-[]_".contains(&byte))
 }
 
-/// The console leads to the page by its list of pages.
+/// The console's entry for the chat, which links to the page.
 pub(crate) async fn stand_in(_host: Host, _request: PageRequest) -> Result<Markup, Failure> {
     Ok(html! { p { a href="/chat" { "To the rooms" } } })
 }

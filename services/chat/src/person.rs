@@ -1,4 +1,4 @@
-//! Somebody who is connected: in which rooms, and what they are told.
+//! A connected user's session: its rooms and its notifications.
 
 use crate::attendance::PresenceState;
 use crate::event::Event;
@@ -15,39 +15,39 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
-/// So many events are on their way to a connection.
+/// The most notifications queued for a connection.
 const UNDER_WAY: usize = 64;
 
-/// Nobody is in more rooms at once.
+/// The most rooms that a user may be in at once.
 const ROOMS_MAX: usize = 100;
 
-/// So much may be said at once, and how long it takes until one thing more may be.
+/// The rate limit's burst size, in messages. The next constant is the time to earn one more message.
 const BURST: f64 = 10.0;
 const PACE_SECONDS: f64 = 0.5;
 
-/// Who comes and goes is told no more often.
+/// The minimum interval between presence updates.
 const PRESENCE_PACE: Duration = Duration::from_millis(200);
 
-/// See the module.
+/// A connected user.
 pub(crate) struct Person {
     pub(crate) rooms: Arc<Rooms>,
     pub(crate) speaker: Speaker,
     attendance: Arc<PresenceState>,
-    /// The rooms that it is in, with what follows each.
+    /// The joined rooms, each with the task that forwards its events.
     joined: BTreeMap<String, AbortHandle>,
-    /// Hears what is for this person alone, and who types.
+    /// Receives private notifications and typing indicators.
     ear: Ear,
     tell: mpsc::Sender<Told>,
     told: mpsc::Receiver<Told>,
-    /// How much may be said now, as of that moment.
+    /// The rate limiter's tokens, and when they were counted.
     allowance: (f64, Instant),
 }
 
-/// What somebody is told.
+/// A notification for a connected user.
 #[derive(Clone, Debug)]
 pub(crate) enum Told {
     Event(Arc<Event>),
-    /// Who is in a room.
+    /// A room's current members.
     Here {
         room: String,
         people: BTreeSet<String>,
@@ -56,12 +56,12 @@ pub(crate) enum Told {
         room: String,
         nick: String,
     },
-    /// Somebody talks to this person alone, in that room.
+    /// Another user sent a private message in this room.
     Private {
         room: String,
         nick: String,
     },
-    /// They have to leave a room.
+    /// The user was banned from a room.
     Banned {
         room: String,
     },
@@ -70,7 +70,7 @@ pub(crate) enum Told {
 }
 
 impl Person {
-    /// Somebody by that name. The secret says next time that it is the same person.
+    /// Claims a nickname. The secret identifies the same user on a later connection.
     pub(crate) async fn new(rooms: Arc<Rooms>, nick: &str, secret: &str) -> Result<Self, Problem> {
         check("person", nick)?;
         let speaker = Speaker { nick: nick.to_owned(), identity: identity(secret) };
@@ -92,12 +92,12 @@ impl Person {
         format!("_chat.typing.{room}").into()
     }
 
-    /// Goes into a room, and is told all that comes after a number; without one, the last that was said and all from now on.
+    /// Joins a room and receives the events after a number, or without one the recent and all new events.
     pub(crate) async fn join(&mut self, room: &str, after: Option<u64>) -> Result<(), Problem> {
         self.rooms.enter(room, &self.speaker).await?;
         self.leave(room);
         if self.joined.len() >= ROOMS_MAX {
-            return Err(Problem::bad_request(format!("nobody is in more than {ROOMS_MAX} rooms")));
+            return Err(Problem::bad_request(format!("cannot join more than {ROOMS_MAX} rooms")));
         }
         let following =
             follow(self.rooms.clone(), room.to_owned(), after, self.speaker.clone(), self.tell.clone());
@@ -128,7 +128,7 @@ impl Person {
         if now < 1.0 {
             return Err(Problem::new(
                 axum::http::StatusCode::TOO_MANY_REQUESTS,
-                "you say too much at once: wait a moment",
+                "too many messages: wait a moment",
             ));
         }
         self.allowance = (now - 1.0, Instant::now());
@@ -141,7 +141,7 @@ impl Person {
         self.rooms.say(room, &self.attendance, said).await
     }
 
-    /// Changes or takes away what was said.
+    /// Edits or deletes a message.
     pub(crate) async fn change(
         &mut self,
         room: &str,
@@ -153,7 +153,7 @@ impl Person {
         self.rooms.change(room, &self.attendance, number, text).await
     }
 
-    /// Says something to one person; the room in which they talk.
+    /// Sends a private message and returns the name of the private room.
     pub(crate) async fn say_to(&mut self, nick: &str, said: Said<'_>) -> Result<String, Problem> {
         let Some(identity) = self.rooms.presence.identity(nick).await? else {
             return Err(Problem::not_found(format!("{nick} is not here")));
@@ -175,7 +175,7 @@ impl Person {
         self.rooms.bus.say(Message { topic: Self::typing_topic(room), payload, ..Message::default() });
     }
 
-    /// What comes next.
+    /// Waits for the next notification.
     pub(crate) async fn next(&mut self) -> Told {
         loop {
             tokio::select! {
@@ -186,7 +186,7 @@ impl Person {
                         return Told::Banned { room };
                     }
                     Some(told) => return told,
-                    // One sender is held here.
+                    // Unreachable, because the session holds a sender.
                     None => std::future::pending().await,
                 },
                 heard = self.ear.next() => {
@@ -215,14 +215,14 @@ impl Drop for Person {
     }
 }
 
-/// Tells what happens in a room, and who is there, for as long as somebody listens.
+/// Forwards a room's events and presence changes until the receiver is dropped.
 async fn follow(rooms: Arc<Rooms>, room: String, after: Option<u64>, who: Speaker, tell: mpsc::Sender<Told>) {
     let feed = rooms.feed(&room);
     let presence = async {
         let (mut changes, mut known) = (rooms.presence.changes(), None);
         loop {
             changes.borrow_and_update();
-            // Whoever is banned is taken out of the room, which is a change for them, too.
+            // A ban removes the user from the room, which triggers a presence change.
             match rooms.is_banned(&room, &who).await {
                 Ok(true) => {
                     drop(tell.send(Told::Banned { room: room.clone() }).await);
@@ -230,7 +230,7 @@ async fn follow(rooms: Arc<Rooms>, room: String, after: Option<u64>, who: Speake
                 }
                 Ok(false) => {}
                 Err(problem) => {
-                    tracing::debug!(room, %problem, "who is banned cannot be read, it is tried again");
+                    tracing::debug!(room, %problem, "a room's bans cannot be read; retrying");
                     sleep(PRESENCE_PACE).await;
                     continue;
                 }
@@ -271,7 +271,7 @@ async fn tell_events(rooms: &Rooms, room: &str, feed: &Feed, after: Option<u64>,
             None => match rooms.events_after(room, known).await {
                 Ok(new) => new.into_iter().map(Arc::new).collect(),
                 Err(problem) => {
-                    tracing::debug!(room, %problem, "what was said cannot be read, it is tried again");
+                    tracing::debug!(room, %problem, "a room's events cannot be read; retrying");
                     sleep(PRESENCE_PACE).await;
                     continue;
                 }

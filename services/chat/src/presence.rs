@@ -1,4 +1,4 @@
-//! Who is here: keys that go with a lease of the node where somebody is connected, so that a dead node's people leave by themselves.
+//! Tracks online users in keys attached to their node's lease, so that a dead node's users expire.
 
 use crate::attendance::{NameStatus, PresenceState};
 use crate::names::Speaker;
@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::{Notify, watch};
 
-/// All keys of this kind: `here/{room}/person`, and `here/{}/person` for who has a name.
+/// The prefix of presence keys: `here/{room}/person` for a membership, `here/{}/person` for a claimed name.
 const HERE: &str = "here/";
 
-/// See the module.
+/// A mirror of the presence keys, and this node's connections.
 #[derive(Debug)]
 pub(crate) struct Presence {
     pub(crate) client: Client,
@@ -71,13 +71,13 @@ impl Presence {
         rooms
     }
 
-    /// Who has a name now.
+    /// The identity that currently holds a name.
     pub(crate) async fn identity(&self, nick: &str) -> Result<Option<String>, Problem> {
         let found = self.client.get(named(nick)).await?;
         Ok(found.map(|found| String::from_utf8_lossy(&found.bytes).into_owned()))
     }
 
-    /// A key's value as this node last heard it, which may be old.
+    /// A key's value in this node's mirror, which may be stale.
     pub(crate) fn cached(&self, key: &str) -> Option<Bytes> {
         self.known.get(key)
     }
@@ -106,8 +106,7 @@ impl Presence {
             .collect()
     }
 
-    /// Takes somebody out of a room, wherever they are connected: all who follow it hear that, and they themselves look whether they
-    /// may stay.
+    /// Removes a user from a room at any node. All members see the change, and the user's session checks for a ban.
     pub(crate) async fn remove(&self, room: &str, nick: &str) -> Result<(), Problem> {
         match self.client.delete(placed(room, nick)).await {
             Ok(_) | Err(Error::NotFound) => Ok(()),

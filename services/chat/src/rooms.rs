@@ -1,4 +1,4 @@
-//! Rooms, and what has been said in them.
+//! Stores rooms: their messages, moderation lists and read marks.
 
 use crate::attendance::PresenceState;
 use crate::event::{Event, events};
@@ -13,16 +13,16 @@ use service_redis::{Changes, Collections, Reply, refusal, words};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
-/// Nothing that is said is longer, in bytes.
+/// The maximum length of a message, in bytes.
 pub(crate) const TEXT_BYTES_MAX: usize = 4_000;
 
-/// So many events are read at once.
+/// The most events in one read.
 const PAGE: usize = 200;
 
-/// No search looks at more events.
+/// The most events that a search scans.
 const SEARCHED_MAX: usize = 20_000;
 
-/// Who says something twice with one stamp within so many ms has said it once.
+/// Messages with the same author and stamp are deduplicated for this many ms.
 const STAMP_MS: &str = "600000";
 
 /// How often a write is tried while its author's name moves from lease to lease.
@@ -33,18 +33,18 @@ const MARK_SCRIPT: &str = "
 local mark = tonumber(redis.call('hget', KEYS[1], ARGV[1]) or -1)
 if mark < tonumber(ARGV[2]) then redis.call('hset', KEYS[1], ARGV[1], ARGV[2]) end";
 
-/// See the module.
+/// A node's access to all chat rooms.
 #[derive(Debug)]
 pub(crate) struct Rooms {
     host: Host,
     pub(crate) data: Collections,
     pub(crate) bus: Arc<Bus>,
     pub(crate) presence: Presence,
-    /// The rooms that are followed at this node.
+    /// The feeds of the rooms that this node watches.
     pub(crate) feeds: Mutex<HashMap<String, Weak<Feed>>>,
 }
 
-/// What is said.
+/// A message to post.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Said<'a> {
     pub(crate) kind: &'a str,
@@ -67,10 +67,10 @@ impl Rooms {
         self.data.changes(format!("log:{{{room}}}").as_bytes())
     }
 
-    /// Refuses a room that somebody may not be in. The first one who comes looks after it.
+    /// Checks that a user may enter a room. The first user to enter becomes its owner.
     pub(crate) async fn enter(&self, room: &str, who: &Speaker) -> Result<(), Problem> {
         if !may_enter(room, &who.identity) {
-            return Err(Problem::bad_request("this room is somebody else's"));
+            return Err(Problem::bad_request("this private room belongs to other users"));
         }
         if !room.starts_with('@') {
             check("room", room)?;
@@ -114,7 +114,7 @@ impl Rooms {
         }
     }
 
-    /// Says something: once this has returned, it is in the room for good. Its number.
+    /// Posts a message durably and returns its number.
     pub(crate) async fn say(
         &self,
         room: &str,
@@ -123,9 +123,7 @@ impl Rooms {
     ) -> Result<u64, Problem> {
         let (Said { kind, text, stamp }, who) = (said, &author.speaker);
         if text.trim().is_empty() || text.len() > TEXT_BYTES_MAX {
-            return Err(Problem::bad_request(format!(
-                "something that is said has 1 to {TEXT_BYTES_MAX} bytes"
-            )));
+            return Err(Problem::bad_request(format!("a message must have 1 to {TEXT_BYTES_MAX} bytes")));
         }
         if !room.starts_with('@') {
             tokio::try_join!(self.refuse_banned(room, who), self.refuse_muted(room, who))?;
@@ -175,7 +173,7 @@ impl Rooms {
         Err(author.name_unconfirmed())
     }
 
-    /// Changes what somebody has said, or takes it away where `text` is `None`. Who looks after the room may take anything away.
+    /// Edits the author's own message, or deletes it if `text` is `None`. The room's owner may delete any message.
     pub(crate) async fn change(
         &self,
         room: &str,
@@ -198,13 +196,11 @@ impl Rooms {
         let may =
             found.by == who.identity || (text.is_none() && self.looks_after(room, &who.identity).await?);
         if !may {
-            return Err(Problem::bad_request("this was said by somebody else"));
+            return Err(Problem::bad_request("this message belongs to another user"));
         }
         let (kind, change) = match text {
             Some(text) if text.trim().is_empty() || text.len() > TEXT_BYTES_MAX => {
-                return Err(Problem::bad_request(format!(
-                    "something that is said has 1 to {TEXT_BYTES_MAX} bytes"
-                )));
+                return Err(Problem::bad_request(format!("a message must have 1 to {TEXT_BYTES_MAX} bytes")));
             }
             Some(text) => {
                 ("edit", words(&[b"hset", texts_of(room).as_bytes(), &found.place, text.as_bytes()]))
@@ -215,7 +211,7 @@ impl Rooms {
         self.written(author, vec![event, change], None).await
     }
 
-    /// Puts somebody on a room's list, `muted` or `banned`, or takes them off it.
+    /// Adds a user to a room's `muted` or `banned` list, or removes them.
     pub(crate) async fn judge(
         &self,
         room: &str,
@@ -225,7 +221,7 @@ impl Rooms {
         is_on: bool,
     ) -> Result<(), Problem> {
         if !self.looks_after(room, &who.identity).await? {
-            return Err(Problem::bad_request(format!("somebody else looks after {room}")));
+            return Err(Problem::bad_request(format!("only the owner may moderate {room}")));
         }
         let Some(identity) = self.presence.identity(nick).await? else {
             return Err(Problem::not_found(format!("{nick} is not here")));
@@ -250,7 +246,7 @@ impl Rooms {
         }
     }
 
-    /// What has happened after a number, the first of it.
+    /// Reads the first page of events after a number.
     pub(crate) async fn events_after(&self, room: &str, number: u64) -> Result<Vec<Event>, Problem> {
         let (log, from) = (log_of(room), format!("0-{}", number + 1));
         let page = PAGE.to_string();
@@ -261,7 +257,7 @@ impl Rooms {
         self.with_texts(room, &found).await
     }
 
-    /// The last that has happened, before a number or at all, in its order.
+    /// Reads the latest events, optionally before a number, oldest first.
     pub(crate) async fn last_events(
         &self,
         room: &str,
@@ -301,7 +297,7 @@ impl Rooms {
         }
     }
 
-    /// The last messages in which a text stands, whatever the letters' case.
+    /// Finds the latest messages that contain a text, ignoring case.
     pub(crate) async fn search(&self, room: &str, text: &str, count: usize) -> Result<Vec<Event>, Problem> {
         let (wanted, mut found, mut before, mut seen) = (text.to_lowercase(), Vec::new(), None, 0);
         while found.len() < count && seen < SEARCHED_MAX {
@@ -318,7 +314,7 @@ impl Rooms {
         Ok(found)
     }
 
-    /// Notes how far somebody has read.
+    /// Records how far a user has read.
     pub(crate) async fn read(&self, room: &str, who: &Speaker, number: u64) -> Result<(), Problem> {
         let key = format!("read:{}", who.identity);
         // Marks only rise, so one beyond the room's end would hide all later messages.
@@ -334,14 +330,14 @@ impl Rooms {
         }
     }
 
-    /// How far somebody has read each room.
+    /// Returns a user's read mark for each room.
     pub(crate) async fn marks(&self, who: &Speaker) -> HashMap<String, u64> {
         pairs(self.data.call([b"hgetall", format!("read:{}", who.identity).as_bytes()]).await)
             .filter_map(|(room, number)| Some((room, number.parse().ok()?)))
             .collect()
     }
 
-    /// Begins to talk with one person: the room, which both find again.
+    /// Records a private room for both of its users and returns its name.
     pub(crate) async fn pair(&self, who: &Speaker, other: &Speaker) -> String {
         let room = crate::names::private(&who.identity, &other.identity);
         for (one, with) in [(who, other), (other, who)] {
@@ -351,7 +347,7 @@ impl Rooms {
         room
     }
 
-    /// The people with whom somebody has talked alone, by the rooms.
+    /// Returns a user's private rooms, each with the other user's nickname.
     pub(crate) async fn pairs(&self, who: &Speaker) -> HashMap<String, String> {
         pairs(self.data.call([b"hgetall", format!("private:{}", who.identity).as_bytes()]).await).collect()
     }
@@ -373,7 +369,7 @@ fn log_of(room: &str) -> String {
     format!("log:{{{room}}}")
 }
 
-/// Texts stand apart from what has happened: one that is deleted is gone, and its number stays.
+/// Texts are stored apart from the log, so that deleting a message removes its text and keeps its number.
 fn texts_of(room: &str) -> String {
     format!("texts:{{{room}}}")
 }

@@ -1,4 +1,4 @@
-//! `GET /v1/chat/socket`: a WebSocket with an object of JSON for each command and each event.
+//! `GET /v1/chat/socket`: a WebSocket with one JSON object per command or event.
 
 use crate::person::{Person, Told};
 use crate::rooms::{Rooms, Said};
@@ -14,26 +14,26 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How long somebody may take to say who they are.
+/// How long a client may take to identify itself.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How often something is sent where nothing else is.
+/// How often an idle connection is pinged.
 const HEARTBEAT: Duration = Duration::from_secs(20);
 
-/// No command is longer, in bytes.
+/// The maximum length of a command, in bytes.
 const COMMAND_BYTES_MAX: usize = 64 << 10;
 
-/// A command: what to do, and with what.
+/// A client's command and its arguments.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Asked {
     r#do: String,
-    /// Comes back with the answer.
+    /// Echoed in the reply.
     id: Option<Value>,
     nick: String,
     secret: String,
     room: String,
-    /// The last event that the caller has; without it, the last that was said is told.
+    /// The last event that the client has; without it, the client receives the recent events.
     after: Option<u64>,
     before: Option<u64>,
     text: String,
@@ -88,14 +88,14 @@ async fn serve(rooms: &Arc<Rooms>, socket: &mut WebSocket) -> Heard {
     }
 }
 
-/// What came instead of a command.
+/// The frame or error that ended the connection.
 type Heard = Option<Result<Message, axum::Error>>;
 
 fn gone(error: axum::Error) -> Heard {
     Some(Err(error))
 }
 
-/// Waits until somebody says who they are: `{"do":"hello","nick":"ann","secret":"…"}`.
+/// Waits for the client to identify itself: `{"do":"hello","nick":"ann","secret":"…"}`.
 async fn greet(rooms: &Arc<Rooms>, socket: &mut WebSocket) -> Result<Person, Heard> {
     loop {
         let text = match socket.recv().await {
@@ -106,7 +106,7 @@ async fn greet(rooms: &Arc<Rooms>, socket: &mut WebSocket) -> Result<Person, Hea
         let asked: Asked = serde_json::from_str(text.as_str()).unwrap_or_default();
         let answer = match asked.r#do.as_str() {
             "hello" => {
-                // Who has no secret yet is given one.
+                // A client without a secret receives a new one.
                 let secret = match asked.secret.is_empty() {
                     true => format!("{:032x}", rand::random::<u128>()),
                     false => asked.secret,
@@ -197,6 +197,6 @@ async fn carry_out(person: &mut Person, asked: &Asked) -> Result<Value, Problem>
             person.rooms.judge(room, &person.speaker, list, who, !asked.r#do.starts_with("un")).await?;
             json!({"ok": asked.r#do})
         }
-        other => return Err(Problem::bad_request(format!("this cannot be done: {other:?}"))),
+        other => return Err(Problem::bad_request(format!("unknown command: {other:?}"))),
     })
 }
