@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-/// The longest time that one question may be given.
+/// The maximum request timeout.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// After how long without an answer it is said on stderr what is waited for.
+/// How long to wait before reporting a slow response on stderr.
 pub const NOTICE: Duration = Duration::from_secs(1);
 
-/// The longest time that something may be waited for.
+/// The maximum wait time.
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 /// A node's id, as `n1` or `1`.
@@ -32,13 +32,13 @@ fn parse_id<T: std::str::FromStr>(kind: &str, text: &str) -> Result<T, String> {
     let letter = &kind[..1];
     let digits =
         text.strip_prefix(letter).or_else(|| text.strip_prefix(&letter.to_uppercase())).unwrap_or(text);
-    // A sign is no part of a name.
+    // Reject a sign.
     let id = Some(digits).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
     id.and_then(|digits| digits.parse().ok())
         .ok_or_else(|| format!("expected a {kind}, as {letter}7 or 7: {text}"))
 }
 
-/// A time such as `500ms`, `10s` or `2m`, or several parts of it, as in `1m30s`; seconds where no unit is said.
+/// Parses a duration such as `500ms`, `10s` or `1m30s`; a bare number is seconds.
 pub fn parse_time(text: &str) -> Result<Duration, String> {
     let wrong = || format!("expected a number with ms, s or m, as in 10s or 1m30s: {text}");
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -80,7 +80,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let power =
         ["b", "kib", "mib", "gib", "tib"].iter().position(|known| *known == unit).ok_or_else(wrong)?;
     let number: f64 = number.parse().map_err(|_| wrong())?;
-    // What is beyond 64 bits is as much as they hold.
+    // Saturates at `u64::MAX`.
     Ok((number * 1024_f64.powi(power as i32)).round() as u64)
 }
 
@@ -89,12 +89,12 @@ pub fn folder_of(path: &Path) -> &Path {
     path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// A time that one question may take.
+/// Parses a request timeout.
 pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     parse_within(text, TIMEOUT_MAX, "1m")
 }
 
-/// A time that something may be waited for.
+/// Parses a wait time.
 pub fn parse_wait(text: &str) -> Result<Duration, String> {
     parse_within(text, WAIT_MAX, "1440m")
 }
@@ -109,8 +109,8 @@ fn parse_within(text: &str, max: Duration, written: &str) -> Result<Duration, St
 mod tests {
     use super::*;
 
-    /// A time without a unit means seconds, so that milliseconds of old are refused rather than awaited; and no time is so
-    /// long that the clock could not tell its end.
+    /// A bare number means seconds, so an old millisecond value is rejected rather than awaited; no time overflows the
+    /// clock.
     #[test]
     fn times_are_bounded() {
         assert_eq!(parse_timeout("500ms"), Ok(Duration::from_millis(500)));
@@ -125,7 +125,7 @@ mod tests {
         }
     }
 
-    /// Every unit means what it says, and what is no time is refused.
+    /// Every unit parses, and invalid times are rejected.
     #[test]
     fn times_parse() {
         for (text, ms) in [
@@ -143,7 +143,7 @@ mod tests {
         }
     }
 
-    /// Ids are taken as they are shown and as plain numbers; another kind's name is refused.
+    /// Ids parse with or without their letter; another kind's letter is rejected.
     #[test]
     fn ids_parse() {
         assert_eq!((parse_node("n12"), parse_node("12"), parse_node("N12")), (Ok(12), Ok(12), Ok(12)));
@@ -153,7 +153,7 @@ mod tests {
         }
     }
 
-    /// Sizes and times are taken as they are shown.
+    /// Printed sizes and times parse back.
     #[test]
     fn what_is_printed_is_taken() {
         use crate::terminal::{human_bytes, human_time};

@@ -1,5 +1,4 @@
-//! Why a request to a node failed, as people read it, and what helps where that shows. Owns the words alone: what becomes
-//! of the request is for its command to say.
+//! Readable reasons for failed requests to a node, with advice. The command decides how to handle the failure.
 
 use crate::credentials;
 use crate::remedy::Remedy;
@@ -9,7 +8,7 @@ use serde::Serialize;
 use std::error::Error as _;
 use std::fmt;
 
-/// Why a node has not answered as it was asked.
+/// Why a request to a node failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct Cause {
@@ -21,13 +20,13 @@ pub struct Cause {
 }
 
 impl Cause {
-    /// Why a request that `http` sent to the node at `address` has failed, in few words.
+    /// A short reason for the failed request that `http` sent to `address`.
     pub async fn of(http: &reqwest::Client, address: &str, error: reqwest::Error) -> Self {
         let misfit = Self::misfit(http, address, &error).await;
         misfit.unwrap_or_else(|| innermost(error).into())
     }
 
-    /// The same where the two do not encrypt alike, or not to each other's liking.
+    /// The cause, if it is a TLS mismatch or a rejected certificate.
     pub async fn misfit(http: &reqwest::Client, address: &str, error: &reqwest::Error) -> Option<Self> {
         credentials::own().misfit(http, address, error).await.map(Self::from)
     }
@@ -37,7 +36,7 @@ impl Cause {
         Misfit::of_response(status.as_u16(), body).map(Self::from)
     }
 
-    /// With what helps, where that is known.
+    /// The reason with its advice, if any.
     pub fn advised(&self) -> String {
         match self.remedy {
             Some(remedy) => format!("{}; {}", self.why, remedy.advice()),
@@ -70,7 +69,7 @@ pub fn chain(error: reqwest::Error) -> String {
     let timed_out = error.is_timeout();
     let causes = causes(error.without_url());
     match causes.last() {
-        // What lies between says in other words that there was no connection.
+        // The intermediate causes only repeat that the connection failed.
         Some(innermost) if connects => format!("cannot connect: {innermost}"),
         _ if timed_out => "no answer in time".into(),
         _ => causes.join(": "),

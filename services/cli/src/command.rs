@@ -43,7 +43,7 @@ impl Group {
 
 type Run = Box<dyn FnOnce(ArgMatches, Invocation) -> Result<ExitCode, Failure>>;
 
-/// See the module. Its function returns `()` for success, or an [`ExitCode`].
+/// A subcommand. Its function returns `()` for success, or an [`ExitCode`].
 pub struct CliCommand {
     /// The name, arguments and help.
     pub definition: Command,
@@ -101,7 +101,7 @@ impl CliCommand {
     }
 }
 
-/// Runs `future` on a new runtime with so many threads; 0 means one for each processor.
+/// Runs `future` on a new runtime with `threads` workers; 0 means one per processor.
 pub fn block_on<T>(threads: usize, future: impl Future<Output = T>) -> Result<T, Failure> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     if threads > 0 {

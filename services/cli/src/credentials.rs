@@ -1,7 +1,6 @@
 //! The token and the certificate authority with which this process connects to nodes. `main` loads them once.
 //!
-//! A token never stands on a command line, where every user of the machine can read it: it comes from a file or the
-//! environment.
+//! A token comes from a file or the environment, never from the command line, which every local user can read.
 
 use crate::failure::Failure;
 use crate::invocation::Invocation;
@@ -14,15 +13,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-/// What is said of a file without a token: a shell empties it before the command runs whose output goes there.
+/// The error for an empty token file, usually caused by shell redirection.
 const EMPTY: &str = "the file is empty, as `> FILE` leaves it before a command runs; --to FILE has commands write tokens themselves";
 
-/// What some editors begin a text with.
+/// Some editors start a file with this.
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 const QUOTES: [char; 5] = ['"', '\'', '`', '“', '”'];
 
-/// A file with more is not one of a token.
+/// Read limit for a token file.
 const FILE_BYTES_MAX: u64 = 4 << 10;
 
 static LOADED: OnceLock<Loaded> = OnceLock::new();
@@ -78,12 +77,12 @@ pub fn load(invocation: &Invocation) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Whether this is what `flotilla lock` tells its program in the same variable, and no token.
+/// Whether this is the fencing token that `flotilla lock` passes in the same variable, not an access token.
 fn is_number(text: &str) -> bool {
     text.trim().bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// The token that stands in a file.
+/// Reads the token from a file.
 pub fn read_token(file: &Path) -> Result<String, Failure> {
     let refuse = |why: String| Failure::Usage(format!("cannot read the token in {}: {why}", file.display()));
     let mut text = String::new();
@@ -113,8 +112,7 @@ pub fn read_hint(file: &Path) -> String {
     }
 }
 
-/// A token without what editors put around it: white space, and a byte order mark. Quotes are refused, for only a shell takes them
-/// away.
+/// Strips whitespace and a byte order mark from a token. Rejects quotes, which only a shell removes.
 fn bare(text: &str) -> Result<&str, &'static str> {
     let token = text.trim_start_matches(BYTE_ORDER_MARK).trim();
     match token.starts_with(QUOTES) || token.ends_with(QUOTES) {
@@ -127,7 +125,7 @@ fn bare(text: &str) -> Result<&str, &'static str> {
 mod tests {
     use super::*;
 
-    /// A file that was emptied is told as what it is.
+    /// An empty file gets a specific error.
     #[test]
     fn an_emptied_file_is_told() {
         let file = tempfile::NamedTempFile::new().expect("a file");
@@ -135,7 +133,7 @@ mod tests {
         assert!(error.contains("the file is empty") && error.contains("--to FILE"), "{error}");
     }
 
-    /// A token is found behind a byte order mark; one in quotes is told as that, with its file.
+    /// A byte order mark is skipped; a quoted token is rejected, naming its file.
     #[test]
     fn tokens_are_bare() {
         let file = tempfile::NamedTempFile::new().expect("a file");
@@ -151,7 +149,7 @@ mod tests {
         }
     }
 
-    /// A command that runs under a lock does not show nodes the lock's number.
+    /// A lock's fencing token is not sent as an access token.
     #[test]
     fn numbers_are_no_tokens() {
         assert!(is_number("7") && is_number("120\n"));

@@ -1,4 +1,4 @@
-//! How a command ends when it does not succeed: the message and the exit code. `main` prints it; nothing here prints or exits.
+//! A command's failure: its message and exit code. `main` prints it; nothing here prints or exits.
 
 use crate::escape;
 use crate::output::is_closed_pipe;
@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::{fmt, io};
 
-/// Why a command did not do its work.
+/// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Failure {
@@ -30,7 +30,7 @@ pub enum Failure {
     /// A write may have happened.
     #[error("{0}")]
     Unknown(String),
-    /// This signal ended it; the message says what is left behind.
+    /// Interrupted by this signal; the message says what state remains.
     #[error("{1}")]
     Interrupted(Signal, String),
     /// The reader of the output has closed the pipe.
@@ -42,10 +42,10 @@ pub enum Failure {
     /// A node cannot run until an operator acts, so a supervisor must not restart it.
     #[error("{0}")]
     Permanent(String),
-    /// A node's disk was full. What was acknowledged is there, and the process may restart.
+    /// A node's disk was full. Acknowledged writes are safe, and the process may restart.
     #[error("{0}")]
     Full(String),
-    /// A node's data directory was put back from an older copy. The next process that starts there empties it.
+    /// A node's data directory was restored from an older copy. The next start empties it.
     #[error("{0}")]
     Outdated(String),
 }
@@ -103,7 +103,7 @@ impl From<client::Error> for Failure {
                 Self::Failed(format!("{reason}; {}", remedy.advice()))
             }
             (Some(remedy), error) => Self::failed(format!("{error}; {}", remedy.advice())),
-            // The message says what is wrong, and mostly that is not what was typed.
+            // The message says what is wrong, which is usually not the command line.
             (_, client::Error::Rejected { code: Code::BadRequest | Code::NotFound, message }) => {
                 Self::failed(message)
             }
@@ -112,7 +112,7 @@ impl From<client::Error> for Failure {
     }
 }
 
-/// Of writing to stdout; files name themselves in a message of their own.
+/// For errors on stdout; file errors need their own message with the path.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         if is_closed_pipe(&error) {
@@ -135,7 +135,7 @@ pub enum Signal {
 }
 
 impl Signal {
-    /// The code that shells give to what this signal ended.
+    /// The shell's exit code for this signal.
     pub fn exit_code(self) -> ExitCode {
         ExitCode::from(match self {
             Self::Hangup => 129,

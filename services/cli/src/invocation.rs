@@ -6,8 +6,9 @@ use std::path::PathBuf;
 #[derive(clap::Args)]
 #[non_exhaustive]
 pub struct Invocation {
-    /// What to log, on stderr: a level (off, error, warn, info, debug, trace), or levels by module as in
-    /// warn,raftstore=debug; libraries stay quiet unless named [env: FLOTILLA_LOG] [default: info for nodes, warn for other commands]
+    /// Log filter for stderr: a level (off, error, warn, info, debug, trace), or levels by module such as
+    /// warn,raftstore=debug; libraries stay quiet unless named [env: FLOTILLA_LOG] [default: info for nodes, warn for other
+    /// commands]
     #[arg(long, global = true, value_name = "FILTER")]
     pub log: Option<String>,
     /// A file with the access token; FLOTILLA_TOKEN may hold the token itself [env: FLOTILLA_TOKEN_FILE]

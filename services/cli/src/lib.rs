@@ -16,7 +16,7 @@
 //!
 //! async fn count(args: CountArgs) -> Result<(), Failure> {
 //!     let cluster = args.nodes.connect().await?.cluster().await?;
-//!     terminal::say(&format!("{}\n", cluster.nodes.len()))
+//!     terminal::print_text(&format!("{}\n", cluster.nodes.len()))
 //! }
 //!
 //! let command = CliCommand::new("count", Group::Cluster, "Count the nodes", count);

@@ -21,7 +21,7 @@ const NODES_DEFAULT: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Nodes {
     #[arg(long, global = true, value_name = "URL,URL", help = format!(
-        "Nodes to ask first, as host:port or http://host:port, separated by commas [env: FLOTILLA_NODES] [default: {NODES_DEFAULT}]"
+        "Nodes to connect to first, as host:port or http://host:port, separated by commas [env: FLOTILLA_NODES] [default: {NODES_DEFAULT}]"
     ))]
     nodes: Option<String>,
 }
@@ -97,7 +97,7 @@ fn parse_nodes(list: &str) -> Result<Vec<String>, Failure> {
     if nodes.is_empty() { Err(Failure::Usage("--nodes names no node".into())) } else { Ok(nodes) }
 }
 
-/// What may be missing of an address.
+/// A hint on what a malformed address lacks.
 fn address_advice(bare: &str) -> String {
     let with_port = format!("{bare}:7101");
     match bare.parse::<Ipv6Addr>() {

@@ -1,7 +1,6 @@
 //! How commands write their results: text for people and pipes, or one JSON object a line for programs.
 //!
-//! Everything goes through one locked stdout. A pipe that its reader closed is no error worth a word: callers
-//! end quietly (see [`is_closed_pipe`]).
+//! All output goes through one locked stdout. A closed pipe is not an error: callers exit quietly (see [`is_closed_pipe`]).
 //!
 //! No other module writes to stdout or stderr, except the log. That keeps other users' control characters from a terminal:
 //! text for people is always [escaped](crate::escape), and data is escaped on a terminal and exact everywhere else.
@@ -14,13 +13,13 @@ use std::sync::LazyLock;
 
 static STDOUT_IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
 
-/// What results look like.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum OutputFormat {
-    /// Values as they are, byte for byte.
+    /// Plain text; values byte for byte.
     #[default]
     Text,
-    /// One object a line; bytes that are not UTF-8 in base64, marked "b64".
+    /// One JSON object per line; non-UTF-8 bytes are in base64, marked "b64".
     Json,
 }
 
@@ -46,7 +45,7 @@ pub fn write_line(line: &str) -> io::Result<()> {
     write_bytes(format!("{line}\n").as_bytes())
 }
 
-/// Writes data; on a terminal also the line break that it lacks, so that the prompt stays in its place.
+/// Writes data, adding a missing final line break on a terminal.
 pub fn write_value(bytes: &[u8]) -> io::Result<()> {
     write_bytes(bytes)?;
     let wants_break = !bytes.ends_with(b"\n") && *STDOUT_IS_TERMINAL;

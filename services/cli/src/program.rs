@@ -23,14 +23,14 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, sleep_until};
 use watchdog::Watchdog;
 
-/// How long a program has at least to end by itself: what it held may be gone at once, and what it writes has no effect then
-/// where it demands the lease.
+/// The minimum grace period for a program to exit. Its lease may already be gone, and writes that require the lease then
+/// fail.
 pub const END_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// How long killed processes may take to disappear.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The pause between looks at what the program has left behind.
+/// Poll interval for the program's remaining processes.
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 
 /// How often adopted processes that have exited are reaped while the program runs.
@@ -48,7 +48,7 @@ The program must run in the foreground: once it exits, what it has started is en
 /// The exit code if the command has lost its lock or its program.
 pub const EXIT_LOST: u8 = 124;
 
-/// The exit code if the cluster cannot be reached or refuses. Lower codes are left to the program.
+/// The exit code if the cluster is unreachable or rejects the request. Lower codes are left to the program.
 pub const EXIT_CLUSTER: u8 = 125;
 
 /// What happens to processes that leave the program's process group.
@@ -56,27 +56,27 @@ pub const EXIT_CLUSTER: u8 = 125;
 pub enum DaemonPolicy {
     /// They end with the program.
     Terminate,
-    /// They go on.
+    /// They keep running.
     Keep,
 }
 
-/// A program that runs for this one.
+/// A supervised child process.
 pub struct Program {
     child: Child,
     _awaited: AwaitedChild,
-    /// What it starts belongs to its own group, and ends with it. At a terminal there is none: it is in the group that the
-    /// terminal knows, so that it can read there.
+    /// The program's own process group. `None` at a terminal, where it shares the foreground group so that it can read
+    /// input.
     group: Option<Pid>,
     /// `None` where daemons are kept.
     descendants: Option<Descendants>,
     _watchdog: Option<Watchdog>,
     next_reap: Instant,
-    /// Its processes may have been asked to exit, so those that outlast it are no sign of a daemon.
+    /// Its processes may have been asked to exit, so survivors do not indicate a daemon.
     was_interrupted: bool,
 }
 
 impl Program {
-    /// Starts it with variables of its environment.
+    /// Starts the program with extra environment variables.
     pub fn start(
         command: &[OsString],
         variables: &[(&str, String)],
@@ -114,7 +114,7 @@ impl Program {
         })
     }
 
-    /// Waits until it has ended; what it has started may go on.
+    /// Waits for the program to exit; its descendants may still run.
     pub async fn ended(&mut self) -> Result<ExitStatus, Failure> {
         loop {
             tokio::select! {
@@ -133,7 +133,7 @@ impl Program {
     pub fn forward(&mut self, signal: Signal) {
         self.was_interrupted |= is_shutdown_request(signal);
         match signal {
-            // The terminal has sent it to the program as well, and many take a second one as an order to exit at once.
+            // The terminal already sent it to the program, and many programs exit at once on a second one.
             Signal::INT if self.group.is_none() => {}
             Signal::INT | Signal::TERM | Signal::HUP => {
                 self.signal_group(signal);

@@ -1,4 +1,4 @@
-//! Asks nodes whether they are ready, and why not.
+//! Probes nodes' readiness.
 
 use crate::cause::{self, Cause};
 use crate::credentials;
@@ -8,14 +8,14 @@ use reqwest::StatusCode;
 use serde_json::Value;
 use std::time::Duration;
 
-/// The longest time for one answer: a node that died before it answered is asked again.
+/// Timeout per probe, so that a node that died mid-request is probed again.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// How the reason of a node that answers 503 begins.
 const NOT_READY: &str = "is not ready: ";
 
-/// Those of `nodes` that answer that they are not ready, each with its reason. `/readyz` answers where nothing else does: before
-/// the cluster has formed, no token is known.
+/// The `nodes` that report not being ready, with their reasons. `/readyz` needs no token, so it works before the cluster has
+/// formed.
 pub async fn unready(nodes: impl IntoIterator<Item = String>) -> Result<Vec<(String, String)>, Failure> {
     let http = &http_client()?;
     let reasons = nodes.into_iter().map(|node| async move {

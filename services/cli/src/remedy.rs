@@ -3,21 +3,21 @@
 use client::Code;
 use reqwest::StatusCode;
 
-/// What helps where a node is there, and asking it again does not.
+/// The fix for a failure that a retry cannot cure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Remedy {
-    /// To say whose certificates are trusted.
+    /// Name the certificate authority to trust.
     Authority,
-    /// Not to encrypt.
+    /// Connect without TLS.
     Plain,
-    /// Another certificate for the node.
+    /// Replace the node's certificate.
     Certificate,
-    /// Another token, or one at all.
+    /// Supply a suitable token.
     Token,
 }
 
 impl Remedy {
-    /// For a call that has failed.
+    /// The fix for a failed call.
     pub fn of(error: &client::Error) -> Option<Self> {
         match error {
             client::Error::Config { field, .. } => Self::of_setting(field),
@@ -26,7 +26,7 @@ impl Remedy {
         }
     }
 
-    /// By what the client calls wrong.
+    /// The fix for the client setting named in an error.
     pub(crate) fn of_setting(field: &str) -> Option<Self> {
         match field {
             "authority" => Some(Self::Authority),
@@ -41,7 +41,7 @@ impl Remedy {
         matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN).then_some(Self::Token)
     }
 
-    /// The words for the user.
+    /// The advice for the user.
     pub fn advice(self) -> &'static str {
         match self {
             Self::Authority => {
@@ -49,7 +49,7 @@ impl Remedy {
             }
             Self::Plain => "leave --ca-file and FLOTILLA_CA_FILE out",
             Self::Certificate => {
-                "make a new one, as by flotilla cert, with the host by which it is asked, and put it in the place of the old"
+                "make a new one with flotilla cert, for the host that clients connect to, and put it in the place of the old"
             }
             Self::Token => "--token-file or FLOTILLA_TOKEN_FILE names the file of a token that may do this",
         }

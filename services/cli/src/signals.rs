@@ -1,6 +1,5 @@
-//! When the operator wants the process to end: Ctrl-C (SIGINT), SIGTERM, and the terminal that went away (SIGHUP). The
-//! first is a request to finish, the second an order to stop at once. A server takes SIGHUP as the order to
-//! reload its settings. Owns the handlers; ends nothing itself.
+//! Shutdown signals: Ctrl-C (SIGINT), SIGTERM and a closed terminal (SIGHUP). The first requests a graceful stop, the second
+//! an immediate one. A server reloads on SIGHUP instead. This module only installs the handlers.
 
 use crate::failure::{Failure, Signal};
 use tokio::signal::unix::{self, SignalKind};
@@ -9,13 +8,12 @@ use tokio::signal::unix::{self, SignalKind};
 pub struct Signals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
-    /// `None` where it does not ask for an end.
+    /// `None` if SIGHUP does not request shutdown.
     hangup: Option<unix::Signal>,
 }
 
 impl Signals {
-    /// Catches all three from now on; SIGHUP only where it would end the process: a user who started it with
-    /// `nohup` wants it to go on.
+    /// Catches all three signals, except SIGHUP under `nohup`.
     pub fn catch() -> Result<Self, Failure> {
         let hangup = match is_ignored(SignalKind::hangup()) {
             true => None,
@@ -45,8 +43,8 @@ impl Signals {
         }
     }
 
-    /// Waits for an order to stop at once, after a first signal. SIGHUP is none: a terminal that closes sends it, and the
-    /// shell in it once more.
+    /// Waits for a second signal, which forces an immediate stop. Ignores SIGHUP, which both a closing terminal and its
+    /// shell send.
     pub async fn recv_order(&mut self) -> Signal {
         loop {
             match self.recv().await {
@@ -62,7 +60,7 @@ pub fn catch(kind: SignalKind) -> Result<unix::Signal, Failure> {
     unix::signal(kind).map_err(|error| Failure::Failed(format!("cannot catch signals: {error}")))
 }
 
-/// Whether this process ignores a signal, as under `nohup`. Linux tells; other systems do not.
+/// Whether this process ignores a signal, as under `nohup`. Always false outside Linux.
 pub fn is_ignored(kind: SignalKind) -> bool {
     std::fs::read_to_string("/proc/self/status").is_ok_and(|status| ignores(&status, kind))
 }

@@ -5,7 +5,7 @@ use crate::failure::Failure;
 use crate::{escape, output};
 use std::io;
 
-/// Prints `text`, which brings its own line ends, with other control characters escaped.
+/// Prints `text` with control characters escaped; adds no line break.
 pub fn say(text: &str) -> Result<(), Failure> {
     written(output::write_text(text))
 }
@@ -25,7 +25,7 @@ pub fn note(line: &str) {
     note_text(&format!("{}\n", escape::line(line)));
 }
 
-/// Prints `text`, which brings its own line ends, on stderr. A failure to do so does not end the command.
+/// Prints `text` on stderr; adds no line break and ignores failure.
 pub fn note_text(text: &str) {
     if let Err(error) = output::write_stderr(text) {
         tracing::debug!(%error, "cannot write to stderr");

@@ -48,7 +48,7 @@ pub(super) struct Process {
     pub(super) group: Option<Pid>,
 }
 
-/// See the module.
+/// Tracks and reaps a program's descendant processes.
 pub(super) struct Descendants {
     /// Processes that are not the program's: a shell that ends in `exec flotilla` passes on its own children.
     unrelated: HashSet<Pid>,

@@ -22,7 +22,7 @@ kill -s TERM -- $targets
 sleep 1
 kill -s KILL -- $targets"#;
 
-/// See the module. Dropping it kills the shell before it can act.
+/// The watchdog shell. Dropping it kills the shell before it can act.
 pub(super) struct Watchdog {
     shell: Child,
     _awaited: AwaitedChild,
