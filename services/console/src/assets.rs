@@ -12,7 +12,7 @@ const ASSETS: [(&str, &str, &str); 3] = [
     ("icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
 ];
 
-/// Changes with any of them, and so does their address: browsers keep them for as long as they like.
+/// Hash of all assets. It is part of their URLs, so browsers can cache them indefinitely.
 static EDITION: LazyLock<u64> = LazyLock::new(|| {
     let mut hasher = DefaultHasher::new();
     ASSETS.hash(&mut hasher);

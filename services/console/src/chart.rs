@@ -1,7 +1,6 @@
 //! Charts of the last two minutes, drawn by the node, so that a page without a script has them, too.
 //!
-//! They move on once a second and not with every frame of the screen: whoever looks at a cluster on their own machine
-//! shares its processors.
+//! Charts advance once a second, not every frame, because the browser may share its CPUs with a local cluster.
 
 use crate::figures;
 use crate::history::{Point, WINDOW_MS};
@@ -10,7 +9,7 @@ use maud::{Markup, html};
 /// The width of the drawing; its height is 100.
 const WIDTH: f64 = 1200.0;
 
-/// Points further apart are not joined: nobody looked in between.
+/// Points further apart are not joined: no samples were taken in between.
 const GAP_MS: u64 = 3_500;
 
 /// The lowest latency of the scale, in µs, and how many tenfold steps are above it.
@@ -39,7 +38,7 @@ pub(crate) fn requests<'a>(points: impl Iterator<Item = &'a Point> + Clone, now_
     )
 }
 
-/// How long requests take: half of them, and 99 of 100.
+/// Chart of p50 and p99 request latency.
 pub(crate) fn latencies<'a>(
     points: impl DoubleEndedIterator<Item = &'a Point> + Clone,
     now_ms: u64,
@@ -79,7 +78,7 @@ fn chart(title: &str, figures: &Markup, scale: &[String], told: &str, drawing: &
     }
 }
 
-/// A stretch of points that are joined, as places in the drawing.
+/// A run of connected points, in SVG coordinates.
 struct Line(Vec<(f64, f64)>);
 
 impl Line {
@@ -100,7 +99,7 @@ impl Line {
     }
 }
 
-/// Stretches of `heights`, each 0 at the bottom to 1 at the top, by when it was.
+/// Splits timestamped `heights` (0 at the bottom, 1 at the top) into connected runs.
 fn lines(heights: impl Iterator<Item = (u64, Option<f64>)>, now_ms: u64) -> Vec<Line> {
     let (mut lines, mut last_ms) = (Vec::<Line>::new(), None);
     for (at_ms, height) in heights {
@@ -119,7 +118,7 @@ fn lines(heights: impl Iterator<Item = (u64, Option<f64>)>, now_ms: u64) -> Vec<
     lines
 }
 
-/// The next of 10, 20, 50, 100, 200 … that `peak` stays below: the scale keeps still while numbers tremble.
+/// Rounds `peak` up to 10, 20, 50, 100, 200 … so that the axis stays stable while values fluctuate.
 fn round_top(peak: f64) -> f64 {
     let mut top = 10.0;
     for factor in [2.0, 2.5, 2.0].into_iter().cycle() {

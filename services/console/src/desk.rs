@@ -1,4 +1,4 @@
-//! What every page of a node is made at: the cluster as it is seen, the log, and the frame around all.
+//! State shared by all console pages of a node: the cluster snapshot, the log and the page layout.
 
 use crate::fields::{Fields, link};
 use crate::frame::{self, Frame};
@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long a reader without a script waits at most for what was done to show.
+/// How long a form submission without JavaScript waits for its effect to become visible.
 const NEWS_MAX: Duration = Duration::from_secs(1);
 
-/// See the [module](self). Clones are the same.
+/// See the [module](self). Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Desk {
     pub(crate) host: Host,
@@ -27,7 +27,7 @@ pub(crate) struct Desk {
     pub(crate) logbook: Arc<Watched<Logbook>>,
 }
 
-/// What a page shows of the cluster, again and again.
+/// The live-updating part of a page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum View {
     Overview,
@@ -35,12 +35,12 @@ pub(crate) enum View {
         sought: Option<ShardId>,
     },
     Log(log::Filter),
-    /// Nothing that changes by itself.
+    /// The page has no live content.
     Still,
 }
 
 impl View {
-    /// That of the page at `path` with its query.
+    /// The view for a page's path and query.
     pub(crate) fn at(address: &str) -> Self {
         let (path, query) = address.split_once('?').unwrap_or((address, ""));
         let fields = Fields::parse(query);
@@ -62,23 +62,23 @@ impl Desk {
         Self { host: host.clone(), lookout, logbook: Watched::new(Logbook::new(host.clone())) }
     }
 
-    /// What is seen of the cluster; nothing where no node tells anything.
+    /// The latest cluster snapshot; empty if no node responds.
     pub(crate) async fn scene(&self) -> Arc<Scene> {
         let seen = self.lookout.watch().await;
         let scene = seen.borrow().clone();
         scene.unwrap_or_default()
     }
 
-    /// Waits until the cluster was looked at once more, so that a page shows what was just done.
+    /// Waits for the next cluster poll, so that a page shows the effect of the last action.
     pub(crate) async fn news(&self) {
         let mut seen = self.lookout.watch().await;
         seen.mark_unchanged();
         if timeout(NEWS_MAX, seen.changed()).await.is_err() {
-            tracing::debug!("a page is shown without news");
+            tracing::debug!("cluster poll timed out; rendering the page from the previous snapshot");
         }
     }
 
-    /// The way to the keys of the space that `fields` name; of `default` where they name none.
+    /// A client for the space named in `fields`, or for `default`.
     pub(crate) fn keys(&self, fields: &Fields) -> Client {
         match fields.text("space") {
             "" => self.host.client().clone(),
@@ -86,7 +86,7 @@ impl Desk {
         }
     }
 
-    /// The names of all spaces; none where this node does not tell them.
+    /// The names of all spaces; empty if this node does not report them.
     pub(crate) async fn spaces(&self, scene: &Scene) -> Vec<String> {
         let own = scene.fleet.nodes.iter().find(|node| node.id == self.host.node());
         let Some(own) = own else { return Vec::new() };
@@ -119,7 +119,7 @@ impl Desk {
         }
     }
 
-    /// The overview at another node, for a reader without a script whose node is about to fall silent.
+    /// The URL of another node's overview, for a browser without JavaScript whose node is about to stop.
     pub(crate) async fn elsewhere(&self) -> Option<String> {
         let own = self.host.node();
         let nodes = frame::neighbours(&self.scene().await.fleet);

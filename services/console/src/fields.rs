@@ -1,9 +1,9 @@
-//! What a form or a link asks, as browsers send it. Keys are any bytes, so names and values are, too.
+//! URL-encoded form and query parameters. Names and values are bytes, because keys are.
 
 use crate::notation::Notation;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
-/// What may stand in a query as it is.
+/// The characters that must be percent-encoded in a query.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
 
 /// See the [module](self).
@@ -37,10 +37,10 @@ impl Fields {
         self.text(name).parse().ok()
     }
 
-    /// The bytes that somebody typed into field `name`, in the notation that field `as` names.
+    /// Decodes field `name` with the notation named by field `as`.
     ///
     /// # Errors
-    /// Why they cannot be read, for people.
+    /// A user-facing message if the field cannot be decoded.
     pub(crate) fn typed(&self, name: &str) -> Result<Vec<u8>, String> {
         match Notation::named(self.text("as")) {
             Some(notation) => notation.read(self.text(name)),
@@ -60,7 +60,7 @@ fn decoded(part: &[u8]) -> Vec<u8> {
     percent_encoding::percent_decode(&spaced).collect()
 }
 
-/// [`link`] to something about keys in `space`; that is empty for `default`.
+/// [`link`] with a `space` parameter, which is empty for `default`.
 pub(crate) fn link_in(space: &str, path: &str, fields: &[(&str, &[u8])]) -> String {
     let space = [("space", space.as_bytes())];
     link(path, &space.iter().chain(fields).copied().collect::<Vec<_>>())

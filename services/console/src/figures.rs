@@ -1,4 +1,4 @@
-//! Numbers as people read them.
+//! Human-readable formatting of numbers.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ pub(crate) fn span(span: Duration) -> String {
     }
 }
 
-/// Two digits where there are no more before the point.
+/// Scales `number` to the largest fitting unit, with one decimal for scaled values below 10.
 fn scaled(mut number: f64, step: f64, units: &[&str]) -> String {
     let mut place = 0;
     while number >= step - 0.5 && place + 1 < units.len() {

@@ -1,5 +1,5 @@
-//! The cluster as the console shows it: [`ClusterHealth`]'s judgement, combined with the map and with what was done to the
-//! nodes of `flotilla dev`. Pure.
+//! The console's view of the cluster: [`ClusterHealth`] combined with the shard map and the faults injected in `flotilla
+//! dev`. Pure.
 
 use cluster_health::map::{GroupJson, MapJson};
 use cluster_health::status::{NodeStatus, Role};
@@ -17,7 +17,7 @@ pub(crate) struct Fleet {
     pub(crate) map: Arc<MapJson>,
     /// By id.
     pub(crate) nodes: Vec<Node>,
-    /// Those of data by id, then the controller's.
+    /// Data groups by id, then the controller.
     pub(crate) groups: Vec<Group>,
     /// By node.
     pub(crate) shortages: BTreeMap<u64, Shortage>,
@@ -29,19 +29,19 @@ pub(crate) struct Node {
     pub(crate) id: NodeId,
     /// `host:port`.
     pub(crate) http: String,
-    /// What it tells of itself; `None` while it does not answer.
+    /// Its status report; `None` while it is unreachable.
     pub(crate) report: Option<Arc<NodeStatus>>,
-    /// What was done to it, where nodes may be played with.
+    /// Its playground state, in `flotilla dev`.
     pub(crate) played: Option<NodeState>,
     /// `up`, `draining` or `dead`, as the map says.
     pub(crate) state: String,
 }
 
-/// A group and who takes part in it.
+/// A Raft group and its replicas.
 #[derive(Clone, Debug)]
 pub(crate) struct Group {
     pub(crate) id: GroupId,
-    /// `None` while it has none that a quorum confirms.
+    /// `None` unless a quorum confirms a leader.
     pub(crate) leader: Option<NodeId>,
     /// The leader's term, or the last that is known.
     pub(crate) term: u64,
@@ -49,20 +49,20 @@ pub(crate) struct Group {
     pub(crate) replicas: BTreeMap<NodeId, Replica>,
     /// How many replicas elect a leader.
     pub(crate) voters: usize,
-    /// How many of those take part, as far as one sees.
+    /// How many voters are known to be active.
     pub(crate) present: usize,
 }
 
-/// What a node is to a group.
+/// A replica's role as the console shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Replica {
     /// Leads, and a quorum confirmed it.
     Leads,
-    /// Leads in its own eyes alone.
+    /// Claims leadership without a quorum's confirmation.
     Led,
     /// Follows, so many entries behind.
     Follows { behind: u64 },
-    /// Stands for election.
+    /// A candidate in an election.
     Stands,
     /// Follows without a vote, so many entries behind.
     Learns { behind: u64 },
@@ -73,7 +73,7 @@ pub(crate) enum Replica {
 }
 
 impl Fleet {
-    /// Puts together what nodes tell; `reports` holds those of the nodes that answer.
+    /// Combines the map with `reports`, the statuses of the reachable nodes.
     pub(crate) fn new(
         map: Arc<MapJson>,
         reports: &BTreeMap<NodeId, Arc<NodeStatus>>,
@@ -82,7 +82,7 @@ impl Fleet {
         let nodes = map.nodes.iter().map(|place| {
             let id = NodeId(place.id);
             let played = played.iter().find(|node| node.id == id).map(|node| node.state);
-            // What was heard of a node before it was stopped or paused is not so any more.
+            // A report from before the node was stopped or paused is stale.
             let is_mute = matches!(played, Some(NodeState::Stopped | NodeState::Paused));
             let report = reports.get(&id).filter(|_| !is_mute).cloned();
             Node { id, http: place.http.clone(), report, played, state: place.state.clone() }
@@ -114,7 +114,7 @@ impl Fleet {
 }
 
 impl Node {
-    /// Why it takes no part, in words that follow its name.
+    /// Why the node is unavailable, as a phrase that follows its name.
     pub(crate) fn absence(&self) -> Option<&'static str> {
         match (self.played, &self.report) {
             (Some(NodeState::Stopped), _) => Some("is stopped"),
@@ -126,7 +126,7 @@ impl Node {
         }
     }
 
-    /// Whether it was stopped, paused or cut off by somebody who plays with it.
+    /// Whether the node was stopped, paused or partitioned in the playground.
     fn is_held(&self) -> bool {
         self.played.is_some_and(|state| state != NodeState::Running)
     }
@@ -140,7 +140,7 @@ impl Group {
 
     fn new(health: &GroupHealth, members: &GroupJson, nodes: &[Node]) -> Self {
         let is = |id: NodeId, what: fn(&Node) -> bool| nodes.iter().any(|node| node.id == id && what(node));
-        // A node that is held back leads no group, although the others may not know that yet.
+        // A node with an injected fault leads no group, although its peers may not know that yet.
         let leader = health.leader.map(NodeId).filter(|node| health.serves() && !is(*node, Node::is_held));
         let shown = |replica: &ReplicaHealth| {
             let (node, behind) = (NodeId(replica.node), replica.lag_entries.unwrap_or(0));
@@ -229,7 +229,7 @@ pub(crate) mod tests {
         (group.leader.map(|node| node.0), group.term, group.replicas.values().copied().collect())
     }
 
-    /// Whoever leads in its own eyes alone is not shown as the leader, whatever terms others have reached.
+    /// A leader without a quorum is not shown as the leader, whatever terms its peers have reached.
     #[test]
     fn leaders_that_a_quorum_confirms() {
         use Replica::{Follows, Leads, Led, Silent, Stands};
@@ -255,7 +255,7 @@ pub(crate) mod tests {
         assert_eq!(shown(&none), (None, 90, vec![Silent, Stands, Silent]));
     }
 
-    /// A leader that is paused leads nobody from that moment on, whatever it and the others said before.
+    /// A paused leader stops being shown as the leader at once, despite earlier reports.
     #[test]
     fn a_paused_leader() {
         let replicas = [replica(Role::Leader, 4, 1, true), replica(Role::Follower, 4, 1, true)];
@@ -267,7 +267,7 @@ pub(crate) mod tests {
         assert_eq!((fleet.groups[0].present, fleet.groups[0].quorum()), (2, 2));
     }
 
-    /// How far a follower is behind is its leader's to say.
+    /// A follower's lag comes from its leader's report.
     #[test]
     fn followers_behind() {
         let mut leader = replica(Role::Leader, 4, 1, true);

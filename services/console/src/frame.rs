@@ -1,7 +1,7 @@
-//! What is around every page: head, navigation and foot, and the rules by which a browser treats it.
+//! The layout around every page (header, navigation, footer) and its security headers.
 //!
-//! Nothing is loaded from elsewhere, and no script or style stands in a page itself, so that text which found a way into
-//! markup could still do nothing. The one thing that a page may ask other nodes is whether they answer.
+//! Pages load nothing from other origins and contain no inline script or style, so injected markup cannot run. A page may
+//! contact other nodes only to check that they are reachable.
 
 use crate::assets;
 use crate::fleet::Fleet;
@@ -27,23 +27,23 @@ pub(crate) struct Frame {
     pub(crate) place: String,
     /// Where its live views come from.
     pub(crate) live: String,
-    /// The node that shows it.
+    /// The node that serves the page.
     pub(crate) node: NodeId,
     pub(crate) cluster: String,
-    /// All nodes that a page may go on with, by id, with their addresses.
+    /// The ids and addresses of the nodes that the page can fail over to.
     pub(crate) nodes: Vec<(NodeId, String)>,
     /// Pages of other services: name and title.
     pub(crate) services: Vec<(&'static str, &'static str)>,
-    /// The node that the reader was at before it fell silent.
+    /// The node from which the browser failed over.
     pub(crate) instead_of: Option<u64>,
 }
 
 impl Frame {
-    /// The page with its content: what stands still, and below it what is renewed while the page is open.
+    /// Renders the page: its static content, followed by its live content.
     pub(crate) fn answer(&self, status: StatusCode, still: &Markup, live: &Markup) -> Response {
         let headers = [
             (CONTENT_SECURITY_POLICY, self.policy()),
-            // Keys stand in addresses, which are no other site's business. The node's own origin has to be told.
+            // URLs contain keys, which must not leak to other sites. The node itself needs to see the origin.
             (REFERRER_POLICY, HeaderValue::from_static("same-origin")),
             (CACHE_CONTROL, HeaderValue::from_static("no-store")),
         ];
@@ -101,10 +101,10 @@ impl Frame {
         }
     }
 
-    /// What a browser may load and ask.
+    /// The Content-Security-Policy header.
     fn policy(&self) -> HeaderValue {
         let others: String = self.nodes.iter().map(|(_, address)| format!(" {address}")).collect();
-        // A form that stops its own node leads on to another.
+        // A form that stops its own node redirects to another node.
         let policy = format!(
             "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'{others}; \
              form-action 'self'{others}; base-uri 'none'; frame-ancestors 'none'"
@@ -113,7 +113,8 @@ impl Frame {
     }
 }
 
-/// The nodes that a page may go on with. Policies know no IPv6 addresses, and an address is not to end its part of one.
+/// The nodes that a page can fail over to. Excludes IPv6 addresses, which a CSP cannot express, and addresses that could
+/// break out of a directive.
 pub(crate) fn neighbours(fleet: &Fleet) -> Vec<(NodeId, String)> {
     let is_plain = |address: &str| {
         let host = split_address(address).map(|(host, _)| host);

@@ -1,5 +1,5 @@
-//! Whether all is well, for those who only glance: a sentence that says what is wrong, and another that says what follows
-//! from it. What keeps keys from being served comes first, then what may do so next, then work that is under way.
+//! A two-sentence health summary: the problem and its consequence. Outages come first, then risks of an outage, then work in
+//! progress.
 
 use crate::figures;
 use crate::fleet::{Fleet, Group};
@@ -12,11 +12,11 @@ const NAMED_MAX: usize = 4;
 /// See the [module](self).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Health {
-    /// What needs somebody's attention, where anything does.
+    /// The problem that needs attention, if any.
     pub(crate) trouble: Option<String>,
-    /// What is well all the same.
+    /// What still works.
     pub(crate) rest: String,
-    /// What follows from it.
+    /// The consequence.
     pub(crate) meaning: String,
 }
 
@@ -46,7 +46,7 @@ fn leaderless(fleet: &Fleet) -> Option<Health> {
     let (have, their) = if groups.len() == 1 { ("has", "its") } else { ("have", "their") };
     let trouble = format!("{} {have} no leader.", named("Group", groups.iter().map(|group| group.id.0)));
     let meaning = match groups.iter().find(|group| group.present < group.quorum()) {
-        // Nobody but people can help.
+        // Only an operator can restore the quorum.
         Some(group) => format!(
             "Group {} serves again once {} of its {} replicas take part; {} {} now.",
             group.id.0,
@@ -132,7 +132,7 @@ mod tests {
         (trouble, meaning)
     }
 
-    /// What is worst comes first, and says whether it passes by itself.
+    /// The worst problem comes first, and the summary says whether it resolves itself.
     #[test]
     fn the_worst_comes_first() {
         let leader = || Some(replica(Role::Leader, 4, 1, true));

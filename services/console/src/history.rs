@@ -1,4 +1,4 @@
-//! The last two minutes of requests and latencies, a point each second while somebody watches.
+//! Request rates and latencies of the last two minutes, sampled each second while a page is open.
 
 use cluster_health::Histogram;
 use std::collections::{BTreeMap, VecDeque};
@@ -6,17 +6,17 @@ use std::collections::{BTreeMap, VecDeque};
 /// How far the charts reach back.
 pub(crate) const WINDOW_MS: u64 = 120_000;
 
-/// Samples of a node that lie further apart say nothing of the last second.
+/// Samples of a node that are further apart yield no rate.
 const APART_MAX_MS: u64 = 5_000;
 
-/// A second of the whole cluster. Times count from any fixed moment.
+/// One second of cluster-wide traffic. Times are relative to an arbitrary origin.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Point {
     pub(crate) at_ms: u64,
     pub(crate) per_second: f64,
-    /// Half of the requests took no longer.
+    /// Median latency.
     pub(crate) half_us: Option<u64>,
-    /// 99 of 100 requests took no longer.
+    /// 99th percentile latency.
     pub(crate) most_us: Option<u64>,
 }
 
@@ -26,12 +26,12 @@ pub(crate) struct History {
     points: VecDeque<Point>,
     /// The last sample of each node, and its requests a second between the last two.
     nodes: BTreeMap<u64, (u64, Histogram, Option<f64>)>,
-    /// What came since the last point.
+    /// Requests since the last point.
     since: Histogram,
 }
 
 impl History {
-    /// Takes in what `node` has answered so far.
+    /// Records `node`'s cumulative request histogram.
     pub(crate) fn take(&mut self, node: u64, at_ms: u64, traffic: Histogram) {
         let mut rate = None;
         if let Some((before_ms, before, _)) = self.nodes.get(&node) {
@@ -45,7 +45,7 @@ impl History {
         self.nodes.insert(node, (at_ms, traffic, rate));
     }
 
-    /// Ends a second.
+    /// Closes the current second and appends its point.
     pub(crate) fn mark(&mut self, at_ms: u64) {
         let since = std::mem::take(&mut self.since);
         let rates: Vec<f64> = self.nodes.keys().filter_map(|node| self.rate(*node, at_ms)).collect();
@@ -58,13 +58,13 @@ impl History {
         }
     }
 
-    /// Requests a second that `node` answers, unless it has been silent.
+    /// `node`'s requests per second, unless its last sample is stale.
     pub(crate) fn rate(&self, node: u64, at_ms: u64) -> Option<f64> {
         let (heard_ms, _, rate) = self.nodes.get(&node)?;
         rate.filter(|_| at_ms.saturating_sub(*heard_ms) <= APART_MAX_MS)
     }
 
-    /// Whether no node has ever answered a request, as far as one sees.
+    /// Whether no sampled node has served a request yet.
     pub(crate) fn is_untouched(&self) -> bool {
         self.nodes.values().all(|(_, traffic, _)| traffic.count() == 0.0)
     }

@@ -1,31 +1,30 @@
-//! The console: what the cluster is doing, for people who would rather look than read. Every node serves it at `/`.
+//! The web console, which shows what the cluster is doing. Every node serves it at `/`.
 //!
 //! # The problem
-//! A cluster of many groups is always half in motion: leaders change, shards move, nodes come and go. Its parts tell all
-//! that as JSON and metrics, each from its own point of view. The console puts it together into pages that need no
-//! explanation, shows them while it happens, and goes on at another node when the one that showed them is gone.
+//! In a cluster of many groups, leaders change, shards move and nodes come and go all the time. Each node reports its own
+//! view as JSON and metrics. The console combines these reports into live pages, and fails over to another node when the
+//! serving node goes down.
 //!
 //! # How a page comes about
 //! ```text
-//!   nodes ──/v1/status, /v1/cluster/map, /metrics──▶ lookout ──▶ scene ──▶ pages ──▶ frame ──▶ browser
+//!   nodes ──/v1/status, /v1/cluster/map, /metrics──▶ poller ─▶ snapshot ─▶ pages ──▶ layout ─▶ browser
 //!                                                       ▲           │                             │
-//!                                         only while somebody      └──▶ live ──events──▶ script ─┘
-//!                                         watches, once for all                puts fresh views in place
+//!                                         only while a page is     └──▶ live ──events──▶ script ─┘
+//!                                         open, shared by all                puts fresh views in place
 //! ```
-//! The **lookout** asks all nodes and makes a **scene** of it: the **fleet** of nodes and groups, the **history** of
-//! requests, the **moments** that are worth a line. **Pages** turn a scene into markup, **live** sends that markup again
-//! when it has changed. The script has no templates: it puts in place what it is sent, so a page looks the same with and
-//! without it. The **logbook** does for log lines what the lookout does for all else, and the **writer** draws the line of
-//! `flotilla dev` whose gaps are elections.
+//! The **poller** queries all nodes and builds a **snapshot**: nodes and groups, traffic history and recent events.
+//! **Pages** render a snapshot as markup, and **live** sends that markup again when it changes. The script has no templates
+//! and only inserts what it receives, so a page looks the same without it. The **log collector** polls the nodes' log lines,
+//! and the **write probe** draws the timeline of `flotilla dev` whose gaps are elections.
 //!
 //! # What it rests on
-//! - `maud` makes text in markup stay text. What comes from keys, values, logs and settings goes through it.
-//! - The node refuses requests of other sites' pages before they come here.
-//! - A page may ask other nodes whether they answer, and nothing else; it goes to one by an ordinary link.
+//! - `maud` escapes text in markup. All keys, values, logs and settings pass through it.
+//! - The node rejects cross-site requests before they reach the console.
+//! - A page contacts other nodes only to check that they are reachable; it fails over through an ordinary link.
 //!
 //! # What is missing
 //! - Who may see what: everybody who reaches a node sees all of it.
-//! - A node at an IPv6 address is shown, but a page does not go on with it by itself: browsers' policies cannot name it.
+//! - A node with an IPv6 address is shown, but pages do not fail over to it: a CSP cannot name it.
 
 mod assets;
 mod chart;
@@ -58,7 +57,7 @@ pub struct Console {
     line: Arc<Line>,
 }
 
-/// The console for the binary's catalog. The nodes of one process share it, so that they show the same.
+/// The console for the binary's catalog. The nodes of one process share it, so they show the same data.
 pub fn service() -> impl Service {
     static CONSOLE: LazyLock<Console> = LazyLock::new(Console::default);
     CONSOLE.clone()

@@ -1,5 +1,5 @@
-//! The stream behind an open page: its view whenever that changes, and a beat where it does not, so that a page which hears
-//! nothing knows that its node is gone.
+//! The event stream of an open page: its view after each change and heartbeats otherwise, so that the page can detect a dead
+//! node.
 
 use crate::desk::{Desk, View};
 use crate::fields::Fields;
@@ -18,14 +18,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::watch::Receiver;
 
-/// One page that is open.
+/// The event stream state of one open page.
 struct Watcher {
     desk: Desk,
     /// The page's path and query.
     address: String,
     view: View,
     scenes: Receiver<Option<Arc<Scene>>>,
-    /// For the page that shows it.
+    /// Only for the log page.
     entries: Option<Receiver<Option<Arc<Vec<Entry>>>>>,
     /// What the page has been sent last.
     shown: String,
@@ -55,7 +55,7 @@ pub(crate) async fn events(
 }
 
 impl Watcher {
-    /// The next event; `None` once nothing is seen any more.
+    /// The next event; `None` once the poller has stopped.
     async fn next(&mut self) -> Option<Event> {
         while self.events.is_empty() {
             self.scenes.changed().await.ok()?;
@@ -74,7 +74,7 @@ impl Watcher {
         let entries = self.entries.as_ref().and_then(|entries| entries.borrow().clone()).unwrap_or_default();
         let shown = with_relative_urls(&self.address, &self.desk.render(&self.view, scene, &entries).0);
         if shown != self.shown {
-            // As JSON, since events end with their line.
+            // JSON-encoded, because a newline ends an event's data line.
             let told = serde_json::to_string(&shown).expect("a string is always JSON");
             self.events.push_back(Event::default().event("view").data(told));
             self.shown = shown;

@@ -1,4 +1,4 @@
-//! The last log lines of all nodes in one list. Each node keeps its own; they are asked for them while somebody reads.
+//! Merges the recent log lines of all nodes. Each node keeps its own, and is polled while the log page is open.
 
 use crate::watched::{Gatherer, Latest};
 use futures_util::future::join_all;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tracing::Level;
 
-/// Where nodes tell their lines.
+/// The route at which nodes serve their log lines.
 pub(crate) const PATH: &str = "/v1/console/log";
 
 /// How many lines are kept of all nodes together.
@@ -20,7 +20,7 @@ const LINES_MAX: usize = 4_000;
 
 const PACE: Duration = Duration::from_secs(1);
 
-/// A node that takes longer tells its lines the next time.
+/// A node that takes longer is read in the next poll.
 const LOOK_MAX: Duration = Duration::from_millis(900);
 
 /// A line, as a node tells it.
@@ -34,14 +34,14 @@ pub(crate) struct Told {
     text: String,
 }
 
-/// A line in the book.
+/// A line in the merged log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
-    /// One more than the line's before.
+    /// Consecutive line number.
     pub(crate) id: u64,
     /// In milliseconds since 1970, by its node's clock.
     pub(crate) time_ms: u64,
-    /// Whose it is, as in `n2`; `None` where nodes share a process and the line names none.
+    /// The node that logged it, as in `n2`; `None` if nodes share a process and the line names none.
     pub(crate) node: Option<String>,
     pub(crate) level: Level,
     /// The module that wrote it, and what it says.
@@ -53,13 +53,12 @@ pub(crate) struct Logbook {
     host: Host,
     /// By time, the latest last.
     entries: VecDeque<Entry>,
-    /// The last line that each node has told.
+    /// The number of the last line read from each node.
     read: BTreeMap<NodeId, u64>,
     last_id: u64,
 }
 
-/// The lines after line `after`, for another node's console; all where the process has started anew since, on a clock that
-/// was set back.
+/// The lines after line `after`, for another node's console; all lines if the process has restarted with its clock set back.
 pub(crate) fn tell(log: &LogTail, after: u64) -> Vec<Told> {
     let is_anew = || log.after(0).last().is_none_or(|last| last.number < after);
     let lines = if is_anew() { log.after(0) } else { log.after(after) };
@@ -97,7 +96,7 @@ impl Logbook {
         Self { host, entries: VecDeque::new(), read: BTreeMap::new(), last_id: 0 }
     }
 
-    /// What each node has logged since it was last asked.
+    /// Fetches each node's new lines.
     async fn ask(&self) -> Vec<(NodeId, Vec<Told>)> {
         let read = |node| self.read.get(&node).copied().unwrap_or_default();
         let own = self.host.node();
@@ -115,7 +114,7 @@ impl Logbook {
         told
     }
 
-    /// Enters what was told; says whether there was anything.
+    /// Appends the fetched lines and returns whether there were any.
     fn take(&mut self, told: Vec<(NodeId, Vec<Told>)>) -> bool {
         let shares_its_log = self.shares_its_log();
         let mut new = Vec::new();

@@ -1,7 +1,7 @@
-//! Looks around the cluster for the pages: asks every node what it is doing, and puts together what is to be seen.
+//! Polls every node's status and builds the cluster snapshot that pages render.
 //!
-//! One look at a node is under way at a time for each thing that it tells, so a node that hangs holds up no other, and is
-//! not asked more often for it.
+//! At most one request per node and endpoint is in flight, so a hung node neither delays the others nor accumulates
+//! requests.
 
 use crate::fleet::Fleet;
 use crate::history::History;
@@ -20,32 +20,32 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-/// How often nodes are looked at where they may be played with: an election takes a second.
+/// Poll interval in the playground, in ticks: an election takes a second.
 const QUICK: u32 = 1;
 
-/// How often they are looked at elsewhere, in ticks as well.
+/// Poll interval elsewhere, in ticks.
 const CALM: u32 = 4;
 
 const TICK: Duration = Duration::from_millis(250);
 
-/// Ticks in a second: charts have a point for each, and the map is asked for as often.
+/// Ticks per second. Charts get a point and the map is fetched once a second.
 const SECOND: u32 = 4;
 
-/// A node that takes longer to answer does not answer.
+/// A slower poll counts as failed.
 const LOOK_MAX: Duration = Duration::from_millis(1_500);
 
-/// A node that fails to answer so often in a row does not answer; one lost connection says nothing.
+/// Consecutive failures after which a node is unreachable; one lost connection is not enough.
 const FAILURES_MAX: u32 = 2;
 
-/// What there is to be seen of the cluster at one moment.
+/// The state of the cluster at one instant.
 #[derive(Debug, Default)]
 pub(crate) struct Scene {
-    /// Counts from the same moment as all times in here.
+    /// Has the same origin as all other times in the snapshot.
     pub(crate) at_ms: u64,
     pub(crate) fleet: Fleet,
     pub(crate) history: History,
     pub(crate) moments: Moments,
-    /// What the writer of `flotilla dev` did.
+    /// The results of the write probe of `flotilla dev`.
     pub(crate) strokes: Option<Strokes>,
 }
 
@@ -56,14 +56,14 @@ pub(crate) struct Lookout {
     began: Instant,
     map: Arc<MapJson>,
     reports: BTreeMap<NodeId, Arc<NodeStatus>>,
-    /// How often in a row each node did not answer.
+    /// Consecutive failed polls of each node.
     failures: BTreeMap<NodeId, u32>,
     history: History,
     moments: Moments,
     under_way: BTreeSet<Subject>,
 }
 
-/// What a look is at.
+/// What a poll fetches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
     Map,
@@ -94,7 +94,7 @@ impl Gatherer for Lookout {
             tokio::select! {
                 () = &mut stopping => return,
                 _ = ticks.tick() => {
-                    // Some node hangs: the others are shown without it, once each was given its time.
+                    // A node hangs: publish without it, once every node has responded or timed out.
                     if !looks.is_empty() && self.knows_each_node() {
                         self.show(latest);
                     }
@@ -111,7 +111,7 @@ impl Gatherer for Lookout {
                     let known = self.map.nodes.len();
                     self.take(subject, sight);
                     if self.map.nodes.len() != known {
-                        // New nodes are not left for the next second.
+                        // Poll new nodes at once.
                         self.look_around(&looks, true);
                     }
                     if looks.is_empty() {
@@ -148,7 +148,7 @@ impl Lookout {
         nodes.all(|node| self.reports.contains_key(&node) || self.failures.contains_key(&node))
     }
 
-    /// Looks at every node on the map, and at what it has answered where `and_traffic` says so.
+    /// Polls the status of every node on the map, and its traffic if `and_traffic` is set.
     fn look_around(&mut self, looks: &Looks, and_traffic: bool) {
         for node in self.map.clone().nodes.iter().map(|place| NodeId(place.id)) {
             self.begin(looks, Subject::Status(node));
@@ -158,7 +158,7 @@ impl Lookout {
         }
     }
 
-    /// Looks at `subject`, unless that is under way.
+    /// Starts polling `subject`, unless that poll is in flight.
     fn begin(&mut self, looks: &Looks, subject: Subject) {
         if !self.under_way.insert(subject) {
             return;

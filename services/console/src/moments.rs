@@ -1,17 +1,16 @@
-//! What happened while somebody watched: leaders that changed, nodes that fell silent, shards that arrived.
+//! Events observed while a page was open: leader changes, unreachable nodes and shard moves.
 
 use crate::figures;
 use crate::fleet::Fleet;
 use proto::{GroupId, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 
-/// How many stay.
+/// How many events are kept.
 const KEPT: usize = 8;
 
-/// One thing that happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Moment {
-    /// Counts from the same moment as all others.
+    /// Has the same origin as all other console times.
     pub(crate) at_ms: u64,
     pub(crate) text: String,
 }
@@ -23,7 +22,7 @@ pub(crate) struct Moments {
     latest: VecDeque<Moment>,
     /// The last leader of each group, also while it has none, with its term.
     leaders: BTreeMap<GroupId, (NodeId, u64)>,
-    /// Whether each node answered when last looked at.
+    /// Whether each node responded to the last poll.
     answering: BTreeMap<NodeId, bool>,
     /// How many shards each group served.
     shards: BTreeMap<GroupId, u64>,
@@ -96,7 +95,7 @@ mod tests {
     use crate::fleet::tests::{fleet, replica};
     use cluster_health::status::Role;
 
-    /// An election is told once, by whom it brought, and what was so from the start is no news.
+    /// An election is reported once, with its winner; the initial state produces no events.
     #[test]
     fn an_election_is_told() {
         let follower = || Some(replica(Role::Follower, 4, 1, true));

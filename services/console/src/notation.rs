@@ -1,7 +1,7 @@
-//! Keys and values are any bytes. People read and write them as text where they are text, otherwise as hex or base64.
+//! Keys and values are arbitrary bytes. Users view and edit them as text if possible, otherwise as hex or base64.
 //!
-//! A browser changes text on its way through a form: whatever ends its lines, they come back ended by CR and LF. So only
-//! text whose lines all end alike is edited as text, and gets back the ends that it had.
+//! Browsers convert all line endings in a form to CRLF. So only text with uniform line endings is edited as text, and its
+//! endings are restored on save.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -50,7 +50,7 @@ impl Notation {
         matches!(self, Self::Text | Self::DosText)
     }
 
-    /// `bytes` in this notation; text that is none is shown as far as it can be.
+    /// Encodes `bytes` in this notation; invalid UTF-8 is converted lossily.
     pub(crate) fn write(self, bytes: &[u8]) -> String {
         match self {
             Self::Text | Self::DosText => String::from_utf8_lossy(bytes).into_owned(),
@@ -59,10 +59,10 @@ impl Notation {
         }
     }
 
-    /// The bytes that somebody wrote in this notation.
+    /// Decodes user input in this notation.
     ///
     /// # Errors
-    /// What is wrong, for people.
+    /// A user-facing message if the input is malformed.
     pub(crate) fn read(self, written: &str) -> Result<Vec<u8>, String> {
         let dense = || written.split_whitespace().collect::<String>();
         match self {
@@ -76,7 +76,7 @@ impl Notation {
     }
 }
 
-/// `bytes` as text, where people can read all of it.
+/// `bytes` as text, if all of it is printable.
 fn text(bytes: &[u8]) -> Option<&str> {
     let text = str::from_utf8(bytes).ok()?;
     let is_readable = |letter: char| !letter.is_control() || matches!(letter, '\t' | '\n' | '\r');
@@ -94,9 +94,9 @@ fn from_hex(digits: &str) -> Option<Vec<u8>> {
     digits.len().is_multiple_of(2).then(|| digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect())
 }
 
-/// The beginning of `bytes` for a list, said to be hex where it is.
+/// A preview of `bytes` for a list, labelled if it is hex.
 pub(crate) fn beginning(bytes: &[u8], letters_max: usize) -> Markup {
-    // A piece of text may end within a letter.
+    // The cut may fall inside a character.
     let piece = &bytes[..bytes.len().min(4 * letters_max)];
     let whole = piece.utf8_chunks().next().map_or("", |chunk| chunk.valid());
     let cut = whole.len() + 3 >= piece.len() && piece.len() < bytes.len();
@@ -148,7 +148,7 @@ mod tests {
         }
     }
 
-    /// Slips of the pen are told and change nothing.
+    /// Malformed input is rejected with a message.
     #[test]
     fn slips_are_refused() {
         for (notation, slip) in
@@ -160,7 +160,7 @@ mod tests {
         assert_eq!(Notation::named("text/html"), None);
     }
 
-    /// Beginnings stay text, are cut between letters, and say when they are none.
+    /// Previews are escaped, cut at character boundaries, and labelled if they are hex.
     #[test]
     fn beginnings() {
         let shown = |bytes: &[u8]| beginning(bytes, 6).into_string();

@@ -1,4 +1,4 @@
-//! What stands between head and foot: a file for each page.
+//! The content of the pages, one module each.
 
 pub(crate) mod held;
 pub(crate) mod key;

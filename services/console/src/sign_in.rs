@@ -1,5 +1,5 @@
-//! Where a browser says its token: it is kept in a cookie that no script reads and no other site has sent. Who has signed in by
-//! TLS has it sent by TLS alone.
+//! Browser sign-in. The token is stored in an `HttpOnly`, `SameSite` cookie, which is also `Secure` after a sign-in over
+//! TLS.
 
 use crate::assets;
 use crate::fields::Fields;
@@ -12,14 +12,14 @@ use bytes::Bytes;
 use maud::{DOCTYPE, html};
 use service_host::{Caller, Host, SIGN_IN, relative_url, with_relative_urls};
 
-/// How long a browser keeps it, in seconds.
+/// The cookie's lifetime, in seconds.
 const KEPT_S: u32 = 30 * 24 * 3_600;
 
-/// What a browser may load and do with the form.
+/// The sign-in page's Content-Security-Policy.
 const POLICY: &str = "default-src 'none'; style-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; \
                       frame-ancestors 'none'";
 
-/// The form. `to` is where the reader wants to go.
+/// The sign-in form. `to` is the page to open afterwards.
 pub(crate) fn form(to: &str, why: Option<&str>) -> Response {
     let page = html! {
         (DOCTYPE)
@@ -56,7 +56,7 @@ pub(crate) fn form(to: &str, why: Option<&str>) -> Response {
     (status, headers, Html(with_relative_urls(SIGN_IN, &page.0))).into_response()
 }
 
-/// Takes what was sent with the form.
+/// Handles the submitted form.
 pub(crate) async fn sign_in(State(host): State<Host>, headers: HeaderMap, sent: Bytes) -> Response {
     let sent = Fields::parse(sent);
     let (token, to) = (sent.text("token").trim(), own_page(sent.text("to")));
@@ -78,12 +78,13 @@ pub(crate) async fn sign_out() -> Response {
     ([(SET_COOKIE, cookie.expect("plain text"))], redirect(SIGN_IN)).into_response()
 }
 
-/// Leads from a page at the node's root to the page `to`.
+/// Redirects from a page at the node's root to the page `to`.
 fn redirect(to: &str) -> Redirect {
     Redirect::to(&relative_url(SIGN_IN, to))
 }
 
-/// Whether the browser speaks TLS, as it says itself with each form: a proxy may stand between, and speak otherwise on either side.
+/// Whether the browser uses TLS, according to the form's `Origin` header: a proxy may use different schemes on its two
+/// sides.
 fn came_securely(headers: &HeaderMap) -> Option<bool> {
     match headers.get(ORIGIN)?.to_str().ok()?.split_once("://")? {
         ("https", _) => Some(true),
@@ -92,7 +93,7 @@ fn came_securely(headers: &HeaderMap) -> Option<bool> {
     }
 }
 
-/// `to` where it is a page of this node: a form that was made elsewhere leads nowhere else.
+/// `to` if it is a local path, else `/`; this prevents open redirects.
 fn own_page(to: &str) -> &str {
     let is_own = to.starts_with('/') && !to.starts_with("//") && !to.contains(['\\', '\n', '\r']);
     if is_own { to } else { "/" }
@@ -102,7 +103,7 @@ fn own_page(to: &str) -> &str {
 mod tests {
     use super::*;
 
-    /// Who has signed in is led to this node's own pages alone.
+    /// Sign-in redirects only to this node's own pages.
     #[test]
     fn other_sites_are_not_led_to() {
         for (to, expected) in [
@@ -117,7 +118,7 @@ mod tests {
         }
     }
 
-    /// Who signs in by TLS is known by that: the cookie must not go out in clear text afterwards.
+    /// A sign-in over TLS is detected, so that the cookie is never sent in clear text afterwards.
     #[test]
     fn browsers_say_how_they_came() {
         for (origin, expected) in [

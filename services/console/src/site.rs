@@ -1,4 +1,4 @@
-//! The console's paths, and what their callers must be allowed.
+//! The console's routes and the permissions they require.
 
 use crate::assets;
 use crate::desk::{Desk, View};
@@ -20,10 +20,10 @@ use proto::{DEFAULT_SPACE, NodeId};
 use service_host::Right::{Admin, Read, Write};
 use service_host::{Action, Caller, Content, PageRequest, Problem, Routes, SIGN_IN, relative_url};
 
-/// Where a page posts what is to be done to a node of `flotilla dev`.
+/// The route for actions on a node of `flotilla dev`.
 const PLAY: &str = "/console/play";
 
-/// What the page of a node says can be done to it.
+/// The node actions by their form value.
 const ACTIONS: [(&str, Action); 6] = [
     ("stop", Action::Stop),
     ("start", Action::Start),
@@ -33,7 +33,7 @@ const ACTIONS: [(&str, Action); 6] = [
     ("rejoin", Action::Rejoin),
 ];
 
-/// What people open.
+/// The routes for browsers.
 pub(crate) fn pages(desk: &Desk) -> Routes {
     let view = |title: &'static str| move |desk: Extension<Desk>, uri: Uri| watch(desk, title, uri);
     Routes::new()
@@ -71,7 +71,7 @@ struct LogQuery {
     after: u64,
 }
 
-/// What the consoles of other nodes ask, below `/v1/console`.
+/// The routes that other nodes' consoles call, below `/v1/console`.
 pub(crate) fn routes(desk: &Desk) -> Routes {
     let log = desk.host.log();
     let lines = async move |Query(LogQuery { after }): Query<LogQuery>| Json(logbook::tell(&log, after));
@@ -86,7 +86,7 @@ async fn asset(Path(name): Path<String>) -> Response {
     assets::answer(&name).unwrap_or_else(|| Problem::not_found("no such part of the console").into_response())
 }
 
-/// A page that is renewed while it is open.
+/// Serves a live-updating page.
 async fn watch(desk: Extension<Desk>, title: &'static str, uri: Uri) -> Response {
     let (address, fields) = (uri.to_string(), fields(&uri));
     let view = View::at(&address);
@@ -145,7 +145,7 @@ fn answer_key(answer: Answer, uri: &Uri, frame: &Frame) -> Response {
     }
 }
 
-/// A value as a file. It is never shown as what it may pretend to be.
+/// Serves a value as an attachment, so that the browser never renders it.
 async fn download(desk: Extension<Desk>, uri: Uri) -> Result<Response, Problem> {
     let fields = fields(&uri);
     let value = desk.keys(&fields).get(fields.bytes("key").unwrap_or_default()).await?;
@@ -155,7 +155,7 @@ async fn download(desk: Extension<Desk>, uri: Uri) -> Result<Response, Problem> 
     Ok((headers, value.bytes).into_response())
 }
 
-/// Whether the answer is to be read in a browser.
+/// Whether the request accepts HTML.
 fn is_person(headers: &HeaderMap) -> bool {
     let kinds = headers.get(ACCEPT).and_then(|kinds| kinds.to_str().ok());
     kinds.is_some_and(|kinds| kinds.contains("text/html"))
@@ -208,7 +208,7 @@ async fn no_page(desk: &Desk, uri: &Uri) -> Response {
     frame.answer(StatusCode::NOT_FOUND, &nothing, &html! {})
 }
 
-/// Does something to a node of `flotilla dev`.
+/// Executes an action on a node of `flotilla dev`.
 async fn play(desk: Extension<Desk>, headers: HeaderMap, sent: Bytes) -> Result<Response, Problem> {
     let playground =
         desk.host.playground().ok_or_else(|| Problem::not_found("this cluster is no playground"))?;
@@ -221,10 +221,10 @@ async fn play(desk: Extension<Desk>, headers: HeaderMap, sent: Bytes) -> Result<
         .ok_or_else(|| Problem::bad_request("what to do is missing"))?;
     let is_script = headers.get(ACCEPT).is_some_and(|kinds| kinds == "application/json");
     let is_going = node == desk.host.node() && matches!(action, Action::Stop | Action::Pause);
-    // Looked up first: the node has little time for an answer afterwards.
+    // Resolve this first: the node has little time to respond after the action.
     let next = if is_going && !is_script { desk.elsewhere().await } else { None };
     if node == desk.host.node() && action == Action::Stop {
-        // The node ends once its last request is answered, and this is one.
+        // The node stops only after its last response, and this request is still open.
         tokio::spawn(async move {
             if let Err(why) = playground.act(node, action).await {
                 tracing::warn!(%node, why, "node was not stopped");

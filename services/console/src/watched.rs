@@ -1,4 +1,4 @@
-//! What costs other nodes something to tell is gathered only while somebody watches, and once for all who do.
+//! Runs a poller only while it has subscribers, and shares it among them, because polling loads other nodes.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -7,26 +7,26 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// How long a page waits for a first look around. A page that says what is missing is better than none.
+/// How long a page waits for the first poll. An incomplete page is better than none.
 const FIRST_LOOK_MAX: Duration = Duration::from_secs(2);
 
-/// Gathers, and tells what it has seen as often as there is news. It may be dropped at any await and run again later.
+/// Polls and publishes each new result. Its future may be dropped at any await and restarted later.
 pub(crate) trait Gatherer: Send + 'static {
-    /// What it sees.
+    /// The published result.
     type Seen: Send + Sync + 'static;
 
-    /// Goes on until it is dropped, or until the node stops.
+    /// Runs until it is dropped or the node stops.
     fn gather(&mut self, latest: &Latest<Self::Seen>) -> impl Future<Output = ()> + Send;
 }
 
-/// What was seen last; `None` where nothing was, or too long ago.
+/// The latest result; `None` if there is none or it is stale.
 pub(crate) type Latest<T> = watch::Sender<Option<Arc<T>>>;
 
 /// See the [module](self).
 pub(crate) struct Watched<G: Gatherer> {
     latest: Latest<G::Seen>,
     gatherer: tokio::sync::Mutex<G>,
-    /// `None` while nobody watches. Whoever begins or ends it holds the lock, so that no watcher is left alone.
+    /// `None` without subscribers. Starting and stopping hold this lock, so no subscriber is left without a task.
     task: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -36,7 +36,7 @@ impl<G: Gatherer> Watched<G> {
         Arc::new(Self { latest, gatherer: tokio::sync::Mutex::new(gatherer), task: Mutex::default() })
     }
 
-    /// What is seen from now on, for as long as the receiver lives. There is something already, unless looking takes long.
+    /// Subscribes for the receiver's lifetime. The receiver already holds a result, unless the first poll is slow.
     pub(crate) async fn watch(self: &Arc<Self>) -> watch::Receiver<Option<Arc<G::Seen>>> {
         let mut seen = self.latest.subscribe();
         {
@@ -46,7 +46,7 @@ impl<G: Gatherer> Watched<G> {
             }
         }
         if timeout(FIRST_LOOK_MAX, seen.wait_for(Option::is_some)).await.is_err() {
-            tracing::debug!("a page is shown before anything was seen");
+            tracing::debug!("first poll timed out; rendering the page without data");
         }
         seen
     }
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
     use std::future::pending;
 
-    /// Counts how often it was begun.
+    /// Counts its starts.
     struct Counter(u32);
 
     impl Gatherer for Counter {
@@ -89,7 +89,7 @@ mod tests {
         }
     }
 
-    /// Two who watch share one gatherer. It rests when both are gone, and what it saw is not shown to the next.
+    /// Two subscribers share one poller. It stops when both are gone, and the next subscriber does not see its stale result.
     #[tokio::test(start_paused = true)]
     async fn gathered_once_for_all() {
         let watched = Watched::new(Counter(0));

@@ -1,8 +1,8 @@
-//! The small writer of `flotilla dev`: it writes on while nodes are stopped, and remembers when each write was answered,
-//! so that people see for how long nothing could be written.
+//! The write probe of `flotilla dev`: it writes continuously and records when each write is acknowledged, to show how long
+//! the cluster was unavailable.
 //!
-//! All nodes of the process share its line. One of them writes at a time, and another goes on where that one ends or is held
-//! back: people want to see how long the cluster takes to serve again, and not how long a node was paused.
+//! All nodes of the process share the probe. One node writes at a time, and another takes over if it is stopped, paused or
+//! partitioned, so the gaps measure the cluster's recovery and not the length of a pause.
 
 use client::{Client, Error};
 use parking_lot::Mutex;
@@ -14,19 +14,19 @@ use tokio::time::{Instant, sleep};
 /// The key that it writes.
 pub(crate) const KEY: &str = "writer";
 
-/// How much of the line is shown.
+/// The length of the displayed timeline.
 pub(crate) const WINDOW_MS: u64 = 60_000;
 
-/// What lies between an answer and the next write.
+/// The pause between a reply and the next write.
 const REST: Duration = Duration::from_millis(40);
 
-/// Answers further apart than this leave a gap in the line. A machine that is busy with other things delays some.
+/// Replies further apart than this leave a gap in the timeline. A busy machine delays some replies.
 const GAP_MS: u64 = 400;
 
-/// The writer goes on for so long after the last look at it: pages change, and so do the nodes that show them.
+/// The probe runs for this long after its last read, to bridge page changes and failovers.
 const ATTENTION_MS: u64 = 15_000;
 
-/// When writes were answered.
+/// Writes continuously and records the time of each acknowledgement.
 #[derive(Debug)]
 pub(crate) struct Line {
     began: Instant,
@@ -38,19 +38,19 @@ pub(crate) struct Line {
 #[derive(Debug, Default)]
 struct Marks {
     answered_ms: VecDeque<u64>,
-    /// When somebody last looked.
+    /// When the timeline was last read.
     looked_ms: Option<u64>,
-    /// Writes that left the key at another version than the next.
+    /// Writes that did not increase the key's version by exactly one.
     odd: u64,
 }
 
-/// The line as it is drawn. Times count from its left end.
+/// The timeline for display. Times count from its left end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Strokes {
-    /// From and to, ascending; between them nothing was answered.
+    /// Ascending intervals of successful writes; no write succeeded between them.
     pub(crate) written: Vec<(u64, u64)>,
     pub(crate) writes: usize,
-    /// Whether each write was carried out exactly once, as far as versions tell.
+    /// Whether each write was applied exactly once, judging by versions.
     pub(crate) is_exact: bool,
 }
 
@@ -61,7 +61,7 @@ impl Default for Line {
 }
 
 impl Line {
-    /// Writes through `client` whenever somebody has looked of late, no other node does and this one takes part.
+    /// Writes through `client` while the timeline was read recently, no other node writes and this node is running.
     pub(crate) async fn draw(&self, client: &Client, takes_part: impl Fn() -> bool) {
         loop {
             until(&takes_part).await;
@@ -73,7 +73,7 @@ impl Line {
         }
     }
 
-    /// Goes on until it is dropped. What became of the last write is not known then.
+    /// Runs until it is dropped, which leaves the last write's outcome unknown.
     async fn write_on(&self, client: &Client) {
         let mut last = None;
         loop {
@@ -87,7 +87,7 @@ impl Line {
                     self.marks.lock().answered(self.now_ms(), last, written.version);
                     last = Some(written.version);
                 }
-                // What became of it is unknown, so the next version is, too.
+                // The outcome is unknown, and so is the next version.
                 Err(Error::Indeterminate { .. }) => last = None,
                 Err(error) => tracing::debug!(%error, "the console's writer could not write"),
             }
@@ -95,7 +95,7 @@ impl Line {
         }
     }
 
-    /// The last minute; looking keeps the writer at work.
+    /// The last minute's timeline. Reading it keeps the probe running.
     pub(crate) fn look(&self) -> Strokes {
         let now_ms = self.now_ms();
         let mut marks = self.marks.lock();
@@ -115,7 +115,7 @@ async fn until(is_so: impl Fn() -> bool) {
 }
 
 impl Marks {
-    /// Whether the writer rests, since nobody looks. A rest is no gap, so the line begins anew after it.
+    /// Whether the probe is idle for lack of readers. Idle time is not a gap, so the timeline restarts afterwards.
     fn rests(&mut self, now_ms: u64) -> bool {
         let rests = self.looked_ms.is_none_or(|looked_ms| now_ms.saturating_sub(looked_ms) >= ATTENTION_MS);
         if rests {
@@ -133,7 +133,7 @@ impl Marks {
     }
 
     fn strokes(&self, now_ms: u64) -> Strokes {
-        // The right end is now, also while the line is young.
+        // The right end is now, even before the timeline is full.
         let shown = self.answered_ms.iter().filter_map(|at_ms| (at_ms + WINDOW_MS).checked_sub(now_ms));
         let mut written: Vec<(u64, u64)> = Vec::new();
         for at in shown.clone() {
@@ -142,7 +142,7 @@ impl Marks {
                 _ => written.push((at, at)),
             }
         }
-        // The last answer is always a moment ago.
+        // The last reply is always slightly in the past.
         if let Some((_, end)) = written.last_mut().filter(|(_, end)| WINDOW_MS - *end <= GAP_MS) {
             *end = WINDOW_MS;
         }
@@ -151,7 +151,7 @@ impl Marks {
 }
 
 impl Strokes {
-    /// From and to of each gap, the one that is still open among them.
+    /// The start and end of each gap, including one that is still open.
     pub(crate) fn gaps(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         let next = self.written.iter().skip(1).map(|(from, _)| *from).chain([WINDOW_MS]);
         let between = self.written.iter().map(|(_, to)| *to).zip(next);
@@ -163,7 +163,7 @@ impl Strokes {
 mod tests {
     use super::*;
 
-    /// Answers that follow each other make one stroke, and an election leaves a gap of its length.
+    /// Consecutive replies form one interval, and an election leaves a gap of its length.
     #[test]
     fn an_election_leaves_a_gap() {
         let mut marks = Marks::default();
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!(marks.strokes(2 * WINDOW_MS).written, []);
     }
 
-    /// The writer rests while nobody looks, and its rest leaves no gap.
+    /// The probe idles without readers, and idle time leaves no gap.
     #[test]
     fn a_rest_is_no_gap() {
         let mut marks = Marks { looked_ms: Some(1_000), ..Marks::default() };
@@ -190,7 +190,7 @@ mod tests {
         assert!(marks.rests(1_000 + ATTENTION_MS) && marks.strokes(1_000 + ATTENTION_MS).written.is_empty());
     }
 
-    /// A write that was carried out twice shows in the versions.
+    /// A write that was applied twice shows in the versions.
     #[test]
     fn a_write_carried_out_twice_shows() {
         let mut marks = Marks::default();

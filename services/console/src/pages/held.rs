@@ -1,4 +1,4 @@
-//! What programs hold, and what they watch.
+//! The page that lists locks, elections, leases and watches.
 
 use crate::fields::link;
 use crate::figures;
@@ -23,8 +23,8 @@ pub(crate) async fn page(client: &Client, fleet: &Fleet) -> Markup {
         section.opening {
             h1 { "Held and watched" }
             p.below {
-                "Locks and elections with their holders, the leases by which they hold, and who wants to hear of which changes. Load the "
-                "page again for what is so now."
+                "Locks and elections with their holders, their leases, and the active watches. Load the "
+                "page again to refresh it."
             }
         }
         section { h2 { "Held" } (claims_held(&held, fleet)) }

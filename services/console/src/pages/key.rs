@@ -1,5 +1,5 @@
-//! One key: what it holds, and a form to change it. A change that was overtaken is refused, and shows what there is beside
-//! what was typed.
+//! The page of one key: its value and an edit form. A conflicting edit is rejected, and the page shows the current value
+//! beside the user's input.
 
 use crate::fields::{Fields, link, link_in};
 use crate::figures;
@@ -14,22 +14,22 @@ use proto::{GroupId, shard_of};
 /// Longer values are shown in part and saved as files: a browser's form is no place for them.
 const EDITED_BYTES_MAX: usize = 64_000;
 
-/// The word for a change that went well.
+/// The label for a successful save.
 const SAVED: &str = "Saved";
 
 /// How much of a long value is shown.
 const SHOWN_BYTES: usize = 2 << 10;
 
-/// What became of a request about a key.
+/// The response to a request about a key.
 pub(crate) enum Answer {
     /// A page.
     Page(StatusCode, Markup),
-    /// To be seen elsewhere.
+    /// A redirect.
     Elsewhere(String),
 }
 
 impl Answer {
-    /// How the request ended, as the audit log has it: a redirect follows a change that succeeded.
+    /// The status for the audit log: a redirect follows a successful change.
     pub(crate) fn status(&self) -> StatusCode {
         match self {
             Self::Page(status, _) => *status,
@@ -38,21 +38,22 @@ impl Answer {
     }
 }
 
-/// A key's page: what there is, and what the reader wants to make of it.
+/// A key's page: its current value and the user's edit.
 struct Sheet<'a> {
     /// The space that the key is in; empty for `default`.
     space: &'a str,
     key: &'a [u8],
     holds: Holds<'a>,
-    /// What the key held when the form was made: only that is overwritten or deleted. `None` where it did not exist.
+    /// The key's version when the form was rendered; only that version is overwritten or deleted. `None` if the key did not
+    /// exist.
     base: Option<(Version, Revision)>,
     /// How the value is written in the form.
     notation: Notation,
-    /// What stands in the form.
+    /// The form's content.
     written: String,
-    /// What went wrong or well, above everything else.
+    /// The success or error message at the top of the page.
     word: Option<(&'static str, String)>,
-    /// Set where what stands in the form is the reader's and not what the key holds.
+    /// Set if the form shows the user's input after a conflict.
     is_overtaken: bool,
 }
 
@@ -62,7 +63,7 @@ enum Holds<'a> {
     Value(&'a Value),
     /// It does not exist.
     Nothing,
-    /// The cluster did not tell.
+    /// The value was not read.
     Unknown,
 }
 
@@ -107,7 +108,7 @@ pub(crate) async fn show(client: &Client, fleet: &Fleet, fields: &Fields) -> Ans
     }
 }
 
-/// Carries out what the form of the key that `asked` names says: saves its value, or deletes it.
+/// Executes the submitted form for the key named in `asked`: saves its value or deletes it.
 pub(crate) async fn change(client: &Client, fleet: &Fleet, asked: &Fields, sent: &Fields) -> Answer {
     let Some(key) = asked.bytes("key").filter(|key| !key.is_empty()) else {
         return refused("A key has at least one byte.");
@@ -141,7 +142,7 @@ pub(crate) async fn change(client: &Client, fleet: &Fleet, asked: &Fields, sent:
         },
         Err(why) => ("Not saved", why),
     };
-    // What was typed is not lost, and is saved only over what it was made from.
+    // Keep the user's input, and keep the save conditional on the original version.
     let sheet = Sheet {
         space,
         key,
@@ -155,18 +156,18 @@ pub(crate) async fn change(client: &Client, fleet: &Fleet, asked: &Fields, sent:
     Answer::Page(StatusCode::UNPROCESSABLE_ENTITY, sheet.view(fleet))
 }
 
-/// `content` as it stands in a form: as `wished`, unless it would not come back the same.
+/// Encodes `content` for the form, in the `wished` notation unless that would not round-trip.
 fn editable(content: &[u8], wished: Option<Notation>) -> (Notation, String) {
     let notation = wished.filter(|wished| !wished.is_text()).unwrap_or_else(|| Notation::of(content));
     (notation, notation.write(&content[..content.len().min(EDITED_BYTES_MAX)]))
 }
 
-/// `not_done`, unless nobody knows.
+/// Returns `not_done`, unless the outcome is unknown.
 fn outcome(not_done: &'static str, error: &Error) -> &'static str {
     if error.outcome() == Outcome::Unknown { "Perhaps done" } else { not_done }
 }
 
-/// Somebody else was faster: shows what there is now, and beside it what was typed.
+/// The page for a version conflict: the current value beside the user's input.
 async fn overtaken(
     client: &Client,
     fleet: &Fleet,
@@ -261,7 +262,7 @@ impl Sheet<'_> {
                         @if self.is_overtaken { "What you typed" } @else { "Value" }
                         @if !self.notation.is_text() { ", in " (self.notation.name()) }
                     }
-                    // Parsers drop a line's end that comes first.
+                    // HTML parsers drop a leading newline.
                     textarea #value name="value" rows=(rows) spellcheck="false" autocapitalize="none" { "\n" (self.written) }
                     div.deeds {
                         button.main-act name="do" value="save" {
@@ -274,7 +275,7 @@ impl Sheet<'_> {
         }
     }
 
-    /// What the key holds now, where the reader has typed something else.
+    /// Shows the current value after a conflict.
     fn there(&self) -> Markup {
         let content = self.holds.content();
         let short = &content[..content.len().min(SHOWN_BYTES)];
@@ -291,7 +292,7 @@ impl Sheet<'_> {
         }
     }
 
-    /// Says what the form was made from.
+    /// Hidden fields with the version on which the edit is based.
     fn condition(&self) -> Markup {
         html! {
             @if let Some((version, revision)) = self.base {
@@ -382,7 +383,7 @@ mod tests {
         assert!(view(Some(b"\xff\x00"), None).contains("\nff 00</textarea>"));
     }
 
-    /// A change that was overtaken shows both, and is saved over the version that it showed alone.
+    /// A conflicting edit shows both values, and saving again overwrites only the version shown.
     #[test]
     fn overtaken_changes_show_both() {
         let page = view(Some(b"<theirs>"), Some("<mine>"));

@@ -17,7 +17,7 @@ const VALUE_LETTERS: usize = 120;
 /// How keys may be typed.
 pub(crate) const NOTATIONS: [Notation; 3] = [Notation::Text, Notation::Hex, Notation::Base64];
 
-/// The list's page, as `fields` ask for it; `spaces` are the names of all.
+/// Renders the key list that `fields` request; `spaces` names all spaces.
 pub(crate) async fn page(client: &Client, spaces: &[String], fields: &Fields) -> Markup {
     let listed = match fields.typed("prefix") {
         Ok(prefix) => list(client, prefix, fields.bytes("after")).await,
@@ -116,7 +116,7 @@ fn add(fields: &Fields) -> Markup {
     }
 }
 
-/// The choice of a space, where there is one. `default` is what a link without a space means.
+/// The space selector, if there are several spaces. A link without a space means `default`.
 fn space(spaces: &[String], fields: &Fields) -> Markup {
     let asked = fields.text("space");
     let others = || spaces.iter().filter(|name| *name != DEFAULT_SPACE);

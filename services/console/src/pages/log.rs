@@ -8,13 +8,13 @@ use tracing::Level;
 /// How many lines a page shows.
 const SHOWN: usize = 300;
 
-/// From what is said least often to what is said most.
+/// From most to least severe.
 const LEVELS: [Level; 5] = [Level::ERROR, Level::WARN, Level::INFO, Level::DEBUG, Level::TRACE];
 
 /// Which lines are shown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Filter {
-    /// In lowercase: letters are the same in both cases.
+    /// Lowercased, for case-insensitive matching.
     words: String,
     level: Level,
 }
@@ -31,7 +31,7 @@ impl Filter {
     }
 }
 
-/// The form above the lines, which is not renewed while somebody types.
+/// The filter form. It is not live-updated, so typing is not interrupted.
 pub(crate) fn form(fields: &Fields) -> Markup {
     let filter = Filter::of(fields);
     html! {

@@ -1,4 +1,4 @@
-//! The first page: whether all is well, who leads what, and how much goes on.
+//! The overview page: health, group leaders and traffic.
 
 use crate::fleet::{Fleet, Group, Node, Replica};
 use crate::health::Health;
@@ -12,19 +12,19 @@ use service_host::NodeState;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-/// Followers are always a little behind; this much is worth a word.
+/// Followers always lag a little; a lag of at least this many entries is shown.
 const BEHIND_MIN: u64 = 100;
 
-/// How much of the writer's line the length of a gap takes on a phone, written above it.
+/// The width of a gap's label on a phone, as time on the write probe's timeline.
 const NAME_MS: u64 = WINDOW_MS / 6;
 
-/// More groups than this scroll in a box of their own, below nodes that stay in sight.
+/// With more groups than this, the groups scroll while the node headers stay visible.
 const GROUPS_MAX: usize = 12;
 
-/// How wide the names of groups are beside a node's column, for each node: the same share of the page for any number.
+/// Width of the group name column per node, so that it takes the same share of the page for any number of nodes.
 const NAMES_WIDTH: usize = 14;
 
-/// What can be done to a node, by its state: the action's name, and the word on the button.
+/// The actions available for a node in `state`: name and button label.
 fn deeds(state: NodeState) -> &'static [(&'static str, &'static str)] {
     match state {
         NodeState::Running => &[("stop", "Stop"), ("pause", "Pause"), ("cut-off", "Cut off")],
@@ -62,7 +62,7 @@ pub(crate) fn view(scene: &Scene, own: NodeId) -> Markup {
     }
 }
 
-/// The writer's line, whose gaps are the times when nothing could be written.
+/// The write probe's timeline, whose gaps are periods without a successful write.
 fn line(fleet: &Fleet, strokes: &Strokes) -> Markup {
     let shard = (fleet.map.shard_map.shards > 0)
         .then(|| shard_of(writer::KEY.as_bytes(), fleet.map.shard_map.shards));
@@ -103,7 +103,7 @@ fn line(fleet: &Fleet, strokes: &Strokes) -> Markup {
     }
 }
 
-/// The gaps whose length there is room to say, the longest first.
+/// The gaps whose labels fit, longest first.
 fn named(strokes: &Strokes) -> Vec<(u64, u64)> {
     let mut gaps: Vec<(u64, u64)> = strokes.gaps().collect();
     gaps.sort_by_key(|(from, to)| Reverse(to - from));
@@ -123,7 +123,7 @@ fn told(strokes: &Strokes, longest: Option<u64>) -> String {
     format!("{}{once}{gap}", figures::counted(strokes.writes as u64, "write"))
 }
 
-/// A column for each node; below its load a row for each group, whose replicas lie along a rope.
+/// A table with a column per node: its load, then a row per group with the group's replicas.
 fn table(scene: &Scene, own: NodeId) -> Markup {
     let fleet = &scene.fleet;
     let told = |tell: &dyn Fn(&Node) -> Option<String>| -> Vec<String> {
@@ -145,7 +145,7 @@ fn table(scene: &Scene, own: NodeId) -> Markup {
         ("disk left", told(&|node| Some(figures::bytes(node.report.as_ref()?.disk_room?.room_bytes)))),
     ];
     if is_long {
-        // Few are seen at a glance.
+        // With few groups the leaders are easy to count.
         rows.push(("groups led", told(&leads)));
     }
     html! {
@@ -172,9 +172,9 @@ fn table(scene: &Scene, own: NodeId) -> Markup {
     }
 }
 
-/// A node's name, where it answers, and what is to be known of it; the place for that is always there.
+/// A node's column header: name, address and state. Space for the state is always reserved.
 fn head(fleet: &Fleet, node: &Node, own: NodeId) -> Markup {
-    // Long ones break before the port.
+    // Long addresses wrap before the port.
     let (host, port) = node.http.rsplit_once(':').unwrap_or((node.http.as_str(), ""));
     let address = html! { (host) wbr; ":" (port) };
     let refuses_data = matches!(fleet.shortages.get(&node.id.0), Some(Shortage::RefusesData(_)));

@@ -1,4 +1,4 @@
-//! The shards as a map: a square for each, lying with the group that serves it, so that one sees it move.
+//! The shard map page: one square per shard, placed with the group that serves it, so that moves are visible.
 
 use crate::figures;
 use crate::fleet::{Fleet, Group};
@@ -8,10 +8,10 @@ use cluster_health::status::MoveStatus;
 use maud::{Markup, html};
 use proto::ShardId;
 
-/// More squares than this are no map any more: each stands for several shards then.
+/// Beyond this many shards, each square represents several.
 const SQUARES_MAX: u32 = 2_048;
 
-/// The page's content; `sought` is pointed out.
+/// The page's content, with `sought` highlighted.
 pub(crate) fn view(scene: &Scene, sought: Option<ShardId>) -> Markup {
     let fleet = &scene.fleet;
     html! {
@@ -50,7 +50,7 @@ fn headline(fleet: &Fleet) -> String {
     }
 }
 
-/// A group's shards. Those that leave are marked, and those that are to come have a place.
+/// A group's shards. Outgoing shards are marked, and incoming ones get a placeholder.
 fn water(fleet: &Fleet, group: &Group, sought: Option<ShardId>) -> Markup {
     let runs = || fleet.map.shard_map.shard_runs.iter();
     let own: Vec<u32> = runs().filter(|run| run.2 == group.id.0).flat_map(|run| run.0..=run.1).collect();
@@ -132,7 +132,7 @@ fn progress(report: Option<&MoveStatus>) -> Markup {
     }
 }
 
-/// Shards that failed to move, and go on trying.
+/// Failed shard moves that are being retried.
 fn setbacks(fleet: &Fleet) -> Markup {
     html! {
         section {
@@ -149,7 +149,7 @@ fn setbacks(fleet: &Fleet) -> Markup {
     }
 }
 
-/// In `flotilla dev` one can have shards move. The node's own API is asked, by the page's script.
+/// The form of `flotilla dev` that adds a group to trigger moves. The page's script calls the node's API.
 fn play(fleet: &Fleet) -> Markup {
     let is_alone = fleet.data().count() == 1;
     html! {
