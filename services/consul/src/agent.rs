@@ -20,10 +20,10 @@ use serde_json::{Value, json};
 use service_host::{DoorRoutes, Visitor};
 use service_registry::{Program, Snapshot, Status, without_brackets};
 
-/// The version of Consul's that this answers like.
+/// The Consul version that this API imitates.
 const VERSION: &str = "1.21.0";
 
-/// Serf's words for a member that is there, and one that is not.
+/// Serf's status codes for an alive and a failed member.
 const MEMBER_ALIVE: u8 = 1;
 const MEMBER_FAILED: u8 = 4;
 

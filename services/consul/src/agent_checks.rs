@@ -105,7 +105,7 @@ async fn checks(state: State, caller: Caller, asked: Asked) -> Result<Json<Value
     let of_node = node_checks_of(&known, &caller)
         .into_iter()
         .map(|(_, id, checked)| check_row(NODE, id, None, checked));
-    // Of checks with the same ID the last stays, which is the one that the caller means.
+    // Among checks with the same ID the last one wins, which is the one that the caller means.
     let rows = by_id("CheckID", of_services.chain(of_node)).into_iter().map(|(_, row)| row);
     Ok(Json(by_id("CheckID", filtered(&asked, rows)?).into()))
 }

@@ -42,13 +42,13 @@ pub(crate) fn visible<'a>(programs: &'a [Program], caller: &Caller) -> Vec<&'a P
     visible
 }
 
-/// The instances with this ID that the agent shows to `caller`, from a catalogue that may be old.
+/// The instances with this ID that the agent shows to `caller`, from a possibly stale catalogue.
 pub(crate) fn cached_services(catalogue: &Catalogue, caller: &Caller, id: &str) -> Vec<Program> {
     let named = names(caller, id).map(|name| catalogue.instances_named(&name).programs).concat();
     visible(&named, caller).into_iter().filter(|program| id_of(program) == id).cloned().collect()
 }
 
-/// The service with this ID, as the cluster has it.
+/// Finds the service with this ID, confirmed by a read from the cluster.
 pub(crate) async fn find_service(state: &State, caller: &Caller, id: &str) -> Result<Option<Program>, Error> {
     let choose =
         |programs: &[Program]| choose_instance(programs, caller, |program| id_of(program) == id).cloned();
@@ -61,12 +61,12 @@ pub(crate) async fn find_service(state: &State, caller: &Caller, id: &str) -> Re
     Ok(choose(&state.known(Of::All).await?.programs))
 }
 
-/// The check with this ID in a catalogue that may be old.
+/// The check with this ID in a possibly stale catalogue.
 pub(crate) fn cached_check(catalogue: &Catalogue, caller: &Caller, id: &str) -> Option<CheckLocation> {
     choose_check(&catalogue.with_check_named(id), caller, id)
 }
 
-/// The check with this ID, as the cluster has it.
+/// Finds the check with this ID, confirmed by a read from the cluster.
 pub(crate) async fn find_check(
     state: &State,
     caller: &Caller,

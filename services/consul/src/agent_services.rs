@@ -99,7 +99,7 @@ pub(crate) fn name_in_use(service: &str, instance: &str) -> Refusal {
     Refusal::new(StatusCode::CONFLICT, why)
 }
 
-/// Clients repeat a request that gets 500, which does not help against another owner.
+/// An owner conflict gets 409: clients retry a 500, which would not help.
 fn write_refusal(error: Error) -> Refusal {
     match is_owner_conflict(&error) {
         true => Refusal::new(StatusCode::CONFLICT, error.to_string()),

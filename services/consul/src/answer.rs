@@ -1,4 +1,4 @@
-//! Answers as Consul gives them: JSON with an index to wait from, and errors in plain words.
+//! Responses in Consul's format: JSON with an index for blocking queries, and plain-text errors.
 
 use axum::Json;
 use axum::http::{HeaderName, StatusCode};
@@ -7,14 +7,14 @@ use client::{Code, Error};
 use serde_json::Value;
 use std::fmt;
 
-/// Clients wait from the number that this holds.
+/// The index that clients pass to their next blocking query.
 const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 
-/// Clients ask whether what they were told may be old.
+/// Clients read this to judge whether a response may be stale.
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
 
-/// An answer that clients can wait for changes of.
+/// A response that supports blocking queries.
 #[derive(Debug)]
 pub(crate) struct Indexed {
     pub(crate) index: u64,
@@ -27,10 +27,10 @@ impl IntoResponse for Indexed {
     }
 }
 
-/// The headers of an answer that clients can wait for changes of.
+/// The headers of a response that supports blocking queries.
 pub(crate) fn indexed(index: u64, has_leader: bool) -> [(HeaderName, String); 3] {
     let [known_leader, last_contact] = read_headers(has_leader);
-    // Clients take 0 for an error.
+    // Clients treat 0 as an error.
     [(INDEX, index.max(1).to_string()), known_leader, last_contact]
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn read_headers(has_leader: bool) -> [(HeaderName, String); 2] {
     [(KNOWN_LEADER, has_leader.to_string()), (LAST_CONTACT, "0".into())]
 }
 
-/// Why nothing was done, as people and Consul's clients read it.
+/// An error response in Consul's format: a status and a plain-text message.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Refusal {
     status: StatusCode,
@@ -59,12 +59,12 @@ impl Refusal {
         Self::new(StatusCode::NOT_FOUND, why)
     }
 
-    /// What Consul's servers refuse and its agents hand on.
+    /// A 500, as Consul's agents return for requests that its servers reject.
     pub(crate) fn failed(why: impl Into<String>) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, why)
     }
 
-    /// Names a parameter, header or field of Consul's that cannot be honoured; `kind` says which of these it is.
+    /// Rejects an unsupported Consul parameter, header or field; `kind` says which of these it is.
     pub(crate) fn unsupported(kind: &str, name: &str) -> Self {
         Self::bad_request(format!("flotilla does not support the {kind} {name:?}"))
     }
@@ -87,7 +87,7 @@ impl From<Error> for Refusal {
             Error::Rejected { code: Code::ValueTooLarge | Code::KeyTooLarge, .. } => {
                 Self::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string())
             }
-            // Clients try again whatever is 500, as they do when Consul has no leader.
+            // Clients retry a 500, as they do when Consul has no leader.
             _ => Self::failed(error.to_string()),
         }
     }

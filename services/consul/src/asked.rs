@@ -1,4 +1,4 @@
-//! What stands behind the question mark, and how long a caller waits for news.
+//! Query parameters, and the index and timeout of blocking queries.
 
 use crate::answer::Refusal;
 use crate::fields::time;
@@ -11,14 +11,14 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long is waited where the caller does not say, and at most.
+/// The default and maximum wait of a blocking query.
 const WAIT: Duration = Duration::from_secs(300);
 const WAIT_MAX: Duration = Duration::from_secs(600);
 
-/// Of an index, the bits that are the answer's own.
+/// The low bits of an index, which hold the response's hash.
 const OWN_BITS: u32 = 32;
 
-/// Those above count changes. Clients in languages that have only floating numbers keep 53 bits.
+/// The higher bits count changes. Clients that have only floating-point numbers keep 53 bits.
 const COUNT_MASK: u64 = (1 << 21) - 1;
 
 /// The parameters of a request.
@@ -50,12 +50,13 @@ impl Asked {
         self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// Whether a parameter is there that needs no value.
+    /// Whether a flag parameter is set.
     pub(crate) fn says(&self, name: &str) -> bool {
         self.get(name).is_some_and(|value| !matches!(value, "false" | "0"))
     }
 
-    /// Refuses those of Consul's parameters that a route cannot honour. Clients send empty and default values unasked, so those pass.
+    /// Rejects Consul parameters that a route does not support. Empty and default values pass, because clients send them
+    /// routinely.
     pub(crate) fn refuse(&self, names: &[&str]) -> Result<(), Refusal> {
         let is_set = |name: &&&str| self.all(name).any(|value| !matches!(value, "" | "false" | "0"));
         names.iter().find(is_set).map_or(Ok(()), |name| Err(Refusal::unsupported("parameter", name)))
@@ -79,7 +80,7 @@ impl Asked {
         Ok(Some(lag).filter(|lag| !lag.is_zero()))
     }
 
-    /// Whether rows are wanted, by the filter and the node's meta data.
+    /// The parsed `filter` parameter, if any.
     pub(crate) fn filter(&self) -> Result<Option<Filter>, Refusal> {
         let read = |text| {
             Filter::read(text).map_err(|why| {
@@ -99,7 +100,7 @@ impl Asked {
         Ok(if wait.is_zero() { WAIT } else { wait.min(WAIT_MAX) })
     }
 
-    /// What the caller knows, and until when it waits for news; `None` where the answer is wanted at once.
+    /// The index and deadline of a blocking query; `None` for a non-blocking request.
     pub(crate) fn waits(&self) -> Result<Option<Waiting>, Refusal> {
         let wait = self.wait()?;
         let index = self.number_or_zero("index").map(|index| Some(index).filter(|index| *index > 0))?;
@@ -107,23 +108,23 @@ impl Asked {
     }
 }
 
-/// A caller who waits for news.
+/// A request that waits for a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Waiting {
-    /// The index of what it knows.
+    /// The index of the caller's last response.
     pub(crate) index: u64,
     pub(crate) until: Instant,
 }
 
 impl Waiting {
-    /// Whether the caller was told this by [`index_of`], at whichever node.
+    /// Whether the caller's index, made by [`index_of`] at any node, matches this value.
     pub(crate) fn knows(&self, value: &Value) -> bool {
         self.index & ((1 << OWN_BITS) - 1) == sum(value)
     }
 }
 
-/// The index of an answer where there is no common order: it has a sum of the answer in it, so that any node can say whether a
-/// caller knows it. What stands before that rises with the number of changes.
+/// The index of a response without a cluster-wide order. Its low bits hash the response, so any node can tell whether the
+/// caller has seen it; its high bits rise with the number of changes.
 pub(crate) fn index_of(value: &Value, changes: u64) -> u64 {
     ((changes & COUNT_MASK) << OWN_BITS) | sum(value)
 }
@@ -149,8 +150,8 @@ mod tests {
         Asked(pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
     }
 
-    /// An index says what the caller knows, whichever node has given it; later ones are higher, and all are exact as floating
-    /// numbers.
+    /// An index identifies the caller's last response at any node; later indexes are higher, and all are exact as
+    /// floating-point numbers.
     #[tokio::test(start_paused = true)]
     async fn callers_are_known_by_their_index() {
         let (old, new) = (json!(["a"]), json!(["b"]));

@@ -35,7 +35,7 @@ async fn all_nodes(state: State, visitor: Visitor, caller: Caller, asked: Asked)
     state.answer(&asked, Of::All, tell).await
 }
 
-/// Every service with its tags, and among them what Consul's own servers are.
+/// Lists every service with its tags, including the `consul` service of Consul's own servers.
 async fn services(state: State, visitor: Visitor, asked: Asked) -> Result<Indexed, Refusal> {
     let tell = |known: &Snapshot| {
         let programs = known.programs.iter().filter(|program| is_asked_for(&asked, program, known));
@@ -68,7 +68,7 @@ async fn service(
     answer_for_service(&state, (&asked, &caller), &service, row).await
 }
 
-/// A node with what is there; nothing, where nobody has told of it.
+/// A node and its services; `None` if the node is unknown.
 fn shown(
     asked: &Asked,
     name: &str,

@@ -45,7 +45,7 @@ impl CatalogService {
         Ok(Self { name, id, registration, more })
     }
 
-    /// Registers the service with `checks`, in place of what had its ID on `node` under another name.
+    /// Registers the service with `checks`, replacing any other service that has its ID on `node`.
     async fn write(&self, state: &State, node: &str, checks: &[CheckSpec]) -> Result<(), Refusal> {
         let Self { name, id, registration, more } = self;
         let instance = instance_at(node, id);
@@ -119,7 +119,7 @@ async fn register(state: State, body: Bytes) -> Result<Json<bool>, Refusal> {
     Ok(Json(true))
 }
 
-/// What is stored of a node.
+/// The fields stored for a node.
 fn node_fields(fields: &mut Fields) -> Result<Map<String, Value>, Refusal> {
     let address = fields.text("Address")?.unwrap_or_default();
     let always = [("Address", json!(without_brackets(&address))), ("Meta", json!(fields.meta("NodeMeta")?))];
@@ -132,7 +132,7 @@ fn node_fields(fields: &mut Fields) -> Result<Map<String, Value>, Refusal> {
     Ok(all.map(|(name, value)| (name.to_owned(), value)).collect())
 }
 
-/// The program with that id at `node`.
+/// Finds the instance with this ID on `node`.
 async fn program_at(state: &State, node: &str, id: &str) -> Result<Place, Refusal> {
     let is_meant = |program: &&Program| is_at(&program.more, node, id);
     let places = |known: &Snapshot| known.programs.iter().filter(is_meant).map(Place::of).collect();
@@ -145,7 +145,7 @@ fn missing_service(id: &str) -> Refusal {
     Refusal::failed(format!("Missing service registration: {id}"))
 }
 
-/// Removes a service, or else a check, or else the node with all on it. This is the operator's way: it ignores owners.
+/// Removes a service, or else a check, or else the whole node. This route is for operators, so it ignores owners.
 async fn deregister(state: State, caller: Caller, body: Bytes) -> Result<Json<bool>, Refusal> {
     let mut fields = Fields::read(&body)?;
     let (node, service, check) =

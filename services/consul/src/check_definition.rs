@@ -96,8 +96,8 @@ fn id_and_name(fields: &mut Fields) -> Result<(String, String), Refusal> {
     Ok((either.clone(), name.unwrap_or(either)))
 }
 
-/// Reads the rest of a check. One without `HTTP`, `TCP` and `TTL` is static: it keeps its status, for which `default_status`
-/// may stand in.
+/// Parses the rest of a check. A check without `HTTP`, `TCP` and `TTL` is static: it keeps its status, which defaults to
+/// `default_status`.
 fn spec(
     mut fields: Fields,
     id: String,

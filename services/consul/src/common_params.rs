@@ -15,7 +15,8 @@ use serde_json::Value;
 const TENANCY: [(&str, &str, &str); 2] =
     [("ns", "X-Consul-Namespace", "Namespace"), ("partition", "X-Consul-Partition", "Partition")];
 
-/// Refuses what no route can honour, and applies `cached` and `pretty` to the response. Extracting [`Asked`] checks `dc`.
+/// Rejects parameters that no route supports, and applies `cached` and `pretty` to the response. Extracting [`Asked`] checks
+/// `dc`.
 pub(crate) async fn apply(asked: Asked, request: Request, next: Next) -> Result<Response, Refusal> {
     check(&asked, request.headers())?;
     let mut response = next.run(request).await;

@@ -1,4 +1,4 @@
-//! A key of Consul's as it stands in ours: a line of JSON that says what belongs to it, and the value behind that.
+//! The stored form of a Consul key: a line of JSON metadata, followed by the value.
 
 use crate::answer::Refusal;
 use base64::Engine;
@@ -8,13 +8,13 @@ use client::{Client, Error, Expect, Range, Record, Revision, Transacted, Transac
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// All of Consul's keys begin so, which puts them into one shard.
+/// The prefix of all Consul keys, which puts them into one shard.
 const KEYS: &str = "{consul}/kv/";
 
-/// This changes with every removal: its revision is that of the last one.
+/// Every delete writes this key, so its revision is that of the last delete.
 pub(crate) const REMOVALS: &str = "{consul}/removals";
 
-/// What belongs to a key beside its value.
+/// A key's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct About {
@@ -60,7 +60,7 @@ impl Entry {
         if self.about.created == 0 { self.revision.0 } else { self.about.created }
     }
 
-    /// That nobody has written it since.
+    /// The condition that the key has not been written since it was read.
     pub(crate) fn unchanged(found: Option<&Self>) -> Expect {
         found.map_or(Expect::Absent, |entry| Expect::Exactly {
             version: entry.version,
@@ -83,7 +83,7 @@ impl Entry {
 }
 
 impl About {
-    /// What is stored for it with a value.
+    /// Encodes the metadata and `value` for storage.
     pub(crate) fn with(&self, value: &[u8]) -> Vec<u8> {
         let mut bytes = serde_json::to_vec(self).expect("numbers and strings are always JSON");
         bytes.push(b'\n');
@@ -92,12 +92,12 @@ impl About {
     }
 }
 
-/// Where a key of Consul's is stored.
+/// The storage key of a Consul key.
 pub(crate) fn key_of(key: &str) -> String {
     format!("{KEYS}{key}")
 }
 
-/// A key as it is.
+/// Reads a key.
 pub(crate) async fn entry(keys: &Client, key: &str) -> Result<Option<Entry>, Refusal> {
     let found = keys.get(key_of(key)).await?;
     found.map(|found| Entry::read(&found.bytes, found.version, found.revision)).transpose()
@@ -113,8 +113,8 @@ pub(crate) async fn list(keys: &Client, prefix: &str, limit: usize) -> Result<Ve
     records.into_iter().map(entry).collect()
 }
 
-/// Whether a transaction has taken effect. Where that is not known the caller tries again, if it `may_repeat`; else it fails, as
-/// the next try would take this one's change for another's and answer that nothing was written.
+/// Whether a transaction took effect. An unknown outcome returns false, for a retry, if `may_repeat` is set. Otherwise it is
+/// an error, because a retry would mistake its own change for a conflict.
 pub(crate) fn done(committed: Result<Transacted, Error>, may_repeat: bool) -> Result<bool, Refusal> {
     match committed {
         Ok(done) => Ok(done.held),
@@ -123,7 +123,7 @@ pub(crate) fn done(committed: Result<Transacted, Error>, may_repeat: bool) -> Re
     }
 }
 
-/// Removes a key with a transaction that does more.
+/// Adds the deletion of a key to a transaction.
 pub(crate) fn removing(transaction: Transaction, key: &str) -> Transaction {
     transaction.delete(key_of(key)).put(REMOVALS, "")
 }
@@ -132,7 +132,7 @@ pub(crate) fn removing(transaction: Transaction, key: &str) -> Transaction {
 mod tests {
     use super::*;
 
-    /// Any value comes back, and its layout does not drift.
+    /// Any value round-trips, and the stored layout is stable.
     #[test]
     fn values_are_kept() {
         let about = About { flags: 7, session: Some("s".into()), ..About::default() };
@@ -144,7 +144,7 @@ mod tests {
         assert!(Entry::read(&Bytes::from_static(b"plain"), Version(1), Revision(9)).is_err());
     }
 
-    /// A write that may have taken effect is tried again only where that does no harm.
+    /// A write with an unknown outcome is retried only if it is idempotent.
     #[test]
     fn unknown_writes_are_told() {
         let unknown = || Err(Error::Indeterminate { attempts: 1, last: "no answer".into() });

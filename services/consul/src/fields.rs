@@ -12,7 +12,7 @@ use std::time::Duration;
 pub(crate) struct Fields(BTreeMap<String, (String, Value)>);
 
 impl Fields {
-    /// What a body says; nothing, where it is empty.
+    /// Parses a request body; an empty body has no fields.
     pub(crate) fn read(body: &[u8]) -> Result<Self, Refusal> {
         if body.trim_ascii().is_empty() {
             return Ok(Self::default());
@@ -34,7 +34,7 @@ impl Fields {
         Ok(Self(by_plain_name))
     }
 
-    /// A field's value as it is. Clients write `null` for what they do not say.
+    /// Takes a field's raw value. Clients send `null` for unset fields.
     pub(crate) fn any(&mut self, name: &str) -> Option<Value> {
         self.0.remove(&plain(name)).map(|(_, value)| value).filter(|value| !value.is_null())
     }
@@ -65,7 +65,7 @@ impl Fields {
         self.take_as(name, "a list of strings")
     }
 
-    /// Names that belong to the caller, as they are.
+    /// An object whose keys are user-defined and keep their spelling.
     pub(crate) fn map(&mut self, name: &str) -> Result<Map<String, Value>, Refusal> {
         match self.any(name) {
             None => Ok(Map::new()),
@@ -74,7 +74,7 @@ impl Fields {
         }
     }
 
-    /// The same, with strings for values.
+    /// Like `map`, with string values.
     pub(crate) fn meta(&mut self, name: &str) -> Result<BTreeMap<String, String>, Refusal> {
         let meta = Value::Object(self.map(name)?);
         serde_json::from_value(meta).map_err(|_| wrong(name, "an object of strings"))
@@ -207,7 +207,7 @@ mod tests {
         assert_eq!([500, 1_500, 60_000, 7_200_000].map(format_time), ["500ms", "1.5s", "1m0s", "2h0m0s"]);
     }
 
-    /// Clients write names as they like; what is of the wrong kind is said by its name.
+    /// Field names match in any case, and a type error names the field.
     #[test]
     fn names_have_any_case() {
         let body = br#"{"Name":"web","service_id":"1","TAGS":["a"],"Port":80,"Meta":{"Keep_Me":"x"},"check":null,"ttl":"5s"}"#;

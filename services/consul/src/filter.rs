@@ -1,4 +1,4 @@
-//! `?filter=`: which rows a caller wants, as `"v2" in ServiceTags and ServicePort != 80`.
+//! Filter expressions for `?filter=`, such as `"v2" in ServiceTags and ServicePort != 80`.
 //!
 //! ```text
 //! either := both ("or" both)*           both := one ("and" one)*
@@ -13,10 +13,10 @@ use serde_json::Value;
 use std::iter::Peekable;
 use std::vec::IntoIter;
 
-/// No filter is longer, in bytes.
+/// The maximum length of a filter, in bytes.
 const BYTES_MAX: usize = 4 << 10;
 
-/// No filter has more brackets and `not` within each other.
+/// The maximum nesting of parentheses and `not`.
 const DEPTH_MAX: usize = 64;
 
 /// See the module.
@@ -31,7 +31,7 @@ pub(crate) enum Filter {
     Matches(Selector, Regex),
 }
 
-/// The way to a value in a row.
+/// The path to a value in a row.
 type Selector = Vec<String>;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -42,10 +42,10 @@ enum Token {
 }
 
 impl Filter {
-    /// The filter that a text describes.
+    /// Parses a filter expression.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the syntax error.
     pub(crate) fn read(text: &str) -> Result<Self, String> {
         if text.len() > BYTES_MAX {
             return Err(format!("it is longer than {BYTES_MAX} bytes"));
@@ -58,10 +58,10 @@ impl Filter {
         }
     }
 
-    /// Whether a row is wanted.
+    /// Whether a row matches.
     ///
     /// # Errors
-    /// Where rows have no such field.
+    /// If a selector names a field that rows do not have.
     pub(crate) fn wants(&self, row: &Value) -> Result<bool, String> {
         Ok(match self {
             Self::All(of) => {
@@ -108,7 +108,7 @@ fn text_of(value: &Value) -> String {
     }
 }
 
-/// The value at the end of a way. Rows have the same fields; further down, what somebody may have said can be missing.
+/// The value at a selector's path. All rows have the same top-level fields; nested fields are optional.
 fn find<'a>(row: &'a Value, at: &[String]) -> Result<Option<&'a Value>, String> {
     let (first, rest) = at.split_first().expect("a selector has a name");
     let found = row.get(first).ok_or_else(|| format!("Selector {:?} is not valid", at.join(".")))?;
@@ -140,7 +140,7 @@ impl Reading {
     fn one(&mut self) -> Result<Filter, String> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
-            return Err(format!("more than {DEPTH_MAX} parts are within each other"));
+            return Err(format!("nesting is deeper than {DEPTH_MAX} levels"));
         }
         let one = if self.skip("not") {
             Filter::Not(Box::new(self.one()?))
@@ -255,7 +255,7 @@ fn tokens(text: &str) -> Result<Vec<Token>, String> {
                 |letter: char| letter.is_alphanumeric() || matches!(letter, '_' | '.' | '-' | ':' | '/');
             let length = rest.find(|letter| !is_of_word(letter)).unwrap_or(rest.len());
             if length == 0 {
-                return Err(format!("{first:?} stands where nothing begins"));
+                return Err(format!("unexpected character {first:?}"));
             }
             tokens.push(Token::Word(rest[..length].to_owned()));
             length
@@ -265,7 +265,7 @@ fn tokens(text: &str) -> Result<Vec<Token>, String> {
     Ok(tokens)
 }
 
-/// What stands in quotes, and how long it is with the last one.
+/// Parses a quoted string; returns it and its length including the closing quote.
 fn quoted(text: &str, quote: char) -> Result<(String, usize), String> {
     let (mut value, mut letters) = (String::new(), text.char_indices());
     while let Some((at, letter)) = letters.next() {

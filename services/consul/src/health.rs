@@ -1,4 +1,4 @@
-//! `/v1/health`: how well programs and nodes are.
+//! `/v1/health`: the health of service instances and nodes.
 
 use crate::answer::{Indexed, Refusal};
 use crate::asked::Asked;
@@ -22,13 +22,13 @@ pub(crate) fn routes() -> DoorRoutes<State> {
         .route("GET /v1/health/node/{*node}", of_node, "List a node's checks")
 }
 
-/// Who takes part in a service mesh: nobody.
+/// Always an empty list: there is no service mesh.
 pub(crate) async fn nobody(state: State, asked: Asked) -> Result<Indexed, Refusal> {
     asked.filter()?;
     state.answer(&asked, Of::Service("connect"), |_| Ok(json!([]))).await
 }
 
-/// The rows that the caller's filter wants.
+/// The rows that match the request's filter.
 pub(crate) fn filtered(asked: &Asked, rows: impl Iterator<Item = Value>) -> Result<Vec<Value>, Refusal> {
     let filter = asked.filter()?;
     let mut wanted = Vec::new();
@@ -83,7 +83,7 @@ pub(crate) async fn answer_for_service(
     state.answer(asked, of, tell).await
 }
 
-/// Whether a program has all tags that are asked for, is at a node with that meta data, and in this cluster.
+/// Whether an instance has all requested tags and node metadata, and the request is for this cluster.
 pub(crate) fn is_asked_for(asked: &Asked, program: &Program, known: &Snapshot) -> bool {
     let tags = &program.instance.registration.tags;
     let has_tag = |wanted: &str| tags.iter().any(|tag| tag.to_lowercase() == wanted.to_lowercase());
@@ -92,7 +92,7 @@ pub(crate) fn is_asked_for(asked: &Asked, program: &Program, known: &Snapshot) -
         && !is_for_peer(asked)
 }
 
-/// Whether a node has the meta data that is asked for.
+/// Whether a node has the requested metadata.
 pub(crate) fn has_meta(asked: &Asked, node: &str, known: &Snapshot) -> bool {
     asked.all("node-meta").all(|wanted| {
         let (name, value) = wanted.split_once(':').unwrap_or((wanted, ""));

@@ -18,13 +18,13 @@ use service_host::DoorRoutes;
 use std::time::Duration;
 use tokio::time::{timeout, timeout_at};
 
-/// No value is longer, in bytes.
+/// The maximum size of a value, in bytes.
 const VALUE_BYTES_MAX: usize = 512 << 10;
 
-/// So many keys are removed in one transaction.
+/// The number of keys deleted per transaction.
 const REMOVED_AT_ONCE: usize = 500;
 
-/// A read that may be stale waits so long for the leader before it asks any replica.
+/// How long a stale read waits for the leader before it tries any replica.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) fn routes() -> DoorRoutes<State> {
@@ -46,7 +46,7 @@ async fn removed(keys: &Client) -> Result<u64, Refusal> {
     Ok(keys.get(REMOVALS).await?.map_or(1, |found| found.revision.0))
 }
 
-/// What is found at or below a key, and the revision of its last change.
+/// The entries at or below a key, and the revision of their last change.
 struct Found {
     index: u64,
     entries: Vec<(String, Entry)>,
@@ -62,7 +62,7 @@ async fn find(keys: &Client, key: &str, below: bool) -> Result<Found, Refusal> {
             has_leader: true,
         });
     }
-    // Removals that come after this are news.
+    // Read this first, so that a later delete counts as a change.
     let removed = removed(keys).await?;
     let entries = if below { list(keys, key, usize::MAX).await? } else { Vec::new() };
     let index = entries.iter().map(|(_, entry)| entry.revision.0).fold(removed, u64::max);
@@ -119,7 +119,7 @@ fn body(entries: Vec<(String, Entry)>, key: &str, asked: &Asked) -> Response {
     match entries.first() {
         None => StatusCode::NOT_FOUND.into_response(),
         Some((_, entry)) if asked.says("raw") && !asked.says("recurse") => {
-            // Never as a page that a browser would run.
+            // Prevent browsers from executing the value as a page.
             let headers = [
                 (CONTENT_TYPE, "text/plain; charset=utf-8"),
                 (X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -131,7 +131,7 @@ fn body(entries: Vec<(String, Entry)>, key: &str, asked: &Asked) -> Response {
     }
 }
 
-/// Names, those with the separator behind the prefix up to there, and each once.
+/// Truncates each name after the first separator that follows the prefix, and removes duplicates.
 fn folded<'a>(names: impl Iterator<Item = &'a str>, prefix: &str, separator: &str) -> Vec<&'a str> {
     let fold = |name: &'a str| match name[prefix.len()..].find(separator) {
         Some(at) if !separator.is_empty() => &name[..prefix.len() + at + separator.len()],

@@ -1,4 +1,4 @@
-//! The keys as a transaction of Consul's sees them: what it has read from the cluster, with its own changes on top.
+//! A Consul transaction's view of the keys: its reads from the cluster, overlaid with its own writes.
 
 use crate::answer::Refusal;
 use crate::entry::{About, Entry, REMOVALS, entry, key_of, list};
@@ -107,7 +107,7 @@ impl<'a> TxnDraft<'a> {
         Ok(found)
     }
 
-    /// The transaction that confirms that all reads are true of one moment; `None` for a single read.
+    /// The transaction that confirms that all reads form a consistent snapshot; `None` for a single read.
     pub(crate) fn validation(&self) -> Option<Transaction> {
         (self.slots.len() + self.conditions.len() > 1).then(|| self.guarded())
     }

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// A request that other writers keep overtaking fails after this time.
+/// A request that keeps conflicting with other writers fails after this time.
 const CONTENTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Consul's verbs for keys, by their names in `/v1/txn`.
@@ -64,7 +64,7 @@ pub(crate) struct OpResult {
     pub(crate) entry: Entry,
 }
 
-/// What a list of operations came to. If there are errors, nothing was written.
+/// The result of a list of operations. If there are errors, nothing was written.
 pub(crate) struct TxnOutcome<'a> {
     pub(crate) results: Vec<OpResult>,
     /// With the position of the operation.
@@ -100,7 +100,7 @@ pub(crate) async fn execute<'a>(
             let commit = match (outcome.errors.is_empty(), operations.len()) {
                 (true, _) => outcome.draft.commit(),
                 (false, 1) => None,
-                // Errors of several operations must be true of one moment, too.
+                // The errors of several operations must also come from a consistent snapshot.
                 (false, _) => outcome.draft.validation(),
             };
             let Some(commit) = commit else { return Ok(outcome) };

@@ -1,12 +1,12 @@
-//! What programs ask of Consul, by its own HTTP paths at a door of their own: the registry, keys, and sessions that lock them.
+//! Consul's HTTP API on its own listener: the registry, keys, and sessions that lock keys.
 //!
 //! ```text
 //!   /v1/agent  /v1/catalog  /v1/health ──▶ the registry, the same that /v1/registry and the DNS show
 //!   /v1/kv  /v1/txn  /v1/session       ──▶ keys in the space consul, all in one shard: they have one order, as there
 //! ```
-//! There is no agent beside each program: every node answers for one agent called `flotilla`, which lives as long as the cluster.
-//! What is asked and answered follows Consul's API documentation, version 1.21; ACLs, several datacenters and the service mesh
-//! are not there, and say so.
+//! There are no per-machine agents: every node serves one agent called `flotilla`, which lives as long as the cluster.
+//! Requests and responses follow Consul's API documentation, version 1.21. ACLs, multiple datacenters and the service mesh
+//! are not supported, and their routes say so.
 
 mod agent;
 mod agent_checks;
@@ -47,7 +47,7 @@ use axum::routing::any;
 use service_host::{Door, DoorRoutes, Host, Parts, Right, Service, Settings, Task, with_state};
 use state::State;
 
-/// How long a connection may be silent, in ms: longer than callers wait for news.
+/// The idle timeout of a connection, in ms: longer than a blocking query can wait.
 const IDLE_MS_MAX: u64 = 900_000;
 
 /// Makes the service for the binary's catalog.
@@ -55,7 +55,7 @@ pub fn service() -> impl Service {
     Consul
 }
 
-/// The service.
+/// The Consul-compatible API service.
 #[derive(Clone, Copy, Debug)]
 pub struct Consul;
 

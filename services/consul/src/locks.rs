@@ -11,11 +11,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// A key for each that a session holds, below its id, with the session's [`ReleasePolicy`].
+/// One key per lock that a session holds, under the session's id, with its [`ReleasePolicy`].
 const HELD: &str = "{consul}/held/";
 
-/// A key for each that is in its lock delay. The value is the delay's end in cluster time, in decimal ms. The key's own TTL only
-/// cleans up, as it can be a second late.
+/// One key per Consul key in its lock delay. The value is the delay's end in cluster time, in decimal ms. The key's own TTL
+/// only cleans up, as it can be a second late.
 const DELAYS: &str = "{consul}/delays/";
 
 pub(crate) fn held_key(id: &str, key: &str) -> String {
@@ -71,8 +71,10 @@ impl<'a> EndedSession<'a> {
         let (keys, at, held) = (self.keys, key_of(key), held_key(self.id, key));
         loop {
             let Some(record) = keys.get(&held).await? else { return Ok(()) };
-            let ReleasePolicy { deletes, delay_ms } = serde_json::from_slice(&record.bytes)
-                .map_err(|error| Refusal::failed(format!("what becomes of {key} is not known: {error}")))?;
+            let ReleasePolicy { deletes, delay_ms } =
+                serde_json::from_slice(&record.bytes).map_err(|error| {
+                    Refusal::failed(format!("cannot decode the release policy of {key}: {error}"))
+                })?;
             let found = entry(keys, key).await?;
             let mut write = keys.transaction().when(&at, Entry::unchanged(found.as_ref())).delete(&held);
             if let Some(entry) = found.filter(|entry| entry.about.session.as_deref() == Some(self.id)) {
@@ -103,7 +105,7 @@ pub(crate) async fn release_orphans(keys: &Client, alive: &BTreeSet<String>) -> 
     for record in keys.scan(Range::prefix(HELD)).collect(usize::MAX).await? {
         let name = String::from_utf8_lossy(&record.key[HELD.len()..]).into_owned();
         let Some((id, key)) = name.split_once('/') else { continue };
-        // One that began since the list was made is not on it.
+        // A session created after the listing is missing from it.
         if !alive.contains(id) && find(keys, id).await?.is_none() {
             EndedSession::new(keys, id).release(key).await?;
         }

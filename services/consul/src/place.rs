@@ -1,8 +1,8 @@
-//! Where programs and machines are in the registry.
+//! Identifies an instance or a machine in the registry.
 
 use service_registry::{Program, Subject};
 
-/// Where something is in the registry.
+/// The instance or machine that a check belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     /// `None` for a machine.

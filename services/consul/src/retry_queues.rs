@@ -1,7 +1,8 @@
 //! Queues for writes that have lost a race for a key.
 //!
-//! Every write of a key reads it first and commits if it is unchanged. If all that lose tried again at once, a busy key would cost
-//! attempts in proportion to the square of its writers, and some would starve. So each node retries one at a time, in FIFO order.
+//! Every write reads its key first and commits only if the key is unchanged. If all losers retried at once, attempts on a
+//! busy key would grow with the square of its writers, and some would starve. So each node retries one write at a time, in
+//! FIFO order.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use tokio::sync::{Mutex, MutexGuard};

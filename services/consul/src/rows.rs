@@ -1,4 +1,4 @@
-//! The registry's programs and checks as rows of Consul's.
+//! Renders the registry's instances and checks as Consul's JSON objects.
 
 use crate::fields::format_time;
 use serde_json::{Map, Value, json};
@@ -11,17 +11,17 @@ use std::net::IpAddr;
 /// The only datacenter.
 pub(crate) const DATACENTER: &str = "dc1";
 
-/// The node that all programs are at of which nobody has said another: the cluster itself, as one agent.
+/// The default node of an instance: the cluster itself, acting as one agent.
 pub(crate) const NODE: &str = "flotilla";
 
-/// The check that each node of Consul's has.
+/// The check that every Consul node has.
 pub(crate) const ALIVE: &str = "serfHealth";
 
-/// Checks of these names say that somebody looks after a program, or a node.
+/// The IDs of the checks that put a service or a node into maintenance.
 pub(crate) const MAINTENANCE: &str = "_service_maintenance:";
 pub(crate) const NODE_MAINTENANCE: &str = "_node_maintenance";
 
-/// What is remembered beside a program for Consul's clients.
+/// Extra fields stored with an instance for Consul's clients.
 pub(crate) const AT_NODE: &str = "Node";
 pub(crate) const ID: &str = "ID";
 
@@ -54,17 +54,17 @@ pub(crate) fn is_at(fields: &Map<String, Value>, node: &str, id: &str) -> bool {
     fields.get(AT_NODE).is_some_and(|own| own == node) && fields.get(ID).is_some_and(|own| own == id)
 }
 
-/// The node that a program is at.
+/// The node that an instance is on.
 pub(crate) fn node_of(program: &Program) -> &str {
     program.more.get(AT_NODE).and_then(Value::as_str).unwrap_or(NODE)
 }
 
-/// A program's name among those at its node.
+/// An instance's ID, which is unique on its node.
 pub(crate) fn id_of(program: &Program) -> &str {
     program.more.get(ID).and_then(Value::as_str).unwrap_or(&program.instance.instance)
 }
 
-/// What there is to tell of a service beside its own fields, whatever was given.
+/// A service's pass-through fields, with defaults for those that were not given.
 fn given(program: &Program) -> Map<String, Value> {
     let mut fields: Map<String, Value> = [
         ("Kind", json!("")),
@@ -116,7 +116,7 @@ pub(crate) fn catalog_service(program: &Program, known: &Snapshot, here: IpAddr)
     Value::Object(row)
 }
 
-/// A node. `here` is where the caller has reached the cluster.
+/// A node's JSON object. `here` is the address at which the caller reached the cluster.
 pub(crate) fn node(name: &str, known: &Snapshot, here: IpAddr) -> Value {
     let more = known.machines.get(name).map(|machine| &machine.more);
     let said = |field: &str| more.and_then(|more| more.get(field)).cloned();
@@ -140,12 +140,12 @@ pub(crate) fn nodes(known: &Snapshot) -> impl Iterator<Item = &str> {
     [NODE].into_iter().chain(others.into_iter().filter(|name| *name != NODE))
 }
 
-/// The node called `name`, or else so in another letter case.
+/// The node called `name`, preferring an exact match to a case-insensitive one.
 pub(crate) fn node_named<'a>(known: &'a Snapshot, name: &str) -> Option<&'a str> {
     nodes(known).filter(|node| node.eq_ignore_ascii_case(name)).min_by_key(|node| *node != name)
 }
 
-/// A check of a program, or of its node.
+/// The JSON object of an instance's or a node's check.
 pub(crate) fn check(node: &str, id: &str, program: Option<&Program>, checked: &Checked) -> Value {
     let said = |field: &str| checked.more.get(field).cloned();
     let time = |field: &str, time_ms: u64| {
@@ -183,7 +183,7 @@ pub(crate) fn machine_checks(name: &str, machine: &str, known: &Snapshot) -> Vec
     own.map(|(id, checked)| check(name, id, None, checked)).collect()
 }
 
-/// The same, after the check that each agent has.
+/// Like `machine_checks`, preceded by the check that every agent has.
 pub(crate) fn node_checks(name: &str, machine: &str, known: &Snapshot) -> Vec<Value> {
     let alive = is_agent(name).then(|| {
         json!({
@@ -195,7 +195,7 @@ pub(crate) fn node_checks(name: &str, machine: &str, known: &Snapshot) -> Vec<Va
     alive.into_iter().chain(machine_checks(name, machine, known)).collect()
 }
 
-/// The checks of a program.
+/// The checks of an instance.
 pub(crate) fn program_checks(program: &Program) -> impl Iterator<Item = Value> {
     program.checks.iter().map(move |(id, checked)| check(node_of(program), id, Some(program), checked))
 }
@@ -212,7 +212,7 @@ fn fields(value: Value) -> Map<String, Value> {
     }
 }
 
-/// An id that is the same for a name at every node.
+/// A UUID derived from `name`, equal on all nodes.
 fn uuid_of(name: &str) -> String {
     let half = |seed: u64| {
         name.bytes().fold(seed, |sum, byte| (sum ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
@@ -220,7 +220,7 @@ fn uuid_of(name: &str) -> String {
     uuid(u128::from(half(0xcbf2_9ce4_8422_2325)) << 64 | u128::from(half(0x9e37_79b9_7f4a_7c15)))
 }
 
-/// 128 bits as people write them.
+/// Formats 128 bits as a UUID.
 pub(crate) fn uuid(bits: u128) -> String {
     let digits = format!("{bits:032x}");
     [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-")

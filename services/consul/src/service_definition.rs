@@ -10,8 +10,8 @@ use service_registry::{Registration, without_brackets};
 /// Consul's limit of a weight, which an SRV record must hold.
 const WEIGHT_MAX: u32 = u16::MAX as u32;
 
-/// The registration in `fields`, and what is stored beside it. The caller has taken the name, the ID and the checks; any field
-/// that is left over is refused. A service without an address gets `default_address`.
+/// Parses the registration and its extra fields from `fields`. The caller has taken the name, the ID and the checks; any
+/// unknown field is rejected. A service without an address gets `default_address`.
 pub(crate) fn registration_of(
     mut fields: Fields,
     default_address: &str,

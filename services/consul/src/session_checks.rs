@@ -14,7 +14,7 @@ pub(crate) struct SessionCheck {
     pub(crate) node: String,
 }
 
-/// What linearizable reads have found out about a [`SessionCheck`].
+/// The result of linearizable reads of a [`SessionCheck`].
 pub(crate) struct CheckReading {
     /// `None` if the check exists in none of the places that were read.
     pub(crate) status: Option<Status>,
@@ -27,7 +27,7 @@ impl SessionCheck {
         self.name == ALIVE && self.node == NODE
     }
 
-    /// The status in this node's catalogue, which may be old.
+    /// The status in this node's catalogue, which may be stale.
     pub(crate) fn cached_status(&self, catalogue: &Catalogue) -> Option<Status> {
         let known = catalogue.with_check_named(&self.name);
         let own = known.machines.get(&self.node).and_then(|machine| machine.checks.get(&self.name));

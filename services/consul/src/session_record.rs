@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 
 pub(crate) const SESSIONS: &str = "{consul}/sessions/";
 
-/// What becomes of a key once its session has ended.
+/// What happens to a locked key when its session ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReleasePolicy {
-    /// It is removed, and not only released.
+    /// Whether the key is deleted instead of released.
     pub(crate) deletes: bool,
-    /// For how long no session may lock it then.
+    /// The lock delay, during which no session can lock the key.
     pub(crate) delay_ms: u64,
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct Session {
     #[serde(default)]
     pub(crate) lock_delay_ns: Option<u64>,
     pub(crate) ttl: String,
-    /// The lease that it lives by; 0 where it lives until it is destroyed.
+    /// The session's lease; 0 if it has no TTL.
     pub(crate) lease: u64,
 }
 
@@ -93,7 +93,7 @@ pub(crate) async fn all(keys: &Client) -> Result<Vec<(String, Session, u64)>, Re
 mod tests {
     use super::*;
 
-    /// A session that an older release stored reads as it did there.
+    /// A session stored by an older release keeps its meaning.
     #[test]
     fn older_sessions_are_read() {
         let stored = r#"{"name":"n","node":"flotilla","checks":["serfHealth"],

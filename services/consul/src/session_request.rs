@@ -20,7 +20,7 @@ const TTL_MULTIPLIER: u32 = 2;
 const LOCK_DELAY_DEFAULT: Duration = Duration::from_secs(15);
 const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
 
-/// Consul reads a lock delay of fewer nanoseconds than this as so many seconds.
+/// Consul interprets a numeric lock delay below this as seconds instead of nanoseconds.
 const LOCK_DELAY_NS_MIN: f64 = 1_000.0;
 
 /// The most checks of one session; creating it reads each of them.

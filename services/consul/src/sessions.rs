@@ -92,7 +92,7 @@ async fn renew(state: State, Path(id): Path<String>) -> Result<Json<Value>, Refu
     Ok(Json(json!([session.row(&id, revision)])))
 }
 
-/// The sessions that are meant, among all or the one with that `id`, once that is news to the caller.
+/// Runs a possibly blocking query for the matching sessions, among all or only the one with `id`.
 async fn rows(
     state: &State,
     asked: &Asked,
@@ -139,7 +139,7 @@ async fn list(state: State, asked: Asked) -> Result<Indexed, Refusal> {
 
 /// Ends a session and releases its keys.
 async fn end(keys: &Client, id: &str) -> Result<(), Refusal> {
-    // From here on it can lock nothing any more.
+    // After this delete the session can acquire no more locks.
     match keys.delete(session_key(id)).await {
         Ok(_) | Err(Error::NotFound) => {}
         Err(error) => return Err(error.into()),

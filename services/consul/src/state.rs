@@ -1,4 +1,4 @@
-//! What every request needs: the registry, the keys, and whose turn it is to ask which.
+//! State shared by all request handlers: the registry, its local cache, the keys and the blocking queries.
 
 use crate::answer::{Indexed, Refusal};
 use crate::asked::{Asked, count_after, index_of};
@@ -16,12 +16,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// See the module. Clones are cheap and the same.
+/// See the module. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
 pub(crate) struct State {
     pub(crate) host: Host,
     pub(crate) registry: Registry,
-    /// What this node has heard of the registry.
+    /// This node's cache of the registry.
     pub(crate) catalogue: Arc<Catalogue>,
     pub(crate) waiters: Arc<Waiters>,
     pub(crate) retries: Arc<RetryQueues>,
@@ -30,7 +30,7 @@ pub(crate) struct State {
 /// How long a lookup waits for the catalogue to show a new registration before it lists the whole registry.
 const CATALOGUE_WAIT_MAX: Duration = Duration::from_millis(200);
 
-/// Which programs an answer is about.
+/// Which instances a query covers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Of<'a> {
     All,
@@ -57,7 +57,7 @@ impl State {
         }
     }
 
-    /// Hears of the registry's changes.
+    /// Keeps the catalogue up to date; returns only on error.
     pub(crate) async fn follow(&self) -> Error {
         self.catalogue.follow(&self.host.client().space(SPACE)).await
     }
@@ -67,7 +67,7 @@ impl State {
         self.host.space()
     }
 
-    /// The registry as it is.
+    /// Reads the registry from the cluster.
     pub(crate) async fn known(&self, of: Of<'_>) -> Result<Snapshot, Error> {
         match of {
             Of::All => self.registry.snapshot().await,
@@ -75,7 +75,7 @@ impl State {
         }
     }
 
-    /// What `find` finds in the catalogue, now or in a moment.
+    /// Polls the catalogue with `find`, waiting briefly for a result.
     pub(crate) async fn await_cached<T>(&self, find: impl Fn(&Catalogue) -> Option<T>) -> Option<T> {
         let (mut changes, deadline) = (self.catalogue.changes(), Instant::now() + CATALOGUE_WAIT_MAX);
         loop {
@@ -100,7 +100,7 @@ impl State {
         }
     }
 
-    /// The registry as this node has heard of it.
+    /// Reads the registry from this node's cache.
     fn heard(&self, of: Of<'_>) -> Result<Snapshot, Error> {
         match of {
             Of::All => Ok(self.catalogue.snapshot()),
@@ -108,12 +108,13 @@ impl State {
         }
     }
 
-    /// Programs with the machines that they may be at, which change seldom.
+    /// Combines instances with the cached machines, which rarely change.
     fn beside_machines(&self, programs: Vec<Program>) -> Snapshot {
         Snapshot { programs, machines: self.catalogue.machines(), ..Snapshot::default() }
     }
 
-    /// Answers with what `tell` makes of the registry, once that is news to the caller.
+    /// Runs a possibly blocking query: responds with `tell`'s rendering of the registry once it differs from the caller's
+    /// last response.
     pub(crate) async fn answer(
         &self,
         asked: &Asked,
@@ -139,7 +140,7 @@ impl State {
                 if matches!(of, Of::Service(service) if !self.catalogue.has_changed(service, &mut cursor)) {
                     continue;
                 }
-                // Only what makes another answer is worth a look at the cluster.
+                // Read from the cluster only if the cache suggests a different response.
                 if tell(&self.heard(of)?)? != value {
                     break;
                 }

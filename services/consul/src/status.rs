@@ -1,4 +1,4 @@
-//! `/v1/status`, and what is there of Consul beside its registry and keys: nothing, and that is said.
+//! `/v1/status`, and rejections for Consul's ACL routes.
 
 use crate::answer::Refusal;
 use crate::state::State;
@@ -18,7 +18,7 @@ pub(crate) fn routes() -> DoorRoutes<State> {
         .route("ANY /v1/agent/token/{kind}", no_acl, "Refused: there are no ACLs")
 }
 
-/// Where the node answers that leads the cluster's controller.
+/// The HTTP address of the controller's leader.
 pub(crate) async fn leader_address(state: &State) -> Result<String, Refusal> {
     let cluster = state.host.client().cluster().await?;
     let leader = cluster.group(GroupId(0)).and_then(|group| group.leader);

@@ -50,7 +50,7 @@ async fn sweep_from_listing(state: &State, keys: &Client) -> Result<(), Refusal>
         let mut next_batch = pin!(watch.next());
         let batch = loop {
             suspects.extend(dependents.affected_by(state.catalogue.changed_checks(&mut cursor)));
-            // The catalogue's first listing makes all checks suspects again.
+            // The catalogue's first listing queues all checks again.
             if state.catalogue.is_known() {
                 end_failed(state, keys, &dependents, &suspects).await?;
             }
@@ -105,7 +105,7 @@ async fn end_failed(
             continue;
         }
         for id in ids {
-            // If the check has changed since the read, the catalogue makes it a suspect again.
+            // If the check has changed since the read, the catalogue queues it again.
             if !reading.guard(keys.transaction().delete(format!("{SESSIONS}{id}"))).commit().await?.held {
                 break;
             }

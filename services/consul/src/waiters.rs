@@ -1,4 +1,4 @@
-//! Blocking queries on keys and sessions. All of a node's share one watch, and a change wakes only those that it concerns.
+//! Blocking queries on keys and sessions. A node's queries share one watch, and a change wakes only the affected ones.
 //!
 //! A query subscribes, then reads, then waits. A wakeup only says that it should read again.
 
@@ -97,7 +97,7 @@ impl Waiters {
 }
 
 impl Subscription<'_> {
-    /// Ends once the keys may have changed since the subscription began or this last ended.
+    /// Returns once the keys may have changed since the subscription began or the last call returned.
     pub(crate) async fn changed(&mut self) {
         let receiver = self.receiver.as_mut().expect("a subscription has its receiver until it is dropped");
         receiver.changed().await.expect("a sender stays while it has receivers");
