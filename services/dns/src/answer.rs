@@ -9,7 +9,7 @@ use service_registry::{Program, Status};
 use std::collections::HashSet;
 use std::net::IpAddr;
 
-/// Nobody remembers an answer: the next moment may have another.
+/// Answers must not be cached, because they can change at any time.
 pub(crate) const TTL: u32 = 0;
 
 /// All instances have the same SRV priority.
@@ -34,11 +34,11 @@ const ALIASES_MAX: usize = 3;
 /// The longest string in a TXT record, in bytes.
 const TEXT_BYTES_MAX: usize = 255;
 
-/// What goes into an answer.
+/// The answer and additional sections of a response.
 #[derive(Debug, Default)]
 pub(crate) struct Records {
     pub(crate) answers: Vec<Record>,
-    /// The addresses of the names in `answers`.
+    /// The additional section: the addresses of the names in `answers`.
     pub(crate) beside: Vec<Record>,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct Records {
 #[derive(Clone, Copy)]
 pub(crate) struct Resolver<'a> {
     zone: &'a Zone,
-    /// Which instance comes first. It spreads the clients that use only the first record.
+    /// The round-robin offset of the first instance. It spreads the clients that use only the first record.
     turn: usize,
     aliases_left: usize,
 }
@@ -176,7 +176,7 @@ impl<'a> Resolver<'a> {
         next.and_then(|next| next.resolve(host, kind)).unwrap_or_default().answers
     }
 
-    /// At most `count_max` items, starting with the one whose turn it is.
+    /// At most `count_max` items, rotated by the round-robin offset.
     fn rotated<T>(self, mut items: Vec<T>, count_max: usize) -> Vec<T> {
         let first = self.turn % items.len().max(1);
         items.rotate_left(first);

@@ -1,4 +1,4 @@
-//! Where an instance or a node is reached, from its registration and the fields that the Consul endpoint stores beside it.
+//! The address of an instance or a node, from its registration and the extra fields that the Consul API stores.
 
 use hickory_proto::rr::{Name, RecordType};
 use serde_json::{Map, Value};
@@ -40,7 +40,7 @@ impl Target {
 }
 
 impl Endpoint {
-    /// `fields` are those of a service or a node of Consul's.
+    /// `fields` are the extra fields of a Consul service or node.
     pub(crate) fn new(address: &str, port: u16, fields: &Map<String, Value>) -> Option<Self> {
         let tagged = |tag: &str| {
             // A node's tagged address is a string, a service's an object.
@@ -78,7 +78,7 @@ impl Endpoint {
 mod tests {
     use super::*;
 
-    /// Brackets and the IPv4-mapped form do not hide an address, and what is no address is a host name or nothing.
+    /// Bracketed and IPv4-mapped addresses are recognised; anything else is a host name or invalid.
     #[test]
     fn addresses_are_read_in_every_form() {
         for (text, address) in [("[::1]", "::1"), ("::1", "::1"), ("::ffff:10.0.0.7", "10.0.0.7")] {

@@ -1,10 +1,10 @@
-//! The registry by DNS, under the names that Consul gives: `web.service.consul`.
+//! Serves the registry over DNS, with Consul's names: `web.service.consul`.
 //!
 //! ```text
-//!   datagram or frame ──▶ message ──▶ question ──▶ the registry's programs ──▶ records ──▶ as many as fit
+//!   datagram or frame ──▶ message ──▶ query name ──▶ registered instances ──▶ records ──▶ as many as fit
 //! ```
-//! Callers may remember nothing: every answer has a time to live of 0, and is what this node has heard of the registry, which
-//! is behind by as long as news takes.
+//! Every answer has a TTL of 0, so clients do not cache it. Answers come from this node's cache of the registry, which lags
+//! by the watch's latency.
 
 mod answer;
 mod endpoint;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use zone::Zone;
 
-/// No question is longer, in bytes. The first bytes of an HTTP request would be a longer one.
+/// The maximum size of a query, in bytes. The first bytes of an HTTP request decode to a larger length.
 const QUESTION_BYTES_MAX: u16 = 4_096;
 
 /// Makes the service for the binary's catalog.
@@ -28,7 +28,7 @@ pub fn service() -> impl Service {
     Dns
 }
 
-/// The service.
+/// The DNS service.
 #[derive(Clone, Copy, Debug)]
 pub struct Dns;
 
@@ -76,12 +76,12 @@ async fn answer(zone: Arc<Zone>, host: Host, datagram: Datagram) -> Result<(), F
     Ok(())
 }
 
-/// Answers one question after the other, each with its length before it.
+/// Serves length-prefixed queries on a TCP connection, one at a time.
 async fn talk(zone: Arc<Zone>, host: Host, mut connection: Connection) -> Result<(), Failure> {
     loop {
         let length = match connection.read_u16().await {
             Ok(length) if length <= QUESTION_BYTES_MAX => length,
-            // Somebody who speaks something else, or has nothing more to ask.
+            // The client speaks another protocol, or has closed the connection.
             _ => return Ok(()),
         };
         let mut question = vec![0; length.into()];

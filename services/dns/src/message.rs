@@ -1,4 +1,4 @@
-//! One message and its answer.
+//! Decodes one DNS query and builds its response.
 
 use crate::answer::{Records, Resolver, authority};
 use crate::question::Asked;
@@ -7,37 +7,37 @@ use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode}
 use hickory_proto::rr::rdata::opt::{ClientSubnet, EdnsCode, EdnsOption};
 use hickory_proto::rr::{DNSClass, RecordType};
 
-/// The longest answer by UDP, in bytes, for a client that asks for as much. HAProxy learns only of the instances in one datagram, so
-/// its operators raise the size far above what passes a link whole.
+/// The largest UDP response, in bytes, for a client that advertises as much. HAProxy learns only of the instances in one
+/// datagram, so its operators raise the size far above the MTU.
 const DATAGRAM_BYTES_MAX: u16 = 65_000;
 
-/// What every caller takes, in bytes.
+/// The size that every client accepts, in bytes.
 const DATAGRAM_BYTES_MIN: u16 = 512;
 
-/// The size of queries that the answers advertise: that much passes every link whole.
+/// The query size that responses advertise; it avoids fragmentation on any link.
 const ADVERTISED_BYTES: u16 = 1_232;
 
 /// The length of a message's header, and the bit in its third byte that marks a response.
 const HEADER_BYTES: usize = 12;
 const RESPONSE_BIT: u8 = 0x80;
 
-/// How long an answer may be.
+/// The size limit of a response, by transport.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Limit {
-    /// As the caller says, within reason.
+    /// The size that the client advertises, within bounds.
     Datagram,
     Frame,
 }
 
-/// The answer to `question`; `None` where it is none.
+/// The response to `question`; `None` if it is not a query.
 pub(crate) async fn answered(zone: &Zone, question: &[u8], limit: Limit) -> Option<Vec<u8>> {
     let Ok(question) = Message::from_vec(question) else {
-        // Whoever it was is told that it was not understood, if there is a number to say it by.
+        // Respond with `FORMERR` if the message has a header with an ID.
         let header = question.first_chunk::<HEADER_BYTES>().filter(|header| header[2] & RESPONSE_BIT == 0)?;
         let id = u16::from_be_bytes([header[0], header[1]]);
         return written(&Message::error_msg(id, OpCode::Query, ResponseCode::FormErr));
     };
-    // An answer to an answer might go on for ever.
+    // Responding to a response could loop forever.
     if question.metadata.message_type != MessageType::Query {
         return None;
     }
@@ -78,7 +78,7 @@ fn edns_for(query: &Edns) -> Edns {
     own
 }
 
-/// Puts into `answer` what the registry says.
+/// Resolves `query` from the registry and adds the records to `answer`.
 async fn ask(zone: &Zone, query: &Query, answer: &mut Message) -> ResponseCode {
     let (name, kind) = (query.name(), query.query_type());
     let asked = Asked::by(name, kind);
@@ -90,7 +90,7 @@ async fn ask(zone: &Zone, query: &Query, answer: &mut Message) -> ResponseCode {
         }
         _ => {}
     }
-    // Questions are numbered at random.
+    // Query IDs are random, so they serve as the round-robin offset.
     let records = Resolver::new(zone, answer.metadata.id.into()).resolve(name, kind);
     let code = if records.is_some() { ResponseCode::NoError } else { ResponseCode::NXDomain };
     let Records { answers, beside } = records.unwrap_or_default();
@@ -104,7 +104,8 @@ async fn ask(zone: &Zone, query: &Query, answer: &mut Message) -> ResponseCode {
     code
 }
 
-/// `answer` in at most `bytes_max` bytes: without what it has beside, then with fewer answers, and the word that there are more.
+/// Encodes `answer` in at most `bytes_max` bytes: drops the additional section first, then drops answers and sets the
+/// truncation flag.
 fn shortened(mut answer: Message, bytes_max: usize) -> Option<Vec<u8>> {
     loop {
         let bytes = written(&answer)?;
@@ -152,7 +153,7 @@ mod tests {
         assert_eq!(answered(&zone, &bytes, Limit::Datagram).await, None);
     }
 
-    /// As many answers as fit are given, and that there are more is said.
+    /// A response carries as many answers as fit, and the truncation flag.
     #[test]
     fn answers_are_shortened() {
         let name = Name::from_ascii("web.service.consul.").unwrap();

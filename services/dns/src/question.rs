@@ -1,9 +1,9 @@
-//! What a name asks for, by the grammar of Consul's DNS interface: `<subject>.<kind>[.<locality>].consul`.
+//! Parses query names by the grammar of Consul's DNS interface: `<subject>.<kind>[.<locality>].consul`.
 
 use hickory_proto::rr::{Name, RecordType};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The domain that is answered for.
+/// The domain that the server is authoritative for.
 const DOMAIN: &str = "consul";
 
 /// The only datacenter.
@@ -12,22 +12,22 @@ const DATACENTER: &str = "dc1";
 /// The labels that say what kind of lookup a name is. The last four need a service mesh or prepared queries, so no such name exists.
 const KINDS: [&str; 7] = ["service", "node", "addr", "connect", "virtual", "ingress", "query"];
 
-/// What a name stands for.
+/// The lookup that a query name denotes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Asked {
     /// `[tag.]web.service.consul`, or `_web._tag.service.consul` as RFC 2782 has it.
     Service { service: String, tag: Option<String>, has_datacenter: bool },
     /// `db-1.node.consul`.
     Node(String),
-    /// `0a000007.addr.consul`: the address that the name spells, which answers for services point to.
+    /// `0a000007.addr.consul`: a hex-encoded address, the target of SRV records.
     Address(IpAddr),
     /// `7.0.0.10.in-addr.arpa`, or a name below `ip6.arpa`.
     Reverse(IpAddr),
     /// The domain itself.
     Apex,
-    /// A name that has others below it. Resolvers that minimise their queries give up if it does not exist (RFC 8020).
+    /// An empty non-terminal. Resolvers that minimise their queries stop if it does not exist (RFC 8020).
     Between,
-    /// Nothing could have this name.
+    /// A name that cannot exist.
     Nothing,
     /// A name outside of the domain.
     Foreign,
@@ -93,7 +93,7 @@ fn is_local(locality: &[&str]) -> bool {
     }
 }
 
-/// The name that spells an address. It has the datacenter if the query had it: a resolver may forward only that subdomain.
+/// The name that encodes an address. It has the datacenter if the query had it: a resolver may forward only that subdomain.
 pub(crate) fn name_of(address: IpAddr, has_datacenter: bool) -> Name {
     let digits = match address {
         IpAddr::V4(address) => format!("{:08x}", address.to_bits()),

@@ -70,7 +70,7 @@ impl Zone {
         }
     }
 
-    /// Waits until the catalogue is newer than the pause of that number.
+    /// Waits until the catalogue has been listed after pause number `pauses`.
     pub(crate) async fn await_listing_after(&self, pauses: u64) {
         let mut listed = self.listed_after_pauses.subscribe();
         if timeout(LISTING_WAIT_MAX, listed.wait_for(|listed| *listed >= pauses)).await.is_err() {
@@ -83,7 +83,7 @@ impl Zone {
         self.catalogue.is_known() && !self.servers.borrow().is_empty()
     }
 
-    /// Whether the registry is known, now or in a moment. Before that, every name would seem not to exist.
+    /// Waits briefly for the first listing and returns whether it is there. Before that, every name would seem not to exist.
     pub(crate) async fn is_known(&self) -> bool {
         let mut changes = self.catalogue.changes();
         timeout(LISTING_WAIT_MAX, changes.wait_for(|changes| *changes > 0))
