@@ -1,17 +1,17 @@
-//! Where a body ends. It is followed as it stands on the wire, so that it can be handed on without being copied.
+//! Finds the end of a body in its wire format, so that it can be forwarded without copying.
 
 use crate::head::{Framing, Header, LENGTH_MAX};
 use crate::headers::HeaderFilter;
 use crate::parser::parse_trailers;
 use std::fmt;
 
-/// What stands around the data of a chunked body is no longer, in bytes: chunks' extensions, and trailers.
+/// The most framing bytes around a chunk's data: extensions and trailers.
 const BESIDE_BYTES_MAX: usize = 16 << 10;
 
 /// The most trailers that a [`Body`] keeps; of more it keeps none.
 const TRAILERS_MAX: usize = 32;
 
-/// The bytes are no chunks, or such as others may read differently.
+/// The chunked encoding is malformed or ambiguous.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Broken;
 
@@ -26,13 +26,13 @@ impl std::error::Error for Broken {}
 /// The next bytes of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Piece {
-    /// So many are data.
+    /// This many bytes of data.
     Data(usize),
-    /// So many say where data are.
+    /// This many bytes of framing.
     Beside(usize),
 }
 
-/// How much of a body has passed.
+/// Decodes a body's framing incrementally.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Body {
     at: At,
@@ -68,7 +68,7 @@ enum At {
 }
 
 impl Body {
-    /// One that has not begun.
+    /// A decoder at the start of a body.
     pub fn new(framing: Framing) -> Self {
         let at = match framing {
             Framing::Empty => At::Done,
@@ -109,7 +109,7 @@ impl Body {
         self.is_chunked
     }
 
-    /// Whether all of it has passed. One that ends with the connection never says so.
+    /// Whether the body is complete. Never true for a body that ends with the connection.
     pub fn is_done(&self) -> bool {
         self.at == At::Done
     }
@@ -122,15 +122,15 @@ impl Body {
     /// How many of the bytes belong to the body.
     ///
     /// # Errors
-    /// Where they are no chunks.
+    /// If the chunks are malformed.
     pub fn take(&mut self, bytes: &[u8]) -> Result<usize, Broken> {
         self.take_with(bytes, |_| {})
     }
 
-    /// Adds the data among the bytes to `data`, without what says where data are. How many of the bytes belong to the body.
+    /// Appends the decoded data to `data`, and returns how many of the bytes belong to the body.
     ///
     /// # Errors
-    /// Where they are no chunks.
+    /// If the chunks are malformed.
     pub fn take_data(&mut self, bytes: &[u8], data: &mut Vec<u8>) -> Result<usize, Broken> {
         self.take_with(bytes, |piece| data.extend_from_slice(piece))
     }
@@ -149,10 +149,10 @@ impl Body {
         Ok(taken)
     }
 
-    /// What the first of the bytes are, of which there is at least one.
+    /// Classifies the start of `bytes`, which must not be empty.
     ///
     /// # Errors
-    /// Where they are no chunks.
+    /// If the chunks are malformed.
     ///
     /// # Panics
     /// If the body is done.
@@ -194,7 +194,7 @@ impl Body {
         Ok(Piece::Beside(passed))
     }
 
-    /// Where a byte beside the data leads.
+    /// The state after one framing byte.
     fn after(&self, byte: u8) -> Result<At, Broken> {
         let is_text = byte == b'\t' || (byte >= b' ' && byte != 0x7f);
         Ok(match (self.at, byte) {

@@ -1,4 +1,4 @@
-//! The heads of requests and responses: what they ask, and how long the bodies are that follow.
+//! Parsed request and response heads, and the framing of their bodies.
 
 use crate::headers::list_items;
 use std::borrow::Cow;
@@ -10,12 +10,12 @@ pub(crate) const LENGTH_MAX: u64 = i64::MAX.unsigned_abs();
 /// A header as it was sent.
 pub type Header<'b> = httparse::Header<'b>;
 
-/// Why a request is not taken: what to answer before the connection ends.
+/// A rejected request: the response to send before closing the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refusal {
     /// The status.
     pub status: u16,
-    /// For people.
+    /// The reason, for display.
     pub why: &'static str,
 }
 
@@ -31,16 +31,16 @@ pub(crate) const fn bad(why: &'static str) -> Refusal {
     Refusal { status: 400, why }
 }
 
-/// How a message says where its body ends.
+/// How a message delimits its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Framing {
     /// There is none.
     Empty,
-    /// After so many bytes, at least one.
+    /// A length in bytes, at least one.
     Length(u64),
-    /// With the last of its chunks.
+    /// Chunked encoding.
     Chunked,
-    /// With the connection.
+    /// The body ends when the connection closes.
     UntilClose,
 }
 
@@ -52,7 +52,7 @@ pub struct Request<'h, 'b> {
     /// The path with its query; `*` where the server as a whole is asked. After [`read_as_proxy`](Self::read_as_proxy) the path
     /// may be empty: see [`origin_form`](Self::origin_form).
     pub target: &'b str,
-    /// Whom it asks, as `host` or `host:port`; empty where an old client does not say.
+    /// The host, as `host` or `host:port`; empty if an HTTP/1.0 client sends none.
     pub host: &'b str,
     /// Whether its sender knows HTTP/1.1.
     pub is_modern: bool,
@@ -62,9 +62,9 @@ pub struct Request<'h, 'b> {
     pub framing: Framing,
     /// Whether another request may follow on the connection.
     pub keeps_alive: bool,
-    /// Whether it asks to go on in another protocol.
+    /// Whether it requests a protocol upgrade.
     pub upgrades: bool,
-    /// Whether its sender waits for leave to send the body.
+    /// Whether the client waits for `100 Continue` before sending the body.
     pub expects_leave: bool,
 }
 
@@ -73,7 +73,7 @@ pub struct Request<'h, 'b> {
 pub struct Response<'h, 'b> {
     /// The status.
     pub status: u16,
-    /// What stands behind the status.
+    /// The reason phrase.
     pub reason: &'b str,
     /// All headers, in their order.
     pub headers: &'h [Header<'b>],
@@ -116,7 +116,7 @@ impl<'b> ControlHeaders<'b> {
                         return Err(bad("host is given twice"));
                     }
                     if !(if is_strict { is_host(host) } else { is_authority(host) }) {
-                        return Err(bad("host is none"));
+                        return Err(bad("host is malformed"));
                     }
                 }
                 6 if name.eq_ignore_ascii_case("expect") => {
@@ -175,7 +175,7 @@ impl<'b> ControlHeaders<'b> {
     }
 }
 
-/// Digits alone: signs, spaces and lists would be read differently by others.
+/// Accepts digits only: other parsers may read signs, spaces and lists differently.
 fn length(value: &[u8]) -> Option<u64> {
     let is_number = !value.is_empty() && value.iter().all(u8::is_ascii_digit);
     std::str::from_utf8(value).ok().filter(|_| is_number)?.parse().ok()

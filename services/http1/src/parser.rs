@@ -22,10 +22,10 @@ const USUAL_HEADERS: usize = 24;
 const NOT_HTTP: Refusal = bad("this is not HTTP");
 const UNKNOWN_VERSION: Refusal = Refusal { status: 505, why: "only HTTP/1.1 and HTTP/1.0 are spoken here" };
 
-/// Room for a head's headers.
+/// Creates empty storage for parsed headers.
 pub type Slots<'b> = Vec<Header<'b>>;
 
-/// Room for a head's headers.
+/// Creates empty storage for parsed headers.
 pub fn slots<'b>() -> Slots<'b> {
     Vec::new()
 }

@@ -1,4 +1,4 @@
-//! A connection with what has arrived on it and was not looked at yet.
+//! A connection with a read buffer.
 
 use bytes::{Buf, Bytes, BytesMut};
 use std::io;
@@ -6,13 +6,13 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout_at};
 
-/// How much room there is for one read, in bytes.
+/// The capacity reserved for one read, in bytes.
 const ROOM: usize = 16 << 10;
 
-/// How long a head may take from its first byte to its last: who sends one byte a minute would hold a connection for ever.
+/// The timeout from a head's first byte to its last, so that a slow client cannot hold a connection forever.
 pub const HEAD_TIME: Duration = Duration::from_secs(30);
 
-/// See the module.
+/// A stream and its unconsumed input.
 #[derive(Debug)]
 pub struct Wire<S> {
     /// The connection.
@@ -21,17 +21,17 @@ pub struct Wire<S> {
 }
 
 impl<S: AsyncRead + Unpin> Wire<S> {
-    /// Nothing has arrived yet.
+    /// Wraps `stream` with an empty buffer.
     pub fn new(stream: S) -> Self {
         Self { stream, arrived: BytesMut::new() }
     }
 
-    /// What has arrived and was not [taken](Self::take).
+    /// The buffered bytes that have not been [taken](Self::take).
     pub fn arrived(&self) -> &[u8] {
         &self.arrived
     }
 
-    /// Lets go of so many bytes.
+    /// Consumes `count` bytes.
     pub fn take(&mut self, count: usize) {
         self.arrived.advance(count);
     }
@@ -42,7 +42,7 @@ impl<S: AsyncRead + Unpin> Wire<S> {
         if count == 0 { Bytes::new() } else { self.arrived.split_to(count).freeze() }
     }
 
-    /// Waits for more; false where the peer has said all.
+    /// Reads more bytes; false at end of file.
     ///
     /// # Errors
     /// The connection's.
@@ -54,7 +54,7 @@ impl<S: AsyncRead + Unpin> Wire<S> {
     /// Waits for more of a head: the rest of one that has begun must come within [`HEAD_TIME`] of `since`, which is set here.
     ///
     /// # Errors
-    /// The connection's, and where that is too slow.
+    /// An I/O error, or a timeout.
     pub async fn read_head(&mut self, since: &mut Option<Instant>) -> io::Result<bool> {
         if self.arrived.is_empty() {
             *since = None;
@@ -64,7 +64,7 @@ impl<S: AsyncRead + Unpin> Wire<S> {
         timeout_at(until, self.read()).await.map_err(|_| io::ErrorKind::TimedOut)?
     }
 
-    /// The connection, and what has arrived on it.
+    /// The connection and its buffered input.
     pub fn into_parts(self) -> (S, BytesMut) {
         (self.stream, self.arrived)
     }
@@ -76,7 +76,7 @@ mod tests {
     use tokio::io::{AsyncWriteExt, duplex};
     use tokio::time::sleep;
 
-    /// A head may be waited for, and may not take for ever once it has begun.
+    /// The head timeout starts only with the head's first byte.
     #[tokio::test(start_paused = true)]
     async fn slow_heads_end() {
         let (mut client, server) = duplex(64);

@@ -1,4 +1,4 @@
-//! Bytes that nobody meant well.
+//! Property tests with corrupted messages.
 
 #[path = "hostile/messages.rs"]
 mod messages;

@@ -35,7 +35,7 @@ pub trait Sink: Send {
     fn send(&mut self, part: BodyPart) -> impl Future<Output = io::Result<()>> + Send;
 }
 
-/// The way back to a client.
+/// Sends responses to a client.
 pub trait Responder: Sink {
     /// Sets the head that the next [`Sink::send`] writes, in place of an unsent one. An interim head takes an empty part.
     fn stage(&mut self, response: &Response<'_, '_>) -> io::Result<()>;

@@ -1,4 +1,4 @@
-//! A message from anybody, as it arrives at once or byte by byte.
+//! Parses arbitrary input, at once and byte by byte.
 
 use service_http1::{Body, Framing, Piece, Request, Response, slots};
 
