@@ -49,7 +49,7 @@ pub(crate) struct MapReduceArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a job and wait for its end
+    /// Run a job and wait for it to finish
     #[command(after_help = EXAMPLES)]
     Run(Box<RunArgs>),
     /// List jobs, the latest first
@@ -64,7 +64,7 @@ enum Command {
         /// The job's id or name, as `list` shows it
         id: String,
     },
-    /// Submit a job again under a new id, and wait for its end
+    /// Resubmit a job under a new id and wait for it to finish
     Again {
         /// The job's id or name, as `list` shows it
         id: String,
@@ -79,7 +79,7 @@ enum Command {
         /// Only this task, as map/00007/1, with all its attempts
         task: Option<String>,
     },
-    /// Stand in for the `hadoop` command, for tools such as mrjob
+    /// Emulate the `hadoop` command, for tools such as mrjob
     Hadoop(HadoopArgs),
 }
 
@@ -136,7 +136,7 @@ struct RunArgs {
     /// The job's name in lists
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Print the job's id and do not wait for its end
+    /// Print the job's id and return without waiting
     #[arg(long)]
     detach: bool,
 }
@@ -175,7 +175,7 @@ pub(crate) async fn run(args: MapReduceArgs) -> Result<(), Failure> {
     }
 }
 
-/// Waits for a job's end, and shows meanwhile how far it is.
+/// Waits for a job to finish and shows its progress.
 async fn follow(jobs: &Jobs, id: &str, signals: Signals, is_strict: bool) -> Result<(), Failure> {
     let mut progress = Progress::new(id);
     let ended = wait::wait(jobs, id, signals, |seen| progress.show(seen)).await;
@@ -190,7 +190,7 @@ async fn follow(jobs: &Jobs, id: &str, signals: Signals, is_strict: bool) -> Res
 }
 
 impl RunArgs {
-    /// The job, with its files sent to the cluster.
+    /// Builds the job and uploads its files.
     async fn job(self, client: &Client) -> Result<Job, Failure> {
         let folder = job_files::current_folder()?;
         let mut files = JobFiles::new(&folder);
@@ -244,7 +244,8 @@ impl RunArgs {
                 let map = self.map.as_deref().map(|command| files.command(command)).transpose()?;
                 let reduce = self.reduce.as_deref().map(|command| files.command(command)).transpose()?;
                 if map.is_none() && reduce.is_none() {
-                    let why = "say what to do: wordcount, grep PATTERN, sort, index, or --map and --reduce";
+                    let why =
+                        "specify a function: wordcount, grep PATTERN, sort, index, or --map and --reduce";
                     return Err(Failure::Usage(why.to_owned()));
                 }
                 Ok((map.map_or(Map::Lines, Map::Program), reduce.map(Reduce::Program).or(sorted)))

@@ -1,7 +1,8 @@
-//! Drives all jobs, on one node at a time. It remembers nothing: the node that takes over reads what the cluster knows and goes on.
+//! Drives all jobs, on one node at a time. The coordinator is stateless: the node that takes over resumes from the state in
+//! the store.
 //!
-//! What it submits, cancels and removes for a job is fenced by the job's record as it was read. A coordinator that was paused therefore
-//! changes nothing of a job that has ended since, or of a later job with the same id.
+//! Every submit, cancel and delete is fenced by the job's record as it was read. A coordinator that was paused therefore
+//! cannot change a job that has since ended, or a later job with the same id.
 
 use crate::SPACE;
 use crate::course::{Moment, Next, Told, next, plan};
@@ -16,30 +17,30 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// The key that says which node drives the jobs, and how often it is looked whether there has been any.
+/// The key that elects the coordinator's node, and how often to check whether the jobs' space exists yet.
 const DUTY: &str = "tasks/coordinator";
 const USE_PACE: Duration = Duration::from_secs(1);
 
-/// How often jobs are looked for though nothing is heard of them.
+/// How often to list jobs if the watch reports nothing.
 const LOOK_PACE: Duration = Duration::from_secs(10);
 
-/// How often a job is looked at though its tasks say nothing: it may have been called off, or a task have become slow.
+/// How often to poll a job whose tasks do not change: it may have been cancelled, or a task may have become slow.
 const PACE: Duration = Duration::from_secs(1);
 
-/// Looks at one job follow each other no faster than this for each of its tasks: all of them are read.
+/// The minimum delay between polls of a job, per task: each poll reads all tasks.
 const PAUSE_PER_TASK: Duration = Duration::from_micros(200);
 
 /// The pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// How many attempts at a task may lose their worker. What fails by itself is counted apart.
+/// How many attempts at a task may lose their worker. Failures of the task itself are counted separately.
 const ATTEMPTS_MAX: u32 = 100;
 
-/// The order that removes what a job has left, and how long it, and what it has to wait for, may take.
+/// The name of the cleanup task, and the timeout for it and for the tasks that it waits for.
 const TIDY: &str = "tidy";
 const TIDY_TIME: Duration = Duration::from_secs(10);
 
-/// The most jobs that are remembered after their end.
+/// The maximum number of finished jobs to retain.
 const JOBS_KEPT_MAX: usize = 200;
 
 #[derive(Clone)]
@@ -50,7 +51,7 @@ struct Coordinator {
     tasks: JobWatch,
 }
 
-/// The service's task: all nodes take part, and one of them drives the jobs.
+/// The service's task: runs on every node, and the elected node drives the jobs.
 pub(crate) async fn coordinate(host: Host) -> Result<(), Failure> {
     // A cluster without jobs has no space for them, and is not written to.
     let jobs = host.client().space(SPACE);
@@ -106,12 +107,12 @@ async fn drive_all(host: &Host, coordinator: &Coordinator) -> Result<(), Failure
 }
 
 impl Coordinator {
-    /// Drives a job until nothing is left to do for it.
+    /// Drives a job to completion, retrying after errors.
     async fn see_through(&self, id: &str) {
         while let Err(error) = self.drive(id).await {
-            // A fence that does not hold only means that the job has changed.
+            // A failed fence only means that the job has changed.
             if !matches!(error, Error::VersionMismatch { .. }) {
-                tracing::warn!(id, %error, "a job's next step failed, it is tried again");
+                tracing::warn!(id, %error, "a job's next step failed; retrying");
                 sleep(RETRY_PAUSE).await;
             }
         }
@@ -161,14 +162,14 @@ impl Coordinator {
                 Next::HandIn { name, what } => orders.push(order(id, record, name, what)),
                 Next::CallOff(name) => fenced.cancel(&work_name(id), Some(&name)).await?,
                 Next::Lose(number, name) => {
-                    tracing::info!(id, number, "what a map task has left is gone, it is done again");
+                    tracing::info!(id, number, "a map task's output was lost; running the task again");
                     self.store.lose(id, number, &name).await?;
                 }
                 Next::End(state, why) => return self.end(id, record, (state, why), counters).await,
             }
         }
         match fenced.hand_in(&orders).await {
-            // It would be refused again: a file is gone, say.
+            // A retry would be rejected too, for example because a file is missing.
             Err(Error::Rejected { message, .. }) => {
                 self.end(id, record, (State::Failed, Some(message)), counters).await
             }
@@ -192,21 +193,22 @@ impl Coordinator {
         self.store.change(id, finish).await
     }
 
-    /// Has nothing go on for a job that is over, and removes what was only for that.
+    /// Cancels a finished job's remaining tasks and removes its temporary data.
     async fn tidy(&self, id: &str, record: &Record, fence: Fence) -> Result<(), Error> {
         let Some(end) = record.end.as_ref().filter(|end| !end.is_tidy) else { return Ok(()) };
         let (work, fenced) = (work_name(id), self.orders.fenced(fence.clone()));
         let orders = self.orders.look(&work).await?;
-        // Another node may have come further with this.
+        // Another node may already have done this step.
         if orders.iter().all(|known| known.order.name != TIDY) {
             fenced.cancel(&work, None).await?;
-            // What is still at work may be giving the output's files their names.
+            // A task that is still running may be renaming the output files.
             self.until(&work, |known| !known.is_ending).await?;
         }
         if end.state != State::Done {
             let what = What { step: Step::Tidy, number: 0, plan: plan(&Told::all(&orders)) };
             fenced.hand_in(&[order(id, record, TIDY.to_owned(), what)]).await?;
-            // Who waits for the job may want to use the output's folder again. Without a worker it is left as it is.
+            // A client waiting for the job may want to reuse the output folder. Without a worker, the folder is left as it
+            // is.
             self.until(&work, |known| known.order.name != TIDY || known.state.is_over()).await?;
         }
         self.store.clear(id, &fence).await?;
@@ -220,7 +222,7 @@ impl Coordinator {
         }
     }
 
-    /// Waits until all tasks are as `is_so` says, or for as long as that may take.
+    /// Waits until all tasks satisfy `is_so`, for at most `TIDY_TIME`.
     async fn until(&self, work: &str, is_so: impl Fn(&Known) -> bool) -> Result<(), Error> {
         let become_so = async {
             let mut subscription = self.tasks.subscribe(work);
@@ -232,7 +234,7 @@ impl Coordinator {
         timeout(TIDY_TIME, become_so).await.unwrap_or(Ok(()))
     }
 
-    /// Forgets the oldest of the jobs that are over, where they are too many.
+    /// Deletes the oldest finished jobs beyond the retention limit.
     async fn forget_old(&self, jobs: &[(String, Record)]) -> Result<(), Error> {
         for (id, listed) in surplus(jobs) {
             let found = self.store.fenced_job(id).await?;
@@ -242,7 +244,7 @@ impl Coordinator {
                 self.store.forget(id, &fence).await
             };
             match forgotten.await {
-                // Another coordinator has forgotten it.
+                // Another coordinator has deleted it.
                 Ok(()) | Err(Error::VersionMismatch { .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -251,7 +253,7 @@ impl Coordinator {
     }
 }
 
-/// The oldest of the jobs that are over, as far as there are more than [`JOBS_KEPT_MAX`].
+/// The oldest finished jobs beyond [`JOBS_KEPT_MAX`].
 fn surplus(jobs: &[(String, Record)]) -> Vec<&(String, Record)> {
     let tidy = jobs.iter().filter(|(_, record)| record.end.as_ref().is_some_and(|end| end.is_tidy));
     let mut tidy: Vec<_> = tidy.collect();
@@ -261,7 +263,7 @@ fn surplus(jobs: &[(String, Record)]) -> Vec<&(String, Record)> {
 }
 
 fn order(id: &str, record: &Record, name: String, what: What) -> Order {
-    // What merges and names files is done by the hand that reduces.
+    // The reduce executor also merges and renames files.
     let kind = if matches!(what.step, Step::Plan | Step::Map) { "map" } else { "reduce" };
     let runs_programs = matches!(what.step, Step::Map | Step::Reduce);
     let what = serde_json::to_value(what).expect("names and numbers are always JSON");
@@ -273,7 +275,7 @@ fn order(id: &str, record: &Record, name: String, what: What) -> Order {
     }
 }
 
-/// Counters of all tasks together.
+/// Sums the counters of all tasks.
 fn sum<'a>(counters: impl Iterator<Item = &'a Counters>) -> Counters {
     let mut all = Counters::new();
     for (name, amount) in counters.flatten() {

@@ -1,27 +1,26 @@
-//! What is to be done next for a job: a pure function of what the cluster knows, so that any node may ask it at any moment and
-//! goes on where another stopped.
+//! Decides a job's next actions. This is a pure function of the stored state, so any node can take over at any time.
 //!
 //! ```text
 //! plan ──▶ map tasks whose runs are missing ──▶ reduce tasks whose files are missing ──▶ finish
-//!               ▲ a reducer tells of runs that are gone    │
+//!               ▲ a reducer reports that runs were lost   │
 //!               └──────────────────────────────────────────┘
 //! ```
-//! A task is tried in **turns**, each an order of its own: `map/00007/1`, and `map/00007/2` where the first one is slow or its runs
-//! are gone. What counts is not an order's end but what was committed.
+//! Each **execution** of a task is submitted under its own name: `map/00007/1`, then `map/00007/2` if the first is slow or
+//! its runs are lost. A task is complete when its output is committed, however its executions end.
 
 use crate::record::{Made, Plan, State, Step, What};
 use serde_json::Value;
 use service_work::{Known, State as Task};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most orders for one task: a worker that is lost costs an attempt, and its runs a turn.
+/// The maximum number of executions of a task. A lost worker costs an attempt; lost runs cost an execution.
 const TURNS_MAX: u32 = 1_000;
 
-/// A task is slow if it takes so many times as long as half of the others did, and at least so long.
+/// A task is slow if it takes this multiple of the median duration, and at least this long.
 const SLOW: u64 = 2;
 const SLOW_MS_MIN: u64 = 10_000;
 
-/// An order, as far as it matters here.
+/// The fields of a submitted task that scheduling needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Told<'a> {
     pub(crate) name: &'a str,
@@ -43,32 +42,32 @@ impl<'a> Told<'a> {
     }
 }
 
-/// What the cluster knows of a job at one moment. The orders were looked at first: what they say was committed by then.
+/// A snapshot of a job's state. The tasks are read first, so all output that they report is already committed.
 pub(crate) struct Moment<'a> {
     pub(crate) orders: &'a [Told<'a>],
-    /// Map tasks whose runs are there, with their folders' names.
+    /// Map tasks with committed runs, and the names of their folders.
     pub(crate) runs: &'a BTreeMap<u32, String>,
-    /// Tasks whose files are there: reducers', or map tasks' where nothing reduces.
+    /// Tasks with committed output files: reducers, or map tasks in a map-only job.
     pub(crate) outputs: &'a BTreeSet<u32>,
     /// Cluster time.
     pub(crate) now_ms: u64,
 }
 
-/// Something to do.
+/// An action for the coordinator to execute.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Next {
     HandIn {
         name: String,
         what: What,
     },
-    /// An order whose task is done by another.
+    /// Cancels an execution whose task another execution has completed.
     CallOff(String),
-    /// Runs of a map task that are gone.
+    /// Discards the record of a map task's lost runs.
     Lose(u32, String),
     End(State, Option<String>),
 }
 
-/// The orders of one task.
+/// The executions of one task.
 #[derive(Default)]
 struct Turns<'a> {
     last: u32,
@@ -76,7 +75,7 @@ struct Turns<'a> {
     failed: Option<&'a str>,
 }
 
-/// The name of an order, as people see it.
+/// The user-visible name of an execution.
 fn name(step: Step, number: u32, turn: u32) -> String {
     match step {
         Step::Plan => "plan".to_owned(),
@@ -87,7 +86,7 @@ fn name(step: Step, number: u32, turn: u32) -> String {
     }
 }
 
-/// What an order's name says: the step, the task's number, and its turn.
+/// Parses a name into the phase, the task number and the execution number.
 pub(crate) fn named(name: &str) -> Option<(Step, u32, u32)> {
     let mut parts = name.split('/');
     let step = match parts.next()? {
@@ -105,7 +104,7 @@ fn made(result: &Value) -> Made {
     serde_json::from_value(result.clone()).unwrap_or_default()
 }
 
-/// The plan that a job goes by, once there is one.
+/// The job's plan, once planning is done.
 pub(crate) fn plan(orders: &[Told<'_>]) -> Option<Plan> {
     plan_result(orders)?.plan
 }
@@ -119,7 +118,7 @@ pub(crate) fn plan_result(orders: &[Told<'_>]) -> Option<Made> {
     }
 }
 
-/// What is to be done now; nothing where workers are at it.
+/// Returns the next actions; none while the job only waits for workers.
 pub(crate) fn next(moment: &Moment<'_>) -> Vec<Next> {
     let Some(plan) = plan(moment.orders) else { return alone(moment, Step::Plan, None) };
     let missing = |all: u32, there: &dyn Fn(u32) -> bool| -> BTreeSet<u32> {
@@ -144,7 +143,7 @@ pub(crate) fn next(moment: &Moment<'_>) -> Vec<Next> {
     next
 }
 
-/// Pursues a step that is one order.
+/// Schedules a phase that consists of a single task.
 fn alone(moment: &Moment<'_>, step: Step, plan: Option<Plan>) -> Vec<Next> {
     let name = name(step, 0, 1);
     let Some(told) = moment.orders.iter().find(|told| told.name == name) else {
@@ -153,14 +152,16 @@ fn alone(moment: &Moment<'_>, step: Step, plan: Option<Plan>) -> Vec<Next> {
     match told.state {
         Task::Waiting | Task::Running { .. } => Vec::new(),
         Task::Done { .. } if step == Step::Finish => vec![Next::End(State::Done, None)],
-        Task::Done { .. } => vec![Next::End(State::Failed, Some("the plan is none".to_owned()))],
+        Task::Done { .. } => {
+            vec![Next::End(State::Failed, Some("the planning task returned no plan".to_owned()))]
+        }
         Task::Failed { why } => vec![Next::End(State::Failed, Some(why.clone()))],
         Task::Cancelled => vec![Next::End(State::Cancelled, None)],
     }
 }
 
 impl Moment<'_> {
-    /// Runs that reducers have missed and that still count.
+    /// Committed runs that reducers have reported as lost.
     fn lost(&self) -> BTreeMap<u32, String> {
         let results = self.orders.iter().filter_map(|told| match told.state {
             Task::Done { result } => Some(made(result).lost),
@@ -184,7 +185,7 @@ impl Moment<'_> {
         tasks
     }
 
-    /// Has workers do the tasks of a step that are `missing`, and leave alone those that are not.
+    /// Submits the phase's `missing` tasks and cancels executions of the others.
     fn pursue(&self, step: Step, missing: &BTreeSet<u32>, plan: Plan) -> Vec<Next> {
         let mut tasks = self.turns(step);
         let slow_ms = self.slow_ms(step);
@@ -213,13 +214,13 @@ impl Moment<'_> {
                 next.push(Next::HandIn { name: name(step, *number, last + 1), what });
             }
         }
-        // What is left was done by another turn.
+        // Another execution has completed the remaining tasks.
         let done = tasks.into_values().flat_map(|turns| turns.under_way);
         next.extend(done.map(|told| Next::CallOff(told.name.to_owned())));
         next
     }
 
-    /// From when on a task is slow, by how long others took; never, as long as half of them are not done.
+    /// The duration after which a task is slow, from the median of finished tasks; unlimited until half of them are done.
     fn slow_ms(&self, step: Step) -> u64 {
         let of_step = |told: &&Told<'_>| named(told.name).is_some_and(|(of, ..)| of == step);
         let orders: Vec<&Told<'_>> = self.orders.iter().filter(of_step).collect();
@@ -235,7 +236,7 @@ impl Moment<'_> {
         }
     }
 
-    /// Map and reduce tasks that are still at it though all is there.
+    /// Cancels map and reduce tasks that still run although all output is committed.
     fn leftovers(&self) -> Vec<Next> {
         let is_left = |told: &&Told<'_>| {
             !told.state.is_over() && matches!(named(told.name), Some((Step::Map | Step::Reduce, ..)))

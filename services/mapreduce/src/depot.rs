@@ -1,8 +1,8 @@
-//! Where runs lie on a worker's machine, beside the workers' own folders: they outlive the worker that made them, and every worker of
-//! the machine reads them from there. Other machines are [lent](lending) them.
+//! Stores sorted runs on a worker's machine, next to the workers' own folders. Runs outlive the worker that wrote them, and
+//! every worker on the machine reads them directly. Other machines [fetch](lending) them.
 //!
 //! ```text
-//! .flotilla-mapreduce/job-ID-ABCDEF01/secret          who may be lent them
+//! .flotilla-mapreduce/job-ID-ABCDEF01/secret          authorizes fetches
 //!                                     ATTEMPT/run-0   one attempt's
 //! ```
 
@@ -22,12 +22,12 @@ use tokio::time::Instant;
 
 const ROOT: &str = ".flotilla-mapreduce";
 
-/// How often it is looked for what is left of jobs that are over.
+/// How often to check for data left by finished jobs.
 const SWEEP_PACE: Duration = Duration::from_secs(30);
 
-/// See the module.
+/// The local store of map output.
 pub(crate) struct Depot {
-    /// Where other machines are lent runs.
+    /// The listen address for serving runs to other machines.
     listen: String,
     lender: Mutex<Option<Lender>>,
     swept: Mutex<Option<Instant>>,
@@ -38,7 +38,7 @@ impl Depot {
         Self { listen, lender: Mutex::default(), swept: Mutex::default() }
     }
 
-    /// Whether it is time to look for what is left of jobs that are over; not again for a while then.
+    /// Whether a sweep for finished jobs' data is due. Restarts the interval if so.
     pub(crate) async fn wants_sweep(&self) -> bool {
         let mut swept = self.swept.lock().await;
         let is_time = swept.is_none_or(|swept| swept.elapsed() >= SWEEP_PACE);
@@ -48,7 +48,7 @@ impl Depot {
         is_time
     }
 
-    /// Where other machines find what lies here, which is lent from now on.
+    /// Starts the shuffle server if necessary and returns its address.
     pub(crate) async fn address(&self, attempt: &Path) -> io::Result<String> {
         let mut lender = self.lender.lock().await;
         if let Some(lender) = lender.as_ref().filter(|lender| lender.lends()) {
@@ -59,7 +59,7 @@ impl Depot {
     }
 }
 
-/// The folder for runs on this machine. `attempt` is an attempt's own, in its worker's, beside which it is.
+/// The machine's folder for runs, a sibling of the worker's folder. `attempt` is an attempt's folder inside the worker's.
 fn root(attempt: &Path) -> PathBuf {
     attempt.ancestors().nth(2).unwrap_or(attempt).join(ROOT)
 }
@@ -74,7 +74,7 @@ pub(crate) fn make(attempt: &Path, id: &str, record: &Record, name_of_runs: &str
     DirBuilder::new().recursive(true).mode(0o700).create(&job)?;
     let secret = job.join("secret");
     if !secret.exists() {
-        // It appears whole: others may be about to do the same.
+        // Write and rename, because other attempts may do the same concurrently.
         let new = job.join(format!("secret-{name_of_runs}"));
         fs::write(&new, &record.secret)?;
         fs::set_permissions(&new, Permissions::from_mode(0o600))?;
@@ -85,24 +85,24 @@ pub(crate) fn make(attempt: &Path, id: &str, record: &Record, name_of_runs: &str
     Ok(runs)
 }
 
-/// The ids of the jobs that have left something on this machine.
+/// The ids of the jobs that have data on this machine.
 pub(crate) fn left(attempt: &Path) -> BTreeSet<String> {
     let names = fs::read_dir(root(attempt)).into_iter().flatten().flatten().map(|folder| folder.file_name());
     let id = |name: OsString| Some(name.to_str()?.strip_prefix("job-")?.rsplit_once('-')?.0.to_owned());
     names.filter_map(id).collect()
 }
 
-/// Removes all that a job has left on this machine.
+/// Removes all of a job's data from this machine.
 pub(crate) fn clear(attempt: &Path, id: &str, record: &Record) {
     let root = root(attempt);
     remove(&root.join(name(id, record)));
-    // Only where nothing is in it.
+    // Succeeds only if the folder is empty.
     if let Err(error) = fs::remove_dir(&root) {
         tracing::trace!(%error, "runs of other jobs are still there");
     }
 }
 
-/// Removes a folder with all that is in it, as far as it can be.
+/// Removes a folder recursively, and logs failures.
 pub(crate) fn remove(folder: &Path) {
     match fs::remove_dir_all(folder) {
         Err(error) if error.kind() != ErrorKind::NotFound => {

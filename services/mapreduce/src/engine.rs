@@ -1,11 +1,11 @@
-//! What map and reduce tasks do on one machine, without a cluster: read, map, sort, spill, merge, reduce.
+//! The local execution of map and reduce tasks, independent of the cluster: read, map, sort, spill, merge, reduce.
 //!
 //! ```text
 //!   blocks ──▶ function or program ──▶ sorter ──▶ runs ──▶ merge ──▶ function or program ──▶ output
 //!   of lines                           in memory   on disk, a partition for each reducer
 //! ```
-//! All data are lines: a key, a tab, a value. They are sorted as a whole, byte by byte, as `LC_ALL=C sort` does, so that those with
-//! one key follow each other.
+//! All records are lines: a key, a tab, a value. Whole lines are sorted bytewise, as by `LC_ALL=C sort`, so lines with the
+//! same key are adjacent.
 
 pub(crate) mod blocks;
 pub(crate) mod bytes;
@@ -32,7 +32,7 @@ pub(crate) mod words;
 /// The longest line, key and value together.
 pub(crate) const RECORD_BYTES_MAX: usize = 16 << 20;
 
-/// The least memory that a task can sort in.
+/// The minimum sort memory of a task.
 pub(crate) const MEMORY_BYTES_MIN: usize = 4 << 20;
 
 #[cfg(test)]

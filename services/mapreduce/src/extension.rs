@@ -82,7 +82,7 @@ impl Job {
         Some(Self { map, reduce, ..self.clone() })
     }
 
-    /// What people see of it in a list.
+    /// The job's display name in lists.
     pub fn title(&self) -> String {
         if !self.name.is_empty() {
             return self.name.clone();

@@ -1,4 +1,4 @@
-//! What workers do for jobs: the two hands, and what all steps have in common.
+//! The map and reduce executors that workers run, and the code that all phases share.
 
 mod finish;
 mod map;
@@ -22,11 +22,11 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-/// How often it is told how far an attempt is.
+/// How often an attempt reports its progress.
 const PACE: Duration = Duration::from_millis(500);
 
-/// The hands with which a worker does MapReduce tasks. Workers on other machines fetch at `listen` what it has mapped, as in
-/// `10.0.0.7:0`; where all are on one machine, [`LOOPBACK`](service_work::LOOPBACK) will do.
+/// The executors with which a worker runs MapReduce tasks. Workers on other machines fetch its map output at `listen`, such
+/// as `10.0.0.7:0`; on a single machine, [`LOOPBACK`](service_work::LOOPBACK) is enough.
 pub fn hands(listen: &str) -> Vec<Arc<dyn Hand>> {
     let depot = Arc::new(Depot::new(listen.to_owned()));
     vec![
@@ -56,19 +56,19 @@ struct Attempt {
     depot: Arc<Depot>,
     store: Store,
     id: String,
-    /// Its commands are without the mark of key settings.
+    /// The job's record, with the key-settings marker removed from its commands.
     record: Arc<Record>,
     keys: Option<Box<KeyFormat>>,
     what: What,
 }
 
-/// Why it came to nothing.
+/// Why an attempt failed.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 enum Failure {
-    /// The work itself failed.
+    /// The task itself failed.
     Work(#[from] Error),
-    /// The cluster did not answer, which is nobody's fault here.
+    /// A request to the cluster failed, which is not the task's fault.
     Cluster(#[from] client::Error),
 }
 
@@ -81,12 +81,11 @@ impl From<std::io::Error> for Failure {
 async fn work(depot: Arc<Depot>, turn: Turn) -> Result<Value, Trouble> {
     let began = Instant::now();
     let what = serde_json::from_value(turn.order().what.clone());
-    let what: What = what.map_err(|error| Trouble::Never(format!("this is no task of a job's: {error}")))?;
+    let what: What = what.map_err(|error| Trouble::Never(format!("invalid MapReduce task: {error}")))?;
     let id =
         id_of(&turn.order().job).ok_or_else(|| Trouble::Never("this job is another service's".to_owned()))?;
     let store = Store::new(turn.client());
-    let mut record =
-        store.job(&id).await?.ok_or_else(|| Trouble::Never("the job was forgotten".to_owned()))?;
+    let mut record = store.job(&id).await?.ok_or_else(|| Trouble::Never("the job was deleted".to_owned()))?;
     let mut keys = None;
     if let Some(job) = record.job.without_key_fields() {
         keys = Some(Box::new(KeyFormat::new(&job.variables).map_err(Trouble::Never)?));
@@ -114,7 +113,7 @@ async fn work(depot: Arc<Depot>, turn: Turn) -> Result<Value, Trouble> {
 }
 
 impl Attempt {
-    /// Removes what other jobs have left on this machine that are over: their last task may have been done elsewhere.
+    /// Removes the local data of finished jobs, whose last task may have run on another machine.
     async fn sweep(&self) -> Result<(), client::Error> {
         for id in depot::left(self.turn.folder()) {
             let found = self.store.job(&id).await?;
@@ -125,7 +124,7 @@ impl Attempt {
         Ok(())
     }
 
-    /// Whether another attempt is to follow: as many may fail as the job says, whatever became of workers meanwhile.
+    /// Decides whether to retry. A task may fail as often as the job allows; lost workers do not count.
     async fn trouble(&self, error: Error) -> Trouble {
         let why = match (&error, self.turn.cause(), self.record.job.attempt_ms_max) {
             (Error::Over, Some(Cause::Late), Some(limit_ms)) => {
@@ -138,7 +137,7 @@ impl Attempt {
             Error::Over if self.turn.cause() != Some(Cause::Late) => Trouble::Again(why),
             Error::Never(_) => Trouble::Never(why),
             Error::Over | Error::Again(_) => {
-                // All turns of a task count together.
+                // Failures are counted over all executions of a task.
                 let name = &self.turn.order().name;
                 let task = name.rsplit_once('/').map_or(&**name, |(task, _)| task);
                 match self.store.failed(&self.id, task).await {
@@ -149,7 +148,7 @@ impl Attempt {
         }
     }
 
-    /// Does `work` on a thread of its own, tells how far it is, and has it end with the attempt.
+    /// Runs `work` on a blocking thread, reports its progress, and cancels it when the attempt ends.
     async fn on_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Report, &Stop) -> Result<T, Error> + Send + 'static,
@@ -177,7 +176,7 @@ impl Attempt {
         }
     }
 
-    /// What surrounds the job's programs, as Hadoop has it where it has a name for that.
+    /// The working directory and environment of the job's programs, with Hadoop's variable names.
     fn program(&self) -> Program {
         let job = &self.record.job;
         let What { step, number, .. } = self.what;
@@ -199,7 +198,7 @@ impl Attempt {
         Program { command: String::new(), folder: self.turn.folder().to_owned(), environment }
     }
 
-    /// A name that no other attempt has.
+    /// A random name that is unique to this attempt.
     fn draw_name(&self) -> String {
         let What { number, .. } = self.what;
         format!("{number:05}-{}-{:016x}", self.turn.attempt(), rand::random::<u64>())
@@ -210,7 +209,7 @@ impl Attempt {
     }
 }
 
-/// Ends what an attempt has under way when it is dropped.
+/// Cancels an attempt's threads and programs when dropped.
 struct End(Stop);
 
 impl Drop for End {
@@ -219,11 +218,11 @@ impl Drop for End {
     }
 }
 
-/// Removes a folder that is not needed after all.
+/// Removes a folder when dropped, unless it is kept.
 struct Unless(Option<PathBuf>);
 
 impl Unless {
-    /// It is needed.
+    /// Disarms the guard.
     fn keep(&mut self) {
         self.0 = None;
     }

@@ -1,4 +1,4 @@
-//! The input's files: found by what people have typed, and split into what one map task reads.
+//! Finds the input files from the user's paths and patterns, and splits them into map tasks.
 
 mod pattern;
 mod sample;
@@ -20,16 +20,16 @@ use std::path::{Path, PathBuf};
 /// The most files that a job reads.
 const FILES_MAX: usize = 200_000;
 
-/// How deep folders are looked through: links may lead in circles.
+/// The maximum folder depth, because links may form cycles.
 const DEPTH_MAX: usize = 64;
 
-/// The most map tasks that files are split into. Where there is more to read, each reads more.
+/// The maximum number of map tasks for files. Larger inputs get larger splits.
 const TASKS_MAX: u64 = 4_000;
 
-/// What a task reads is written down in so many bytes at most, and a word or two more.
+/// The approximate size limit of a task's serialised input.
 const TASK_BYTES_MAX: usize = 128 << 10;
 
-/// What a map task reads.
+/// The input of one map task.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Split {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -38,14 +38,14 @@ pub(crate) struct Split {
     pub(crate) keys: Option<Keys>,
 }
 
-/// Keys of a space that follow each other.
+/// A contiguous key range of a space.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Keys {
     pub(crate) space: String,
     pub(crate) prefix: Raw,
-    /// The last one before them.
+    /// The exclusive lower bound.
     pub(crate) after: Option<Raw>,
-    /// Their last one; `None` where they go on to the end.
+    /// The inclusive upper bound; `None` if the range extends to the end of the prefix.
     pub(crate) last: Option<Raw>,
 }
 
@@ -73,8 +73,8 @@ impl InputFiles {
     }
 }
 
-/// The files that `wanted` means: one file, a folder with all that is in it, or a pattern for either. What begins with a point or an
-/// underscore is left out unless it is named.
+/// Adds the files that `wanted` names: a file, a folder with its contents, or a pattern for either. Names that start with a
+/// dot or an underscore are skipped unless given explicitly.
 pub(crate) fn find(wanted: &Path, stop: &Stop, found: &mut InputFiles) -> Result<(), Error> {
     let before = found.files.len();
     if wanted.exists() {
@@ -84,7 +84,10 @@ pub(crate) fn find(wanted: &Path, stop: &Stop, found: &mut InputFiles) -> Result
         add_entry(&path, DEPTH_MAX, stop, found)?;
     }
     if found.files.len() == before {
-        return Err(Error::Never(format!("no file is there, or matches: {}", wanted.display())));
+        return Err(Error::Never(format!(
+            "no such file, and no match for the pattern: {}",
+            wanted.display()
+        )));
     }
     Ok(())
 }
@@ -112,7 +115,7 @@ fn add(path: &Path, depth: usize, stop: &Stop, found: &mut InputFiles) -> Result
         return Ok(());
     }
     if !about.is_file() {
-        return Err(Error::Never(format!("this is no file: {}", path.display())));
+        return Err(Error::Never(format!("not a regular file: {}", path.display())));
     }
     if found.files.len() >= FILES_MAX {
         return Err(Error::Never(format!("more than {FILES_MAX} files")));
@@ -139,7 +142,7 @@ fn is_hidden(path: &Path) -> bool {
     path.file_name().is_some_and(|name| matches!(name.as_bytes().first(), Some(b'.' | b'_')))
 }
 
-/// What each map task reads, about `split_bytes` of it.
+/// Groups the files into map tasks of about `split_bytes` each.
 pub(crate) fn split(files: &[Found], split_bytes: u64) -> Vec<Split> {
     let total: u64 = files.iter().map(|file| file.bytes).sum();
     let split_bytes = split_bytes.max(total / TASKS_MAX);
@@ -156,7 +159,7 @@ pub(crate) fn split(files: &[Found], split_bytes: u64) -> Vec<Split> {
                 (bytes, written) = (0, 0);
             }
             bytes += length;
-            // Bytes that are no text are numbers there.
+            // A path that is not UTF-8 is serialised as numbers.
             written += 4 * part.path.as_os_str().len() + 50;
             task.parts.push(part);
         }
@@ -175,7 +178,7 @@ mod tests {
         Found { path: name.into(), bytes, format: FileFormat { is_gzip, ..FileFormat::default() } }
     }
 
-    /// Large files are many tasks, small ones share one, and what is compressed stays whole.
+    /// Large files span many tasks, small ones share a task, and compressed ones stay whole.
     #[test]
     fn files_are_split() {
         let files =
@@ -190,7 +193,7 @@ mod tests {
         assert!(split(&[found("a", u64::MAX / 2, false)], 1).len() <= TASKS_MAX as usize + 1);
     }
 
-    /// Folders are looked through in order, and what programs leave there beside their output is no input.
+    /// Folders are scanned in order, and marker files next to a program's output are not input.
     #[test]
     fn folders_are_looked_through() {
         let folder = tempfile::tempdir().unwrap();

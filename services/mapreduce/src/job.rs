@@ -1,4 +1,4 @@
-//! What people ask for: a job, as JSON and as Rust have it.
+//! The specification of a job, in JSON and Rust.
 
 use crate::raw::path;
 use schemars::JsonSchema;
@@ -7,51 +7,51 @@ use service_work::Sent;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// A MapReduce job. Only input and output must be said: see [`Job::new`].
+/// A MapReduce job. Most fields have defaults: see [`Job::new`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Job {
-    /// What people call it.
+    /// The job's display name.
     #[serde(default)]
     pub name: String,
-    /// What becomes of the input's lines.
+    /// The map function, applied to the input's lines.
     pub map: Map,
-    /// A program that makes lines with one key fewer before they leave the machine where they were mapped: it reads and writes
-    /// as the reducer does, and may run any number of times.
+    /// A program that reduces map output before it leaves its machine. It reads and writes as the reducer does, and may run
+    /// any number of times.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub combine: Option<String>,
-    /// What becomes of the sorted lines; without it, what was mapped is the output, in the input's order.
+    /// The reduce function, applied to the sorted lines. Without it, the map output is the job's output, in input order.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reduce: Option<Reduce>,
-    /// How many reducers share the keys, each of which writes one file; by the input's size where this is missing.
+    /// The number of reducers, each of which writes one file; by default it depends on the input's size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reducers: Option<u32>,
-    /// Files, folders and patterns such as `logs/*`; `space:NAME/PREFIX` for keys; `job:ID` for what an earlier job put out.
+    /// Files, folders and patterns such as `logs/*`; `space:NAME/PREFIX` for keys; `job:ID` for an earlier job's output.
     pub input: Vec<String>,
-    /// The folder for the output, which is not there yet or empty. Workers must see it, as they must the input.
+    /// The output folder, which must be new or empty. Workers must be able to access it, like the input.
     #[serde(with = "path")]
     #[schemars(with = "String")]
     pub output: PathBuf,
-    /// The folder that relative paths are relative to.
+    /// The base folder of relative paths.
     #[serde(default, with = "path")]
     #[schemars(with = "String")]
     pub folder: PathBuf,
-    /// What lies beside the programs where they run.
+    /// Files to place in the programs' working directory.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<Sent>,
     /// Variables of the programs' environment.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub variables: BTreeMap<String, String>,
-    /// How many lines of each task may be left out because the mapper fails over them.
+    /// How many lines that fail the mapper each task may skip.
     #[serde(default)]
     pub skips_max: u64,
-    /// How often a task may fail. Workers that are lost do not count.
+    /// How often a task may fail. Lost workers do not count.
     #[serde(default = "failures_max")]
     pub failures_max: u32,
-    /// How long one attempt at a task may take, in ms; as long as it needs where this is missing.
+    /// The timeout of one attempt at a task, in ms; unlimited by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempt_ms_max: Option<u64>,
-    /// How much memory a task may sort in, in bytes.
+    /// A task's sort memory, in bytes.
     #[serde(default = "memory_bytes")]
     pub memory_bytes: u64,
     /// How much input a task reads, in bytes.
@@ -59,33 +59,33 @@ pub struct Job {
     pub split_bytes: u64,
 }
 
-/// What maps: a function of flotilla's own, or a program.
+/// The map function: built in, or a program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Map {
-    /// Each word is a line.
+    /// Emits each word as a line.
     Words,
-    /// Lines stay that this regular expression finds.
+    /// Keeps the lines that match this regular expression.
     Grep(String),
-    /// Lines stay as they are.
+    /// Passes lines through unchanged.
     Lines,
-    /// Each word, with the file that it is in.
+    /// Emits each word with the name of its file.
     Index,
-    /// A command for the shell: it reads lines, and writes a key, a tab and a value a line.
+    /// A shell command that reads lines and writes lines of a key, a tab and a value.
     Program(String),
 }
 
-/// What reduces.
+/// The reduce function: built in, or a program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Reduce {
-    /// Each line once, with how often it was there.
+    /// Writes each distinct line with its count.
     Count,
-    /// Lines stay as they are: the output is sorted, from its first file to its last.
+    /// Passes lines through unchanged: the output is sorted across all its files.
     Lines,
     /// Each key once, with all its values.
     Index,
-    /// A command for the shell: it reads lines in order, so that those with one key follow each other.
+    /// A shell command that reads sorted lines, so that lines with the same key are adjacent.
     Program(String),
 }
 
@@ -102,7 +102,7 @@ fn split_bytes() -> u64 {
 }
 
 impl Job {
-    /// A job with what it does, from where and to where.
+    /// A job with the given functions, input and output, and default settings.
     pub fn new(map: Map, reduce: Option<Reduce>, input: Vec<String>, output: impl Into<PathBuf>) -> Self {
         Self {
             name: String::new(),

@@ -1,4 +1,4 @@
-//! The way to jobs for everybody: commands, routes, pages, other services.
+//! The client API for jobs, used by commands, routes, pages and other services.
 
 use crate::course::{Told, named, plan, plan_result};
 use crate::engine::keys::KeyFormat;
@@ -15,46 +15,46 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The longest id of a job, in bytes.
+/// The maximum length of a job's id, in bytes.
 const ID_BYTES_MAX: usize = 64;
 
-/// How often a job is looked at though nothing is heard of it.
+/// How often to poll a job whose tasks do not change.
 const PACE: Duration = Duration::from_secs(1);
 
-/// MapReduce jobs of a cluster. Clones are cheap and the same.
+/// A client for a cluster's MapReduce jobs. Clones are cheap and equivalent.
 #[derive(Clone, Debug)]
 pub struct Jobs {
     store: Store,
     orders: Orders,
 }
 
-/// A job as it stands.
+/// A job's current status.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[schemars(rename = "JobStatus")]
 pub struct Seen {
-    /// Its name among jobs.
+    /// The job's id.
     pub id: String,
-    /// What was asked.
+    /// The job as it was submitted.
     pub job: Job,
-    /// What has become of it.
+    /// The job's state.
     pub state: State,
     /// Why it failed, or what a running job waits for while none of its tasks runs.
     pub why: Option<String>,
-    /// When it was handed in, in ms since 1970.
+    /// When it was submitted, in ms since 1970.
     pub since_ms: u64,
-    /// When it was over.
+    /// When it ended.
     pub until_ms: Option<u64>,
-    /// What was counted, once it is over.
+    /// Its counters, once it has ended.
     pub counters: Counters,
-    /// How far its map tasks are; `None` before they are known, and of a job that is only listed.
+    /// The progress of its map tasks; `None` before planning, and in lists.
     pub maps: Option<Share>,
-    /// The same of its reduce tasks.
+    /// The progress of its reduce tasks.
     pub reduces: Option<Share>,
-    /// How long it may still take, by what it has done so far.
+    /// The estimated time remaining, from its progress so far.
     pub left_ms: Option<u64>,
 }
 
-/// How much is done of something.
+/// The progress of a phase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, JsonSchema)]
 #[schemars(rename = "Progress")]
 pub struct Share {
@@ -62,30 +62,30 @@ pub struct Share {
     pub done: u32,
     /// All tasks.
     pub all: u32,
-    /// How much of all is done, from 0 to 1, by what the tasks tell of themselves.
+    /// The completed fraction, from 0 to 1, as reported by the tasks.
     pub part: f64,
 }
 
 impl Jobs {
-    /// The jobs of a cluster, whatever space `client` has its keys in.
+    /// A client for the cluster's jobs, regardless of the space of `client`.
     pub fn new(client: &Client) -> Self {
         Self { store: Store::new(client), orders: Orders::new(client) }
     }
 
-    /// Hands a job in and waits until it is over, however long that takes. The same `id` twice is one job; without one it gets the next
-    /// number.
+    /// Submits a job and waits, without a timeout, until it ends. Submitting the same `id` twice creates one job; without an
+    /// id, the job gets the next number.
     ///
     /// # Errors
-    /// As [`hand_in`](Self::hand_in); [`Error::NotFound`] where the job was forgotten meanwhile.
+    /// As [`hand_in`](Self::hand_in); [`Error::NotFound`] if the job was deleted meanwhile.
     pub async fn run(&self, id: Option<&str>, job: &Job) -> Result<Seen, Error> {
         let id = self.hand_in(id, job).await?;
         self.wait(&id, |_| {}).await
     }
 
-    /// Hands a job in, and tells its id.
+    /// Submits a job and returns its id.
     ///
     /// # Errors
-    /// [`Error::Rejected`] where the job makes no sense; any other says that it may have been handed in.
+    /// [`Error::Rejected`] if the job is invalid; after any other error it may have been submitted.
     pub async fn hand_in(&self, id: Option<&str>, job: &Job) -> Result<String, Error> {
         job.check()?;
         id.map_or(Ok(()), check_id)?;
@@ -102,23 +102,23 @@ impl Jobs {
         Ok(id)
     }
 
-    /// Waits until a job is over, with nothing left behind where it has no output, and tells `hear` how it is meanwhile.
+    /// Waits until a job has succeeded, or has ended and been cleaned up. Calls `hear` with each status meanwhile.
     ///
     /// # Errors
-    /// [`Error::NotFound`] where there is no such job; otherwise as any read, after which it can be waited for again.
+    /// [`Error::NotFound`] if there is no such job; otherwise as any read, and the call can be repeated.
     pub async fn wait(&self, id: &str, mut hear: impl FnMut(&Seen)) -> Result<Seen, Error> {
         let work = work_name(id);
         loop {
             let orders = self.orders.look(&work).await?;
             let record = self.store.job(id).await?.ok_or(Error::NotFound)?;
-            // One that has come to nothing still has something to tidy up.
+            // A failed or cancelled job still needs its cleanup.
             let is_over = record.end.as_ref().is_some_and(|end| end.state == State::Done || end.is_tidy);
             let seen = self.seen_with_tasks(id, record, &orders).await?;
             hear(&seen);
             if is_over {
                 return Ok(seen);
             }
-            // Whatever is new, or nothing for a while.
+            // Wake on any change, or after the poll interval.
             match timeout(PACE, self.orders.changed(&work, &orders)).await {
                 Ok(Err(error)) => return Err(error),
                 Ok(Ok(_)) => sleep(PACE / 20).await,
@@ -127,7 +127,7 @@ impl Jobs {
         }
     }
 
-    /// A job; `None` where there is none.
+    /// A job's status; `None` if there is no such job.
     ///
     /// # Errors
     /// As any read.
@@ -177,10 +177,10 @@ impl Jobs {
         Ok(all)
     }
 
-    /// Calls a job off; one that is over stays as it is, and so does one whose output is whole.
+    /// Cancels a job, unless it has ended or its output is complete.
     ///
     /// # Errors
-    /// [`Error::NotFound`] where there is none; otherwise it may still run: do it again.
+    /// [`Error::NotFound`] if there is no such job; after other errors it may still run, so retry.
     pub async fn cancel(&self, id: &str) -> Result<(), Error> {
         check_id(id)?;
         let end = End::now(State::Cancelled, None, self.store.time().await?);
@@ -191,11 +191,11 @@ impl Jobs {
         self.store.change(id, call_off).await
     }
 
-    /// Hands the same in as a new job, and tells its id. Where there is output already, the new one has a folder beside it, with the id
-    /// behind its name.
+    /// Resubmits a job and returns the new id. If the job has output, the new job writes to a sibling folder whose name ends
+    /// with the new id.
     ///
     /// # Errors
-    /// [`Error::NotFound`] where there is no such job; otherwise as [`hand_in`](Self::hand_in).
+    /// [`Error::NotFound`] if there is no such job; otherwise as [`hand_in`](Self::hand_in).
     pub async fn again(&self, id: &str) -> Result<String, Error> {
         check_id(id)?;
         let record = self.store.job(id).await?.ok_or(Error::NotFound)?;
@@ -207,7 +207,7 @@ impl Jobs {
         self.hand_in(Some(&next), &job).await
     }
 
-    /// The tasks of a job, as workers have them.
+    /// The tasks of a job.
     ///
     /// # Errors
     /// As any read.
@@ -216,7 +216,7 @@ impl Jobs {
         self.orders.look(&work_name(id)).await
     }
 
-    /// What an attempt at a task has said, after the line of that number.
+    /// The log lines of an attempt at a task, after the line with that number.
     ///
     /// # Errors
     /// As any read.
@@ -235,7 +235,7 @@ impl Jobs {
 }
 
 impl Seen {
-    /// The state for people: also `waiting for a worker` and `failed: timed out`.
+    /// The state for display, including `waiting for a worker` and `failed: timed out`.
     pub fn status(&self) -> &str {
         let mut clauses = self.why.as_deref().unwrap_or_default().split([':', '(']).map(str::trim);
         match self.state {
@@ -251,7 +251,7 @@ pub(crate) fn skipped_files(tasks: &[Known]) -> SkippedFiles {
     plan_result(&Told::all(tasks)).unwrap_or_default().skipped
 }
 
-/// An id stands in paths and names of folders.
+/// Ids are used in paths and folder names.
 fn check_id(id: &str) -> Result<(), Error> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     if id.is_empty() || id.len() > ID_BYTES_MAX || !id.bytes().all(is_plain) {
@@ -261,9 +261,9 @@ fn check_id(id: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// The folder for the output of job `next`, beside that of `id`, which may have got its own like this.
+/// The output folder of job `next`: a sibling of job `id`'s, whose name may already end with its own id.
 fn beside(output: &Path, id: &str, next: &str) -> PathBuf {
-    // Without a slash at its end.
+    // Strip a trailing slash.
     let output: PathBuf = output.components().collect();
     let name = output.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let name = name.strip_suffix(&format!("-{id}")).unwrap_or(&name);
@@ -271,7 +271,7 @@ fn beside(output: &Path, id: &str, next: &str) -> PathBuf {
 }
 
 impl Job {
-    /// Refuses what could not be done anywhere.
+    /// Validates the job.
     ///
     /// # Errors
     /// [`Error::Rejected`] with the reason.
@@ -297,7 +297,7 @@ impl Job {
     }
 }
 
-/// What people see of a job, by its record, and by its tasks at some time.
+/// Builds a job's status from its record and, if given, its tasks at some time.
 fn seen(id: &str, record: Record, tasks: Option<(&[Known], ClusterTime)>) -> Seen {
     let (orders, time) = tasks.unzip();
     let plan = orders.and_then(|orders| plan(&Told::all(orders)));
@@ -320,7 +320,7 @@ fn seen(id: &str, record: Record, tasks: Option<(&[Known], ClusterTime)>) -> See
 }
 
 fn share(orders: &[Known], step: Step, all: u32, state: State) -> Share {
-    // Of a task's turns, the one that is furthest.
+    // For each task, the progress of its furthest execution.
     let mut parts = vec![0.0_f64; all as usize];
     for known in orders {
         let Some((_, number, _)) = named(&known.order.name).filter(|(of, ..)| *of == step) else { continue };
@@ -341,7 +341,7 @@ fn share(orders: &[Known], step: Step, all: u32, state: State) -> Share {
     Share { done: u32::try_from(done).unwrap_or(u32::MAX), all, part }
 }
 
-/// Mapping and reducing count for half of it each.
+/// Estimates the remaining time; the map and reduce phases count for half each.
 fn left_ms(maps: Option<Share>, reduces: Option<Share>, elapsed_ms: u64) -> Option<u64> {
     let part =
         reduces.map_or(maps?.part, |reduces| (maps.map_or(0.0, |maps| maps.part) + reduces.part) / 2.0);
@@ -353,7 +353,7 @@ mod tests {
     use super::*;
     use crate::job::{Map, Reduce};
 
-    /// A job that is run again leaves alone what it has put out before, however often that is.
+    /// A resubmitted job never overwrites earlier output.
     #[test]
     fn outputs_are_beside_each_other() {
         let next = beside(Path::new("/a/out/"), "7", "8");
@@ -362,7 +362,7 @@ mod tests {
         assert_eq!(beside(Path::new("out"), "t", "8"), Path::new("out-8"));
     }
 
-    /// What no worker could do is refused before anybody tries, and ids are plain.
+    /// Invalid jobs and ids are rejected at submission.
     #[test]
     fn bad_jobs_are_refused() {
         let good = Job::new(Map::Words, Some(Reduce::Count), vec!["in".into()], "/out");

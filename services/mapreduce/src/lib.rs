@@ -1,25 +1,25 @@
 //! MapReduce over the cluster's workers.
 //!
 //! # The problem
-//! Text that is larger than one machine's memory is to be counted, searched, sorted, or put through people's own programs, on
-//! all processors there are, while workers come and die; and what comes out is to be there once and whole.
+//! Count, search, sort or run users' programs over text that exceeds one machine's memory, on all available processors,
+//! while workers join and fail. The output must appear exactly once and complete.
 //!
 //! # Vocabulary
-//! A **job** maps lines, sorts what comes out, and reduces it. A **part** of the input is what one **map task** reads; its output
-//! is **runs**, sorted lines with a **partition** for each reducer, which stay on the worker's disk. A **reduce task** merges one
-//! partition of all runs and writes one file of the output.
+//! A **job** maps lines, sorts the result, and reduces it. Each **map task** reads **splits** of the input and writes
+//! **runs**: sorted lines with a **partition** for each reducer, which stay on the worker's disk. A **reduce task** merges
+//! one partition of all runs and writes one output file.
 //!
 //! # How a job flows
 //! ```text
-//!   hand in ──▶ record ──▶ coordinator: a task of one node at a time, which remembers nothing
-//!                             │ orders to workers               ▲ what they have committed
+//!   submit  ──▶ record ──▶ coordinator: stateless, runs on one node at a time
+//!                             │ tasks for workers              ▲ what they have committed
 //!                             ▼                                 │
-//!                 plan ──▶ map, map, … ──▶ reduce, reduce, … ──▶ finish: files get their names
+//!                 plan ──▶ map, map, … ──▶ reduce, reduce, … ──▶ finish: rename the files
 //!                           │ runs on disk     ▲
 //!                           └──────────────────┘ from the disk, or by HTTP from another machine
 //! ```
-//! What a task has made counts once a transaction says so that rests on the task's claim: of two attempts one wins, and the files
-//! of the other are never named. What is lost with a worker is mapped again.
+//! A task's output counts once it is committed by a transaction that is fenced by the task's claim. Of two attempts one
+//! wins, and the other's files are never published. Map output that is lost with a worker is computed again.
 //!
 //! # Example
 //! ```no_run
@@ -33,8 +33,8 @@
 //! ```
 //!
 //! # What is missing
-//! - Workers must see the input and the output under the same paths: there is no file system of the cluster's own.
-//! - Reducers begin once all is mapped.
+//! - Workers must see the input and the output under the same paths: the cluster has no file system of its own.
+//! - Reducers start only after all map tasks are done.
 
 mod command;
 mod coordinator;
@@ -63,5 +63,5 @@ pub use record::State;
 pub use service::{MapReduce, service};
 pub use service_work::LOOPBACK;
 
-/// The space in which jobs are, which is also the service's name.
+/// The space that stores jobs, which is also the service's name.
 pub const SPACE: &str = "mapreduce";

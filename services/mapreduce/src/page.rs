@@ -37,7 +37,7 @@ fn all(jobs: &[Seen]) -> Markup {
     html! {
         @if jobs.is_empty() {
             p.soft {
-                "No job was handed in. " code { "flotilla mapreduce run wordcount --input FOLDER --output FOLDER" } " counts words."
+                "No jobs have been submitted. " code { "flotilla mapreduce run wordcount --input FOLDER --output FOLDER" } " counts words."
             }
         } @else {
             (table("Jobs", &["job", "what", "state", "output"], html! { @for seen in jobs.iter().take(JOBS_SHOWN) {
@@ -53,7 +53,7 @@ fn all(jobs: &[Seen]) -> Markup {
     }
 }
 
-/// How much of something is done.
+/// Renders a phase's progress bar.
 fn bar(name: &str, share: Option<Share>) -> Markup {
     let Some(Share { done, all, part }) = share else { return html! {} };
     html! {
@@ -89,7 +89,7 @@ fn one_job(id: &str, seen: Option<&Seen>, tasks: &[Known]) -> Markup {
     }
 }
 
-/// How a task stands, in a few words.
+/// A short description of a task's state.
 fn telling(task: &Known) -> String {
     match &task.state {
         Task::Running { worker, .. } => {
@@ -119,7 +119,7 @@ mod tests {
     use crate::job::{Job, Map};
     use crate::record::Counters;
 
-    /// Names, reasons and what programs say are text.
+    /// Names, reasons and program output are HTML-escaped.
     #[test]
     fn text_stays_text() {
         let bad = "<img>/&\"";

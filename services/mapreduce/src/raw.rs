@@ -1,4 +1,4 @@
-//! Bytes that need be no text, as JSON has them.
+//! The JSON form of bytes that need not be UTF-8.
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-/// Bytes: text where they are UTF-8, else a list of numbers.
+/// Bytes that serialise as a string if they are UTF-8, and otherwise as a list of numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Raw(pub(crate) Vec<u8>);
 
@@ -38,7 +38,7 @@ impl<'de> Deserialize<'de> for Raw {
     }
 }
 
-/// Paths, whose names are bytes as well.
+/// The same encoding for paths.
 pub(crate) mod path {
     use super::*;
 
@@ -56,7 +56,7 @@ pub(crate) mod path {
 mod tests {
     use super::*;
 
-    /// Names that are no UTF-8 come through JSON as they are, and others stay legible there.
+    /// Names that are not UTF-8 survive a JSON round trip, and others stay readable.
     #[test]
     fn names_are_bytes() {
         let written = |name: &[u8]| {

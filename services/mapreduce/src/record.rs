@@ -1,4 +1,4 @@
-//! What the cluster remembers of jobs, as JSON.
+//! The JSON records that the cluster stores for jobs.
 
 use crate::job::Job;
 use crate::raw::path;
@@ -12,21 +12,21 @@ use std::path::PathBuf;
 /// Starts the reason of a task that exceeded `attempt_ms_max`.
 pub(crate) const TIMED_OUT: &str = "timed out";
 
-/// Names with numbers that add up over tasks.
+/// Named counts that are summed over tasks.
 pub(crate) type Counters = BTreeMap<String, u64>;
 
 /// A job, and how it ended.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) job: Job,
-    /// Drawn for this job: other machines lend its runs to those who know it, and its files have it in their names.
+    /// A random secret that authorizes fetching the job's runs. Its prefix also appears in the job's folder names.
     pub(crate) secret: String,
     /// When the job was submitted, in agreed wall time.
     pub(crate) since_ms: u64,
     /// The same in cluster time; older releases do not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_ms: Option<u64>,
-    /// Whether all files of the output have their names: from then on nobody calls the job off.
+    /// Whether all output files have their final names. The job cannot be cancelled after that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_whole: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -41,28 +41,28 @@ pub(crate) struct End {
     pub(crate) why: Option<String>,
     #[serde(default)]
     pub(crate) counters: Counters,
-    /// Whether all that was only needed while it ran is gone.
+    /// Whether the job's temporary data has been removed.
     #[serde(default)]
     pub(crate) is_tidy: bool,
 }
 
-/// What has become of a job.
+/// The state of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(rename = "JobState")]
 pub enum State {
-    /// It is not over.
+    /// It has not ended.
     Running,
-    /// Its output is there, whole.
+    /// Its output is complete.
     Done,
-    /// It was given up; there is no output.
+    /// It failed; there is no output.
     Failed,
-    /// It was called off; there is no output.
+    /// It was cancelled; there is no output.
     Cancelled,
 }
 
 impl State {
-    /// One word for it.
+    /// The state's name.
     pub fn word(self) -> &'static str {
         match self {
             Self::Running => "running",
@@ -74,7 +74,7 @@ impl State {
 }
 
 impl End {
-    /// An end at this moment, after which there is still something to tidy up.
+    /// An outcome at `time`, with the cleanup still pending.
     pub(crate) fn now(state: State, why: Option<String>, time: ClusterTime) -> Self {
         Self { at_ms: time.wall_ms(), state, why, counters: Counters::new(), is_tidy: false }
     }
@@ -95,76 +95,76 @@ impl Record {
         self.job.folder.join(&self.job.output)
     }
 
-    /// Where files of the output are until they get their names.
+    /// The staging folder for output files that are not yet renamed.
     pub(crate) fn aside(&self) -> PathBuf {
         self.output().join(format!("_temporary-{}", &self.secret[..self.secret.len().min(8)]))
     }
 }
 
-/// What the planning task has found, which the job goes by from then on.
+/// The result of the planning task, which all later tasks follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Plan {
-    /// The attempt that wrote the parts down.
+    /// The attempt that stored the splits.
     pub(crate) attempt: u32,
     pub(crate) maps: u32,
-    /// 0 where nothing reduces.
+    /// 0 in a map-only job.
     pub(crate) reducers: u32,
 }
 
 impl Plan {
-    /// How many files come out.
+    /// The number of output files.
     pub(crate) fn files(self) -> u32 {
         if self.reducers == 0 { self.maps } else { self.reducers }
     }
 }
 
-/// The runs that a map task has left behind.
+/// The location of a map task's runs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Runs {
-    /// Drawn for the attempt: its folder's name.
+    /// The folder's name, which is random for each attempt.
     pub(crate) name: String,
-    /// That folder, on the machine where it is.
+    /// The folder's path on the worker's machine.
     #[serde(with = "path")]
     pub(crate) folder: PathBuf,
     /// That machine's name.
     #[serde(default)]
     pub(crate) host: String,
-    /// Where it lends them to others, `host:port`.
+    /// The address of that machine's shuffle server, `host:port`.
     pub(crate) address: String,
     pub(crate) count: u32,
     #[serde(default)]
     pub(crate) counters: Counters,
 }
 
-/// A file of the output, complete and not named yet.
+/// A complete output file that has not been renamed yet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Output {
-    /// Its name [aside](Record::aside).
+    /// Its name in the [staging folder](Record::aside).
     pub(crate) name: String,
     #[serde(default)]
     pub(crate) counters: Counters,
 }
 
 impl Output {
-    /// The name that the file of this task gets in the end, as Hadoop has it.
+    /// The final name of a task's file, as in Hadoop.
     pub(crate) fn final_name(number: u32) -> String {
         format!("part-{number:05}")
     }
 }
 
-/// What a task's order says.
+/// The parameters of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct What {
     pub(crate) step: Step,
-    /// Which map or reduce task it is, from 0.
+    /// The number of the map or reduce task, from 0.
     #[serde(default)]
     pub(crate) number: u32,
-    /// What it goes by; there is none before the planning task.
+    /// The job's plan; `None` for the planning task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) plan: Option<Plan>,
 }
 
-/// What a task is for.
+/// The phase that a task belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Step {
@@ -172,13 +172,13 @@ pub(crate) enum Step {
     Plan,
     Map,
     Reduce,
-    /// Gives the output's files their names.
+    /// Renames the output files.
     Finish,
-    /// Removes what a job has left that came to nothing.
+    /// Removes the data of a failed or cancelled job.
     Tidy,
 }
 
-/// What a task's hand answers.
+/// The result that an executor returns for a task.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Made {
     /// How long the attempt took.
@@ -186,7 +186,7 @@ pub(crate) struct Made {
     pub(crate) took_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) plan: Option<Plan>,
-    /// Runs that a reducer needs and that cannot be had any more: the map task, and the folder's name.
+    /// Runs that a reducer needs and cannot fetch: the map task's number and the folder's name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) lost: Vec<(u32, String)>,
     /// The files that the planning task skipped.

@@ -6,12 +6,12 @@ use service_host::{Host, Page, Parts, Service, Task};
 use service_work::HandFactory;
 use std::any::Any;
 
-/// Makes the service for the binary's catalog.
+/// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {
     MapReduce
 }
 
-/// The service.
+/// The MapReduce service.
 #[derive(Clone, Copy, Debug)]
 pub struct MapReduce;
 

@@ -1,14 +1,13 @@
-//! Where what the cluster remembers of jobs is kept. All keys of a job are in one shard, the one in which its tasks are, too: what a
-//! task commits is one entry of one log.
+//! The key layout of jobs. All keys of a job are in the same shard as its tasks, so a task's commit is a single log entry.
 //!
-//! | Key | Is there | Holds |
+//! | Key | Exists | Holds |
 //! |---|---|---|
-//! | `jobs/{mapreduce ID}` | until it is forgotten | the [`Record`] |
+//! | `jobs/{mapreduce ID}` | until the job is deleted | the [`Record`] |
 //! | `plans/{…}/ATTEMPT/TASK` | until the job is over | what a map task reads |
 //! | `plans/{…}/ATTEMPT/borders` | likewise, where ranges are sorted | where reducers' ranges begin |
 //! | `maps/{…}/TASK` | likewise | the [`Runs`] that count |
 //! | `outputs/{…}/TASK` | likewise | the [`Output`](crate::record::Output) that counts |
-//! | `failures/{…}/NAME` | likewise | a byte for each time that the task has failed |
+//! | `failures/{…}/NAME` | likewise | one byte per failure of the task |
 
 use crate::SPACE;
 use crate::record::{Plan, Record, Runs};
@@ -24,46 +23,46 @@ use tokio::time::sleep;
 
 const JOBS: &str = "jobs/";
 
-/// So many keys are written or removed at once.
+/// The number of keys written or deleted per request.
 const KEYS_AT_ONCE: usize = 200;
 
-/// The pause after a write of which it is not known what became.
+/// The delay before retrying a write whose outcome is unknown.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// See the module. Clones are the same.
+/// Reads and writes jobs' keys. Clones are equivalent.
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
     root: Client,
     space: Client,
 }
 
-/// What tasks commit, by their numbers.
+/// The kinds of output that tasks commit, keyed by task number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kept {
     Maps,
     Outputs,
 }
 
-/// What became of a commit.
+/// The outcome of a commit.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Committed<T> {
-    /// This counts.
+    /// This attempt's output was committed.
     Own,
-    /// Another attempt was first.
+    /// Another attempt committed first.
     Other(T),
-    /// The task is not this attempt's any more.
+    /// This attempt has lost its claim on the task.
     Lost,
 }
 
 /// The prefix of every job's [`work_name`].
 pub(crate) const WORK_PREFIX: &str = "mapreduce ";
 
-/// The job's name among all that workers do, which is also what its keys have in braces.
+/// The job's name in the work service, which is also the hash tag of its keys.
 pub(crate) fn work_name(id: &str) -> String {
     format!("{WORK_PREFIX}{id}")
 }
 
-/// The job whose name among all that workers do this is.
+/// The job id in a work-service job name.
 pub(crate) fn id_of(work_name: &str) -> Option<String> {
     Some(work_name.strip_prefix(WORK_PREFIX)?.to_owned())
 }
@@ -82,11 +81,11 @@ impl Kept {
     }
 }
 
-/// What a key holds; an error where somebody else has written there.
+/// Decodes a key's value; fails if another program has overwritten it.
 fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Error> {
     serde_json::from_slice(bytes).map_err(|error| Error::Rejected {
         code: Code::BadRequest,
-        message: format!("a key of a job's holds something else: {error}"),
+        message: format!("a job's key has an invalid value: {error}"),
     })
 }
 
@@ -95,12 +94,12 @@ impl Store {
         Self { root: client.clone(), space: client.space(SPACE) }
     }
 
-    /// The same on a node, which makes the space by itself.
+    /// A store for use on a node, which creates the space itself.
     pub(crate) fn on(host: &Host) -> Self {
         Self { root: host.client().clone(), space: host.space() }
     }
 
-    /// Has a node make the space, where nobody has used it yet.
+    /// Asks a node to create the space if it does not exist.
     pub(crate) async fn found(&self) -> Result<(), Error> {
         match self.space.get(JOBS).await {
             Err(Error::Rejected { code: Code::UnknownSpace, .. }) => found_space(&self.root, SPACE).await,
@@ -112,7 +111,7 @@ impl Store {
         self.root.time().await
     }
 
-    /// Draws the next number.
+    /// Allocates the next job number.
     pub(crate) async fn draw(&self) -> Result<u64, Error> {
         let drawn = self.space.put_next("numbers/", "").await?;
         match self.space.delete(&drawn.key).await {
@@ -121,7 +120,7 @@ impl Store {
         }
     }
 
-    /// Adds a job, unless there is one under its id.
+    /// Stores a job, unless its id exists.
     pub(crate) async fn add(&self, id: &str, record: &Record) -> Result<(), Error> {
         loop {
             match self.space.put_if(job_key(id), to_json(record), Expect::Absent).await {
@@ -153,7 +152,8 @@ impl Store {
         Ok(found.iter().filter_map(job).collect())
     }
 
-    /// Makes of a job's record what `change` says, which is asked again where others have changed it; nothing where that is `None`.
+    /// Updates a job's record by compare-and-swap, calling `change` again after a conflict. `None` leaves the record
+    /// unchanged.
     pub(crate) async fn change(
         &self,
         id: &str,
@@ -171,7 +171,7 @@ impl Store {
         }
     }
 
-    /// Writes down what each map task reads, and where reducers' ranges begin.
+    /// Stores each map task's input and the reducers' split points.
     pub(crate) async fn plan<T: Serialize>(
         &self,
         id: &str,
@@ -192,7 +192,7 @@ impl Store {
         Ok(())
     }
 
-    /// What a map task reads.
+    /// Reads a map task's input.
     pub(crate) async fn planned<T: DeserializeOwned>(
         &self,
         id: &str,
@@ -202,7 +202,7 @@ impl Store {
         self.of_plan(id, plan, &format!("{number:05}")).await
     }
 
-    /// Where reducers' ranges begin.
+    /// Reads the reducers' split points.
     pub(crate) async fn borders<T: DeserializeOwned>(&self, id: &str, plan: Plan) -> Result<T, Error> {
         self.of_plan(id, plan, "borders").await
     }
@@ -212,7 +212,7 @@ impl Store {
         read(&self.space.get(key).await?.ok_or(Error::NotFound)?.bytes)
     }
 
-    /// What has been committed.
+    /// Reads the committed output of all tasks.
     pub(crate) async fn kept<T: DeserializeOwned>(
         &self,
         id: &str,
@@ -228,7 +228,8 @@ impl Store {
         found.iter().map(task).collect()
     }
 
-    /// Has what a task has made count, unless another attempt was first; `turn` is a transaction that rests on the attempt's claim.
+    /// Commits a task's output, unless another attempt committed first. `turn` creates a transaction that is fenced by the
+    /// attempt's claim.
     pub(crate) async fn commit<T: Serialize + DeserializeOwned + PartialEq>(
         &self,
         id: &str,
@@ -250,13 +251,13 @@ impl Store {
             };
             let Some(found) = found else { return Ok(Committed::Lost) };
             let found = read(&found.bytes)?;
-            // An earlier try of this attempt's may have had no answer.
+            // An earlier try may have succeeded without a reply.
             return Ok(if found == *made { Committed::Own } else { Committed::Other(found) });
         }
     }
 
-    /// Has a job's output count as whole, unless the job was called off before or the task is not this attempt's any more; whether it
-    /// does. `turn` is as for [`commit`](Self::commit).
+    /// Marks a job's output complete, unless the job was cancelled or the attempt has lost its claim. Returns whether the
+    /// output is complete. `turn` is as for [`commit`](Self::commit).
     pub(crate) async fn becomes_whole(
         &self,
         id: &str,
@@ -273,7 +274,7 @@ impl Store {
             let unchanged = turn().space(SPACE).when(&key, Value::unchanged(Some(&found)));
             match unchanged.put(&key, whole).otherwise().get(&key).commit().await {
                 Ok(committed) if committed.held => return Ok(true),
-                // It is the claim that has changed.
+                // The record is unchanged, so the claim was lost.
                 Ok(seen) if seen.results == [Some(found)] => return Ok(false),
                 Ok(_) => {}
                 Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
@@ -282,7 +283,7 @@ impl Store {
         }
     }
 
-    /// Forgets runs that cannot be had any more, unless others have taken their place.
+    /// Deletes the record of lost runs, unless newer runs have replaced them.
     pub(crate) async fn lose(&self, id: &str, number: u32, name: &str) -> Result<(), Error> {
         let key = format!("{}{number:05}", Kept::Maps.prefix(id));
         let Some(found) = self.space.get(&key).await? else { return Ok(()) };
@@ -295,12 +296,12 @@ impl Store {
         }
     }
 
-    /// How often a task has failed, this time included.
+    /// Records a task's failure and returns its failure count.
     pub(crate) async fn failed(&self, id: &str, task: &str) -> Result<u64, Error> {
         Ok(self.space.append(format!("{}{task}", own("failures", id)), "x").await?.length)
     }
 
-    /// Removes all that is only needed while a job runs.
+    /// Deletes a job's temporary keys.
     pub(crate) async fn clear(&self, id: &str, fence: &Fence) -> Result<(), Error> {
         for kind in ["plans", "maps", "outputs", "failures"] {
             let mut pages = self.space.scan(Range::prefix(own(kind, id)));
@@ -313,7 +314,7 @@ impl Store {
         Ok(())
     }
 
-    /// Forgets a job.
+    /// Deletes a job.
     pub(crate) async fn forget(&self, id: &str, fence: &Fence) -> Result<(), Error> {
         self.clear(id, fence).await?;
         self.delete(vec![job_key(id).into_bytes()], fence).await
@@ -329,7 +330,7 @@ impl Store {
         }
     }
 
-    /// Tells of changes of any job's record.
+    /// Watches all job records.
     pub(crate) async fn watch(&self) -> Result<client::Watch, Error> {
         self.space.watch(client::Watched::prefix(JOBS)).await
     }

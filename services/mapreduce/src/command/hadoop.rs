@@ -1,5 +1,5 @@
-//! `flotilla mapreduce hadoop …`: the part of Hadoop's command that programs call which bring streaming jobs, such as mrjob's. There is no
-//! HDFS: `hdfs://` paths are folders below one of the user's own.
+//! `flotilla mapreduce hadoop …`: the subset of Hadoop's command line that tools such as mrjob use to submit streaming jobs.
+//! There is no HDFS: `hdfs://` paths map to folders below a local root.
 
 mod files;
 mod settings;
@@ -42,7 +42,7 @@ pub(super) struct HadoopArgs {
 pub(super) async fn run(args: HadoopArgs, nodes: &Nodes) -> Result<(), Failure> {
     let root = args.root.or_else(|| Some(std::env::home_dir()?.join(ROOT)));
     let root =
-        Root(root.ok_or_else(|| Failure::Usage("there is no home: --root must name a folder".to_owned()))?);
+        Root(root.ok_or_else(|| Failure::Usage("no home directory: --root must name a folder".to_owned()))?);
     let words: Vec<&str> = args.words.iter().map(String::as_str).collect();
     match *words {
         ["version"] => Ok(write_text(VERSION)?),
@@ -78,18 +78,18 @@ pub(super) async fn run(args: HadoopArgs, nodes: &Nodes) -> Result<(), Failure> 
             outcome(&ended)
         }
         _ => Err(Failure::Usage(format!(
-            "of Hadoop's commands there are version, fs and jar, not: {}",
+            "the supported Hadoop commands are version, fs and jar, not: {}",
             words.join(" ")
         ))),
     }
 }
 
-/// A line as Hadoop's log has it, but for the time, which callers do not read.
+/// Prints a line in Hadoop's log format, without the timestamp, which callers ignore.
 fn log(message: &str) {
     note_text(&format!("- INFO mapreduce.Job: {message}\n"));
 }
 
-/// Counters by their groups, as callers read them again.
+/// Formats counters by group, in the layout that callers parse.
 fn counters(all: &BTreeMap<String, u64>) -> String {
     let mut groups: BTreeMap<&str, Vec<(&str, u64)>> = BTreeMap::new();
     for (name, amount) in all {
@@ -104,7 +104,7 @@ fn counters(all: &BTreeMap<String, u64>) -> String {
     text
 }
 
-/// Prints what the task has said last that made the job fail: callers show it to their users.
+/// Prints the log of the task that failed the job, which callers show to their users.
 async fn explain(jobs: &Jobs, ended: &Seen) -> Result<(), Failure> {
     let tasks = jobs.tasks(&ended.id).await?;
     let failed = tasks.iter().find(|task| matches!(task.state, service_work::State::Failed { .. }));

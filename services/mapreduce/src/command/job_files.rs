@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-/// The most files that go along with a job.
+/// The maximum number of files uploaded with a job.
 const FILES_MAX: usize = 1_000;
 
 /// Scripts with these extensions are not for the shell, which runs a file that has no `#!` line.
@@ -20,18 +20,18 @@ const INTERPRETERS: [(&str, &str); 6] =
 #[derive(Debug)]
 pub struct JobFiles {
     folder: PathBuf,
-    /// By the names that they have beside the programs.
+    /// Keyed by their names in the programs' working directory.
     files: BTreeMap<String, PathBuf>,
     /// The names of those that a command executes.
     programs: BTreeSet<String>,
     /// The names of those that a command passes to a shell.
     shell_scripts: BTreeSet<String>,
-    /// Whether commands also bring the files that they name and that are no scripts.
+    /// Whether data files that a command names are uploaded too, not only scripts.
     sends_data: bool,
 }
 
 impl JobFiles {
-    /// Relative paths are those of `folder`.
+    /// Relative paths are resolved against `folder`.
     pub fn new(folder: &Path) -> Self {
         Self {
             folder: folder.to_owned(),
@@ -42,13 +42,14 @@ impl JobFiles {
         }
     }
 
-    /// The same for Hadoop, whose jobs name their data files with `-file`: an argument may name a file by chance.
+    /// Like `new`, but uploads only scripts. Hadoop jobs list their data files with `-file`, and an argument may match a
+    /// file name by chance.
     pub(super) fn scripts_only(folder: &Path) -> Self {
         Self { sends_data: false, ..Self::new(folder) }
     }
 
-    /// Has the files go along that a command names by relative paths, and returns the command for the worker's shell. Call it after
-    /// `file`: a command finds those files by their names, and by the paths that they were given with.
+    /// Adds the files that a command names by relative paths, and returns the command for the worker's shell. Call it after
+    /// `file`, so that the command can refer to those files by name or by their original paths.
     pub fn command(&mut self, command: &str) -> Result<String, Failure> {
         // A path with a space in it.
         if command.contains(char::is_whitespace)
@@ -92,7 +93,7 @@ impl JobFiles {
         Ok(resolved)
     }
 
-    /// The name on the worker of the file that a word means, which is then sent; `None` if it means none.
+    /// Adds the file that a word refers to and returns its name on the worker; `None` if the word names no file.
     fn resolve(&mut self, word: &str, may_send: bool) -> Result<Option<String>, Failure> {
         let (name, path) = (word.trim_start_matches("./"), self.folder.join(word));
         if self.files.contains_key(name) {
@@ -127,7 +128,7 @@ impl JobFiles {
         Ok(())
     }
 
-    /// The name under which a relative path is there beside the program.
+    /// Adds a file by relative path and returns its name in the working directory.
     fn add(&mut self, path: &Path) -> Result<String, Failure> {
         let mut name = PathBuf::new();
         for part in path.components() {
@@ -143,7 +144,7 @@ impl JobFiles {
         self.insert(text(&name)?, self.folder.join(path))
     }
 
-    /// Has a file go along, or all files of a folder: `FILE` or `FILE#NAME`.
+    /// Adds a file, or all files of a folder: `FILE` or `FILE#NAME`.
     pub(super) fn file(&mut self, wanted: &str) -> Result<(), Failure> {
         let (path, name) = match wanted.rsplit_once('#') {
             Some((path, name)) if !self.folder.join(wanted).exists() => (Path::new(path), name.to_owned()),
@@ -173,7 +174,7 @@ impl JobFiles {
                 Err(Failure::Usage(format!("two files have the name {name}: {two}")))
             }
             None if self.files.len() > FILES_MAX => {
-                Err(Failure::Usage(format!("more than {FILES_MAX} files are to go along")))
+                Err(Failure::Usage(format!("more than {FILES_MAX} files to upload")))
             }
             None => Ok(name),
         }
@@ -196,7 +197,7 @@ impl JobFiles {
 fn text(path: &Path) -> Result<String, Failure> {
     let text = path.to_str().map(str::to_owned);
     text.ok_or_else(|| {
-        Failure::Usage(format!("the name of a file that goes along is not UTF-8: {}", path.display()))
+        Failure::Usage(format!("the name of a file to upload is not UTF-8: {}", path.display()))
     })
 }
 
@@ -218,7 +219,7 @@ fn interpreter(script: &str) -> Option<&'static str> {
     INTERPRETERS.iter().find(|(known, _)| extension.eq_ignore_ascii_case(known)).map(|(_, program)| *program)
 }
 
-/// A file beside the programs, as one word for the shell.
+/// Shell-quotes the path of a file in the working directory.
 fn quoted(name: &str) -> String {
     shell_quote(&format!("./{name}"))
 }
@@ -226,14 +227,14 @@ fn quoted(name: &str) -> String {
 /// The folder that a job's relative paths start from.
 pub(super) fn current_folder() -> Result<PathBuf, Failure> {
     let folder = std::env::current_dir();
-    folder.map_err(|error| Failure::Failed(format!("this folder is not there any more: {error}")))
+    folder.map_err(|error| Failure::Failed(format!("cannot read the current directory: {error}")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// What commands name goes along under the same name, and nothing else does.
+    /// Only the files that commands name are uploaded, under the same names.
     #[test]
     fn commands_bring_their_files() {
         let folder = tempfile::tempdir().expect("a folder");

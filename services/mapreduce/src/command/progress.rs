@@ -1,4 +1,4 @@
-//! How far a job is, on one line of the terminal that is written anew.
+//! Shows a job's progress on one terminal line that is redrawn.
 
 use crate::jobs::{Seen, Share};
 use crate::record::State;
@@ -7,7 +7,7 @@ use service_cli::terminal::human_time;
 use service_work::command::DelayNotice;
 use std::io::{IsTerminal, stderr};
 
-/// See the module. Where the errors go to a file, only delays are shown.
+/// The progress line. If stderr is not a terminal, only delays are shown.
 #[derive(Default)]
 pub(super) struct Progress {
     id: String,
@@ -27,13 +27,13 @@ impl Progress {
         }
         let line = line(&self.id, seen);
         if self.is_shown && line != self.last {
-            // What cannot be shown is not waited for.
+            // A failed write turns the progress line off.
             self.is_shown = write_status_line(&line).is_ok();
             self.last = line;
         }
     }
 
-    /// Leaves the line to others.
+    /// Clears the line.
     pub(super) fn end(&mut self) {
         if self.is_shown && !std::mem::take(&mut self.last).is_empty() {
             self.is_shown = write_status_line("").is_ok();
@@ -46,7 +46,7 @@ pub(super) fn delay(seen: &Seen) -> Option<&str> {
     seen.why.as_deref().filter(|_| seen.state == State::Running)
 }
 
-/// How far a phase is, in whole percent.
+/// A phase's progress in whole percent.
 pub(super) fn percent(share: Option<Share>) -> f64 {
     share.map_or(0.0, |share| (100.0 * share.part).floor())
 }

@@ -13,7 +13,7 @@ pub(super) async fn find(jobs: &Jobs, name: &str) -> Result<Seen, Failure> {
     for id in [name].into_iter().chain(prefixed.map(|id| id.trim_start_matches('0'))) {
         match jobs.look(id).await {
             Ok(Some(seen)) => return Ok(seen),
-            // The name may be no valid id.
+            // The name may not be a valid id.
             Ok(None) | Err(Error::Rejected { code: Code::BadRequest, .. }) => {}
             Err(error) => return Err(error.into()),
         }

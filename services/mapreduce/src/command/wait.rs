@@ -12,11 +12,11 @@ use service_work::command::{self, DelayNotice, wait_or_cancel};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long a worker is waited for, and the pause between looks.
+/// How long to wait for a worker, and the poll interval.
 const WORKER_TIME: Duration = Duration::from_secs(5);
 const WORKER_PAUSE: Duration = Duration::from_millis(100);
 
-/// Refuses a job that no worker would begin. A worker that has just started is seen a moment later.
+/// Fails if no worker can run the job. Waits briefly, because a worker that has just started takes a moment to register.
 pub(super) async fn check_workers(client: &Client) -> Result<(), Failure> {
     let orders = Orders::new(client);
     found_space(client, service_work::SPACE).await?;
@@ -55,7 +55,7 @@ pub(super) async fn wait(
     ended.ok_or_else(|| Failure::Failed(format!("there is no job {id}")))
 }
 
-/// Cancels a job, and says what became of it.
+/// Cancels a job and returns a message that describes the result.
 pub(super) async fn cancel(jobs: &Jobs, id: &str) -> Result<String, Error> {
     jobs.cancel(id).await?;
     Ok(match jobs.look(id).await?.ok_or(Error::NotFound)?.state {
@@ -70,7 +70,7 @@ pub(super) async fn report_skipped(jobs: &Jobs, ended: &Seen, is_strict: bool) -
     command::report_skipped(&format!("job {}", ended.id), &jobs.skipped(ended).await?, is_strict)
 }
 
-/// Prints where the output is, or fails with the reason why there is none.
+/// Prints the output folder, or returns the job's error.
 pub(super) fn outcome(ended: &Seen) -> Result<(), Failure> {
     let id = &ended.id;
     match ended.state {
@@ -86,7 +86,9 @@ pub(super) fn outcome(ended: &Seen) -> Result<(), Failure> {
         State::Cancelled => Err(Failure::Failed(format!("job {id} was called off"))),
         State::Failed | State::Running => {
             let why = escape::line(ended.why.as_deref().unwrap_or("no reason was recorded"));
-            Err(Failure::Failed(format!("job {id} failed: {why}; `flotilla mapreduce logs {id}` tells more")))
+            Err(Failure::Failed(format!(
+                "job {id} failed: {why}; `flotilla mapreduce logs {id}` shows details"
+            )))
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A job's way from any state, with workers that die at the worst moments: what is committed is what counts.
+//! Tests that a job completes from any state, with workers that die at the worst moments.
 
 use super::*;
 use rand::rngs::StdRng;
@@ -7,7 +7,7 @@ use serde_json::json;
 
 const PLAN: Plan = Plan { attempt: 1, maps: 5, reducers: 3 };
 
-/// A job whose tasks are done by nobody in particular.
+/// A simulated job without real workers.
 #[derive(Default)]
 struct World {
     orders: Vec<(String, Task)>,
@@ -26,7 +26,7 @@ impl World {
         next(&Moment { orders: &orders, runs, outputs, now_ms: *now_ms })
     }
 
-    /// Does what is next; how the job ended, if it did.
+    /// Executes the next actions and returns the job's final state, if it has ended.
     fn step(&mut self) -> Option<State> {
         for next in self.next() {
             match next {
@@ -48,7 +48,7 @@ impl World {
         self.orders.iter_mut().find(|(known, _)| known == name).expect("it was handed in").1 = state;
     }
 
-    /// Has a task end as its hand would have it.
+    /// Completes a task as its executor would.
     fn work(&mut self, at: usize, dice: &mut StdRng) {
         let name = self.orders[at].0.clone();
         let (step, number, turn) = named(&name).unwrap();
@@ -56,7 +56,7 @@ impl World {
         match step {
             Step::Plan => result.plan = Some(PLAN),
             Step::Map => drop(self.runs.entry(number).or_insert_with(|| format!("{name} {turn}"))),
-            // One in three finds that a worker has gone with its runs.
+            // One reducer in three finds that a worker and its runs are lost.
             Step::Reduce if dice.random_bool(0.3) => {
                 let gone = dice.random_range(0..PLAN.maps);
                 result.lost = self.runs.get(&gone).map(|name| (gone, name.clone())).into_iter().collect();
@@ -68,7 +68,7 @@ impl World {
     }
 }
 
-/// Whatever order tasks end in, and whatever is lost meanwhile, the job ends with every output, and no order is handed in twice.
+/// For any order of completion and any lost runs, the job ends with all output, and no task name is submitted twice.
 #[test]
 fn jobs_end_whatever_is_lost() {
     for seed in 0..200 {
@@ -91,7 +91,7 @@ fn jobs_end_whatever_is_lost() {
     }
 }
 
-/// A task that takes much longer than others has a second turn, once nobody else waits; whichever is first has the other called off.
+/// A slow task gets a speculative execution once no other task is queued; the first to finish cancels the other.
 #[test]
 fn slow_tasks_run_twice() {
     let mut world = World::default();
@@ -112,7 +112,7 @@ fn slow_tasks_run_twice() {
     assert_eq!(world.next()[0], Next::CallOff("map/00004/1".to_owned()));
 }
 
-/// A task that has failed for good ends the job with its reason.
+/// A task that fails permanently fails the job with its reason.
 #[test]
 fn failures_end_jobs() {
     let mut world = World::default();

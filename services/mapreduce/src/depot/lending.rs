@@ -1,5 +1,5 @@
-//! Runs between machines: `GET /JOB/ATTEMPT/RUN/PARTITION` with the job's secret answers the partition's bytes, and their checksum in a
-//! header.
+//! The shuffle, which transfers runs between machines: `GET /JOB/ATTEMPT/RUN/PARTITION` with the job's secret returns the
+//! partition's bytes, and their checksum in a header.
 
 use crate::engine::error::Error;
 use crate::engine::merge::Piece;
@@ -27,31 +27,31 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// The checksum of a partition, as a number.
+/// The header that carries a partition's checksum, as a number.
 const CRC: &str = "flotilla-crc";
 
 /// How much is read from the disk at a time.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// The most that are lent something at the same time; others wait.
+/// The maximum number of concurrent connections; others wait.
 const CONNECTIONS_MAX: usize = 64;
 
-/// How long a head may take to arrive, and how long a lender may be silent.
+/// The timeout for a request's headers, and for connecting to and reading from a server.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The pause after a connection that could not be taken.
+/// The delay after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 type Body = StreamBody<Pin<Box<dyn Stream<Item = io::Result<Frame<Bytes>>> + Send>>>;
 
-/// A server for runs, as long as this is there.
+/// Serves runs over HTTP until it is dropped.
 pub(crate) struct Lender {
     address: String,
     serving: JoinHandle<()>,
 }
 
 impl Lender {
-    /// Lends what lies in `root`, at an address on which other machines reach this one.
+    /// Serves the runs in `root` at an address that other machines can reach.
     pub(crate) async fn begin(listen: &str, root: PathBuf) -> io::Result<Self> {
         let listener = TcpListener::bind(listen).await?;
         let address = listener.local_addr()?.to_string();
@@ -62,7 +62,7 @@ impl Lender {
         &self.address
     }
 
-    /// Whether it goes on: it ends with the runtime that began it.
+    /// Whether the server still runs: it stops with the runtime that started it.
     pub(crate) fn lends(&self) -> bool {
         !self.serving.is_finished()
     }
@@ -81,7 +81,7 @@ async fn serve(listener: TcpListener, root: Arc<Path>) {
         let (stream, _) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "cannot take a connection for runs");
+                tracing::warn!(%error, "cannot accept a shuffle connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -102,7 +102,7 @@ async fn serve(listener: TcpListener, root: Arc<Path>) {
             let mut server = http1::Builder::new();
             server.timer(TokioTimer::new()).header_read_timeout(PATIENCE);
             if let Err(error) = server.serve_connection(TokioIo::new(stream), answer).await {
-                tracing::debug!(%error, "a connection for runs ended early");
+                tracing::debug!(%error, "a shuffle connection closed early");
             }
             drop(place);
         });
@@ -116,7 +116,7 @@ fn body(chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Body 
 async fn lend(root: &Path, request: &Request<Incoming>) -> Result<Response<Body>, StatusCode> {
     let names: Vec<&str> = request.uri().path().trim_start_matches('/').split('/').collect();
     let [job, runs, run, partition] = names[..] else { return Err(StatusCode::NOT_FOUND) };
-    // Names that this service has made: they lead nowhere else.
+    // Accept only names that this service generates, to prevent path traversal.
     let is_own = |name: &&str| {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
         !name.is_empty() && !name.starts_with('.') && name.bytes().all(is_plain)
@@ -133,7 +133,7 @@ async fn lend(root: &Path, request: &Request<Incoming>) -> Result<Response<Body>
     }
     let path = root.join(job).join(runs).join(run);
     let (file, Extent { begin, end, crc }) = open(path, partition).await.map_err(|error| {
-        tracing::debug!(%error, "a run cannot be lent");
+        tracing::debug!(%error, "cannot serve a run");
         StatusCode::NOT_FOUND
     })?;
     let mut file = File::from_std(file);
@@ -151,7 +151,7 @@ async fn lend(root: &Path, request: &Request<Incoming>) -> Result<Response<Body>
     response.body(body(chunks)).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
 }
 
-/// Compares in a time that does not tell where they differ.
+/// Compares in constant time.
 fn is_same(left: &[u8], right: &[u8]) -> bool {
     let differs = left.iter().zip(right).fold(0, |differs, (left, right)| differs | (left ^ right));
     left.len() == right.len() && differs == 0
@@ -166,8 +166,8 @@ async fn open(path: PathBuf, partition: usize) -> io::Result<(std::fs::File, Ext
     tokio::task::spawn_blocking(find).await?
 }
 
-/// Where a reducer finds its partition of a map task's runs: on this machine's disk, or brought into `folder` from another's. `None`
-/// where they cannot be had any more.
+/// Locates a reducer's partition of a map task's runs on the local disk, or downloads it into `folder`. Returns `None` if
+/// the runs are lost.
 pub(crate) async fn fetch(
     runs: &Runs,
     partition: u32,
@@ -177,7 +177,7 @@ pub(crate) async fn fetch(
     let mut pieces = Vec::new();
     for run in 0..runs.count {
         let path = runs.folder.join(format!("run-{run}"));
-        // The folder's name was drawn: no other machine has the same.
+        // The folder's name is random, so no other machine has the same path.
         let piece = match open(path.clone(), partition as usize).await {
             Ok((_, extent)) => Piece { path, extent },
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
@@ -185,7 +185,7 @@ pub(crate) async fn fetch(
                 return Ok(None);
             }
             Err(_) if is_closed(runs) => {
-                let why = "a worker there lends what it has mapped to its own machine alone";
+                let why = "a worker serves its map output only on the loopback address of its host";
                 return Err(Error::Never(format!("{why}: {}", runs.host)));
             }
             Err(_) => match borrow(runs, run, partition, secret, folder).await {
@@ -202,23 +202,23 @@ pub(crate) async fn fetch(
     Ok(Some(pieces))
 }
 
-/// This machine's name.
+/// This machine's host name.
 pub(crate) fn host() -> String {
     std::fs::read_to_string("/proc/sys/kernel/hostname")
         .map_or_else(|_| String::new(), |name| name.trim().to_owned())
 }
 
-/// Whether runs are on another machine that nobody but itself reaches: they are not lost, and will never come.
+/// Whether the runs are on another machine that listens only on loopback: they are not lost, but can never be fetched.
 fn is_closed(runs: &Runs) -> bool {
     let address = runs.address.parse::<SocketAddr>();
     address.is_ok_and(|address| address.ip().is_loopback()) && runs.host != host()
 }
 
-/// Why nothing was borrowed.
+/// Why a download failed.
 enum Lent {
-    /// The other machine does not have it, or is not there.
+    /// The other machine lacks the run or is unreachable.
     Gone(String),
-    /// This machine's disk does not take it.
+    /// The write to the local disk failed.
     Disk(Error),
 }
 
@@ -230,13 +230,13 @@ async fn borrow(runs: &Runs, run: u32, partition: u32, secret: &str, folder: &Pa
     let asked = client.build().map_err(gone)?.get(url).bearer_auth(secret);
     let answer = asked.send().await.and_then(reqwest::Response::error_for_status).map_err(gone)?;
     let crc = answer.headers().get(CRC).and_then(|crc| crc.to_str().ok()?.parse().ok());
-    let crc = crc.ok_or_else(|| Lent::Gone("what answers there lends no runs".to_owned()))?;
+    let crc = crc.ok_or_else(|| Lent::Gone("the response is not from a shuffle server".to_owned()))?;
     let path = folder.join(format!("borrowed-{}-{run}", runs.name));
     let disk = |error| Lent::Disk(Error::at(&path)(error));
     let mut file = File::create(&path).await.map_err(disk)?;
     let (mut end, mut chunks) = (0, answer.bytes_stream());
     while let Some(chunk) =
-        timeout(PATIENCE, chunks.next()).await.map_err(|_| Lent::Gone("silence".to_owned()))?
+        timeout(PATIENCE, chunks.next()).await.map_err(|_| Lent::Gone("read timed out".to_owned()))?
     {
         let chunk = chunk.map_err(gone)?;
         file.write_all(&chunk).await.map_err(disk)?;
@@ -254,8 +254,7 @@ mod tests {
     use crate::engine::stop::Stop;
     use crate::record::Counters;
 
-    /// What lies on another machine comes from there line by line as it was written, for those who know the secret; what is not there any
-    /// more, or not to be had, is said to be gone.
+    /// A client with the secret fetches remote runs unchanged; missing or unreachable runs are reported as lost.
     #[tokio::test]
     async fn runs_are_lent() {
         let folder = tempfile::tempdir().unwrap();

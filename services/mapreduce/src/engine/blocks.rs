@@ -1,8 +1,8 @@
-//! Input as blocks of whole lines, or of whole words.
+//! Reads input in blocks of whole lines or whole words.
 //!
-//! A file is split wherever that happens to be: a part has the lines that begin in it, and reads beyond its end to finish the
-//! last. A line ends with LF, or with CR and LF; either comes out as LF, and so does the end of a file whose last line has none.
-//! A file that is compressed, or in UTF-16 or UTF-32, is one part. A byte order mark is not part of the first line.
+//! Files are split at arbitrary offsets: a split owns the lines that start in it, and reads past its end to finish the last
+//! one. LF and CRLF both become LF, and a last line without a terminator gets one. A compressed, UTF-16 or UTF-32 file is a
+//! single split. A byte order mark is not part of the first line.
 
 use super::error::Error;
 use super::format::FileFormat;
@@ -20,32 +20,32 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// How much is read at a time.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// What blocks end with.
+/// Where a block may end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cut {
     Lines,
-    /// Any white space, for those who look at words alone: a line may be as long as the file.
+    /// Any whitespace, for functions that only read words: a line may then be as long as the file.
     Words,
 }
 
-/// A part of the input, block by block.
+/// Reads an input split block by block.
 pub(crate) struct Blocks<'s> {
     path: PathBuf,
     source: Source,
     cut: Cut,
-    /// Where the part's lines begin at the latest; `None` where all that follows is its own.
+    /// The split's lines start before this offset; `None` if it extends to the end of the file.
     end: Option<u64>,
-    /// Where in the file the buffer begins.
+    /// The file offset of the buffer's start.
     at: u64,
     begin: u64,
     buffer: Vec<u8>,
-    /// What of the buffer was given out last.
+    /// The number of buffered bytes that the last block consumed.
     given: usize,
-    /// Whether what comes next, through the end of its line, is left out.
+    /// Whether the input up to the next separator is discarded.
     is_amid: bool,
     is_ended: bool,
     skips: &'s Skips,
-    /// How many lines were left out for their length.
+    /// The number of lines skipped for their length.
     skipped: u64,
 }
 
@@ -54,7 +54,7 @@ enum Source {
     Decoded(Box<dyn Read>, Arc<AtomicU64>),
 }
 
-/// A file, and how much of it was read.
+/// A file reader that counts the bytes read.
 struct Counted(File, Arc<AtomicU64>);
 
 impl Read for Counted {
@@ -66,13 +66,13 @@ impl Read for Counted {
 }
 
 impl<'s> Blocks<'s> {
-    /// Lines that are too long are left out, as far as `skips` allows that.
+    /// Skips overlong lines as far as `skips` allows.
     pub(crate) fn open(part: &Part, cut: Cut, skips: &'s Skips) -> Result<Self, Error> {
         let path = part.path.clone();
         let mut file = File::open(&path).map_err(Error::at(&path))?;
         let format = if part.is_keyed { FileFormat::default() } else { FileFormat::detect(&path)? };
         let is_whole = !format.is_splittable();
-        // The byte before tells whether a line begins here.
+        // The preceding byte shows whether a line starts here.
         let at = part.begin.saturating_sub(1);
         file.seek(SeekFrom::Start(at)).map_err(Error::at(&path))?;
         let source = if is_whole {
@@ -99,7 +99,7 @@ impl<'s> Blocks<'s> {
         })
     }
 
-    /// How far the file was read, in its own bytes.
+    /// The bytes read from the file, before decoding.
     pub(crate) fn progress(&self) -> u64 {
         match &self.source {
             Source::Plain(_) => (self.at + self.given as u64).saturating_sub(self.begin),
@@ -112,7 +112,7 @@ impl<'s> Blocks<'s> {
         self.skipped
     }
 
-    /// The next block, which ends with the end of a line; or of a word, see [`Cut`].
+    /// The next block, which ends at a line or word boundary; see [`Cut`].
     pub(crate) fn next(&mut self) -> Result<Option<&[u8]>, Error> {
         self.drop_first(self.given);
         self.given = 0;
@@ -164,7 +164,7 @@ impl<'s> Blocks<'s> {
         read.map_err(Error::decoding(&self.path))
     }
 
-    /// The first end of a line, or of a word, from `from` on.
+    /// The first line or word boundary at or after `from`.
     fn separator(&self, from: usize) -> Option<usize> {
         let rest = &self.buffer[from..];
         let found = match self.cut {
@@ -174,7 +174,7 @@ impl<'s> Blocks<'s> {
         Some(from + found?)
     }
 
-    /// What is left at the end of the file.
+    /// The remainder at the end of the file.
     fn last(&mut self) -> Option<&[u8]> {
         self.is_ended = true;
         if self.is_amid || self.buffer.len() == self.bom_bytes() {
@@ -184,7 +184,7 @@ impl<'s> Blocks<'s> {
         Some(self.give(self.buffer.len()))
     }
 
-    /// Leaves out the line that the buffer is full of.
+    /// Skips the line that fills the buffer.
     fn skip(&mut self) -> Result<(), Error> {
         if !self.skips.take() {
             let what = if self.cut == Cut::Lines { "line" } else { "word" };
@@ -198,7 +198,7 @@ impl<'s> Blocks<'s> {
         Ok(())
     }
 
-    /// The first `bytes` of the buffer, with plain ends of lines.
+    /// Returns the first `bytes` of the buffer with normalised line endings.
     fn give(&mut self, bytes: usize) -> &[u8] {
         self.given = bytes;
         let shown = if self.cut == Cut::Lines { plain(&mut self.buffer[..bytes]) } else { bytes };
@@ -212,7 +212,7 @@ impl<'s> Blocks<'s> {
     }
 }
 
-/// Takes each CR away that stands before an LF; how long `lines` is then.
+/// Converts CRLF to LF in place and returns the new length.
 fn plain(lines: &mut [u8]) -> usize {
     let Some(first) = memchr(b'\r', lines) else { return lines.len() };
     let mut kept = first;
@@ -248,7 +248,7 @@ mod tests {
         parts.collect()
     }
 
-    /// However a file is split, each line is in one part, whole, in the order of the file.
+    /// For any split offsets, each line is in exactly one split, whole and in file order.
     #[test]
     fn parts_have_whole_lines() {
         let folder = tempfile::tempdir().unwrap();
@@ -275,7 +275,7 @@ mod tests {
         }
     }
 
-    /// What gzip has made is told by its bytes, also where it was added to; what others have made is refused by name.
+    /// Gzip is detected by content, including concatenated members; other compression formats are rejected by name.
     #[test]
     fn compression_is_told_by_content() {
         let folder = tempfile::tempdir().unwrap();
@@ -327,7 +327,7 @@ mod tests {
         assert!(matches!(error, Error::Never(why) if why.ends_with("invalid UTF-16LE at byte 4")));
     }
 
-    /// A line that is too long is refused with its place, or left out where that was asked for.
+    /// An overlong line fails with its position, or is skipped if the job allows that.
     #[test]
     fn long_lines_are_told() {
         let folder = tempfile::tempdir().unwrap();

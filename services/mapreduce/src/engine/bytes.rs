@@ -1,11 +1,12 @@
-//! Lines as numbers: a hash that places them, and their beginning, which mostly orders them. Machines of one job must agree on
+//! Numbers derived from lines: a hash for partitioning, and a prefix that decides most comparisons. All machines of a job
+//! must agree on
 //! [`hash`]: its values are under test.
 
 const SEED: u64 = 0x9e37_79b9_7f4a_7c15;
 const FIRST: u64 = 0xa076_1d64_78bd_642f;
 const SECOND: u64 = 0xe703_7ed1_a0b4_28db;
 
-/// The first eight bytes as a number that orders as they do; what is missing counts as zero.
+/// The first eight bytes as a number that sorts as they do, padded with zeros.
 #[inline]
 pub(crate) fn beginning(line: &[u8]) -> u64 {
     if let Some(first) = line.first_chunk::<8>() {
@@ -13,7 +14,7 @@ pub(crate) fn beginning(line: &[u8]) -> u64 {
     }
     let length = line.len();
     if let (Some(first), Some(last)) = (line.first_chunk::<4>(), line.last_chunk::<4>()) {
-        // Where the two overlap they say the same.
+        // Overlapping bytes are equal in both halves.
         return u64::from(u32::from_be_bytes(*first)) << 32
             | u64::from(u32::from_be_bytes(*last)) << (8 * (8 - length));
     }
@@ -40,13 +41,13 @@ fn fold(left: u64, right: u64) -> u64 {
     product as u64 ^ (product >> 64) as u64
 }
 
-/// Which of `partitions` a hash belongs to.
+/// Maps a hash to one of `partitions`.
 #[inline]
 pub(crate) fn share(hash: u64, partitions: u32) -> u32 {
     ((u128::from(hash) * u128::from(partitions)) >> 64) as u32
 }
 
-/// What stands before the first tab; the whole line where there is none.
+/// The text before the first tab, or the whole line if it has none.
 #[inline]
 pub(crate) fn key(line: &[u8]) -> &[u8] {
     memchr::memchr(b'\t', line).map_or(line, |tab| &line[..tab])
@@ -56,7 +57,7 @@ pub(crate) fn key(line: &[u8]) -> &[u8] {
 mod tests {
     use super::*;
 
-    /// Lines order as their beginnings do, wherever these differ.
+    /// Lines with different prefixes sort as their prefixes do.
     #[test]
     fn beginnings_order() {
         let lines: [&[u8]; 12] = [
@@ -79,7 +80,7 @@ mod tests {
         assert_eq!(beginning(b"ab"), u64::from_be_bytes(*b"ab\0\0\0\0\0\0"));
     }
 
-    /// Another build places each key where this one does, and every partition has its share.
+    /// Partitioning is stable across builds, and spreads keys over all partitions.
     #[test]
     fn places_are_kept() {
         assert_eq!(

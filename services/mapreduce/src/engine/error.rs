@@ -1,4 +1,4 @@
-//! Why an attempt came to nothing, and whether another one may help.
+//! Why an attempt failed, and whether a retry may help.
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
@@ -6,24 +6,24 @@ use std::path::Path;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// It was told to end.
-    #[error("the attempt is over")]
+    /// The attempt was cancelled.
+    #[error("the attempt was cancelled")]
     Over,
     /// Another attempt may succeed, here or on another worker.
     #[error("{0}")]
     Again(String),
-    /// It fails wherever it is tried.
+    /// Every attempt would fail.
     #[error("{0}")]
     Never(String),
 }
 
 impl Error {
-    /// An error about a file, with its name.
+    /// Wraps an I/O error with the file's path.
     pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> Self {
         move |error| Self::Again(format!("{}: {error}", path.display()))
     }
 
-    /// The same for a file that is decompressed or decoded: invalid content stays invalid.
+    /// Like `at`, for a file that is decompressed or decoded: invalid content is a permanent error.
     pub(crate) fn decoding(path: &Path) -> impl Fn(io::Error) -> Self {
         move |error| match error.kind() {
             ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::UnexpectedEof => {
@@ -33,7 +33,7 @@ impl Error {
         }
     }
 
-    /// Names `path` if a write there found the disk full.
+    /// Adds `path` to the message if the disk was full.
     pub(crate) fn writing(self, path: &Path) -> Self {
         match self {
             Self::Again(why) => Self::Again(service_work::name_full_directory(why, path)),
@@ -41,13 +41,13 @@ impl Error {
         }
     }
 
-    /// An I/O error, with what was tried before it.
+    /// Wraps an I/O error with the operation that failed.
     pub(crate) fn of(what: impl Display) -> impl FnOnce(io::Error) -> Self {
         move |error| Self::Again(format!("{what}: {error}"))
     }
 }
 
-/// A disk may have room again, or another worker's has.
+/// I/O errors are retryable: space may be freed, or another worker may have some.
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
         Self::Again(error.to_string())

@@ -7,17 +7,17 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
-/// How files begin that gzip has compressed.
+/// The magic bytes of gzip.
 const GZIP: &[u8] = b"\x1f\x8b\x08";
 
-/// How files begin that others have compressed.
+/// The magic bytes of unsupported compression formats.
 const FOREIGN: [(&[u8], &str); 4] =
     [(b"\x28\xb5\x2f\xfd", "zstd"), (b"\xfd7zXZ\0", "xz"), (b"BZh", "bzip2"), (b"PK\x03\x04", "zip")];
 
 /// How much is decoded at a time.
 const CHUNK_BYTES: u64 = 64 << 10;
 
-/// See the module.
+/// The compression and text encoding of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FileFormat {
     pub(crate) is_gzip: bool,
@@ -33,9 +33,7 @@ impl FileFormat {
         let mut head = read_head(open()?).map_err(Error::at(path))?;
         if let Some((_, by)) = FOREIGN.iter().find(|(magic, _)| head.starts_with(magic)) {
             let path = path.display();
-            return Err(Error::Never(format!(
-                "{path} is compressed by {by}, of which only gzip is read here"
-            )));
+            return Err(Error::Never(format!("{path} is compressed by {by}, but only gzip is supported")));
         }
         let is_gzip = head.starts_with(GZIP);
         if is_gzip {

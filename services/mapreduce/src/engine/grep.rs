@@ -1,34 +1,34 @@
-//! Lines that a regular expression finds, searched for block by block: most lines are never looked at one by one.
+//! Finds the lines that match a regular expression. It searches whole blocks, so most lines are never examined individually.
 
 use super::error::Error;
 use super::lines::lines;
 use memchr::{memchr, memrchr};
 use regex::bytes::{Regex, RegexBuilder};
 
-/// The most memory that a pattern may take once it is compiled.
+/// The size limit of a compiled pattern.
 const PATTERN_BYTES_MAX: usize = 10 << 20;
 
 /// A pattern for lines.
 pub(crate) struct Grep {
     line: Regex,
-    /// Finds in a block where a line might match; `None` where the pattern speaks of the end of the whole text.
+    /// Finds candidate lines in a block; `None` if the pattern may anchor to the whole text.
     block: Option<Regex>,
 }
 
 impl Grep {
     /// # Errors
-    /// [`Error::Never`] where the pattern is none.
+    /// [`Error::Never`] if the pattern is invalid.
     pub(crate) fn new(pattern: &str) -> Result<Self, Error> {
         let build = |lines| {
             let regex = RegexBuilder::new(pattern).multi_line(lines).size_limit(PATTERN_BYTES_MAX).build();
-            regex.map_err(|error| Error::Never(format!("the pattern is none: {error}")))
+            regex.map_err(|error| Error::Never(format!("invalid pattern: {error}")))
         };
         let is_of_lines = !["\\A", "\\z", "(?"].iter().any(|part| pattern.contains(part));
         let block = if is_of_lines { Some(build(true)?) } else { None };
         Ok(Self { line: build(false)?, block })
     }
 
-    /// Calls `each` with every line of `text` that matches, without its end.
+    /// Calls `each` with every matching line of `text`, without its terminator.
     pub(crate) fn search(
         &self,
         text: &[u8],
@@ -41,7 +41,7 @@ impl Grep {
         while let Some(found) = block.find_at(text, from).filter(|found| found.start() < text.len()) {
             let begin = memrchr(b'\n', &text[..found.start()]).map_or(0, |end| end + 1);
             let end = memchr(b'\n', &text[found.start()..]).map_or(text.len(), |end| found.start() + end);
-            // What was found may go on in the next line, where another match might not have.
+            // A match that spans lines does not count, but the line may still match by itself.
             if found.end() <= end || self.line.is_match(&text[begin..end]) {
                 each(&text[begin..end])?;
             }
@@ -58,7 +58,7 @@ impl Grep {
 mod tests {
     use super::*;
 
-    /// A block has the lines that match when each is looked at by itself.
+    /// Searching a block finds the same lines as matching each line.
     #[test]
     fn blocks_match_as_lines_do() {
         let text = b"one\n\ntwo three\n  \nerror: \xff\xfe\nERROR\nthree\n\n";

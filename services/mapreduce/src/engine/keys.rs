@@ -38,7 +38,7 @@ struct KeySplitter {
     key_fields: usize,
 }
 
-/// A line, split.
+/// A line split into key and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KeyValue<'a> {
     key: &'a [u8],
@@ -46,7 +46,7 @@ pub(crate) struct KeyValue<'a> {
 }
 
 impl KeyFormat {
-    /// Reads the settings from a job's variables, whose names have underscores for points.
+    /// Reads the settings from a job's variables, whose names have underscores for dots.
     ///
     /// # Errors
     /// The setting that is invalid, and why.

@@ -1,4 +1,4 @@
-//! Lines between programs and the rest: taken from a pipe one by one, and written as often as they are there.
+//! Reads lines from pipes and writes them through a buffer.
 
 use super::RECORD_BYTES_MAX;
 use super::error::Error;
@@ -8,7 +8,7 @@ use std::io::{ErrorKind, Read, Write};
 /// How much is read or written at a time.
 const PIPE_BYTES: usize = 256 << 10;
 
-/// Calls `each` with every line of `source`, without its end. A last one without an end counts.
+/// Calls `each` with every line of `source`, without its terminator, including an unterminated last line.
 pub(crate) fn each_line(
     mut source: impl Read,
     mut each: impl FnMut(&[u8]) -> Result<(), Error>,
@@ -19,9 +19,7 @@ pub(crate) fn each_line(
         if kept == buffer.len() {
             if kept > RECORD_BYTES_MAX {
                 let max = RECORD_BYTES_MAX >> 20;
-                return Err(Error::Never(format!(
-                    "the program puts out a line that is longer than {max} MiB"
-                )));
+                return Err(Error::Never(format!("the program wrote a line that is longer than {max} MiB")));
             }
             buffer.resize(2 * kept, 0);
         }
@@ -34,7 +32,7 @@ pub(crate) fn each_line(
         }
         let filled = kept + read;
         let mut begin = 0;
-        // What was kept has no end of a line.
+        // The retained bytes contain no line terminator.
         for end in memchr_iter(b'\n', &buffer[kept..filled]) {
             each(&buffer[begin..kept + end])?;
             begin = kept + end + 1;
@@ -44,7 +42,7 @@ pub(crate) fn each_line(
     }
 }
 
-/// The lines of a block, without their ends.
+/// The lines of a block, without their terminators.
 pub(crate) fn lines(block: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = block;
     std::iter::from_fn(move || {
@@ -55,7 +53,7 @@ pub(crate) fn lines(block: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Writes lines in large pieces.
+/// A buffered line writer.
 pub(crate) struct LineWriter<W> {
     out: W,
     buffer: Vec<u8>,
@@ -68,7 +66,7 @@ impl<W: Write> LineWriter<W> {
         Self { out, buffer: Vec::with_capacity(2 * PIPE_BYTES), lines: 0, bytes: 0 }
     }
 
-    /// Writes the pieces of a line `count` times, with its end.
+    /// Writes a line, given in fragments, `count` times with its terminator.
     #[inline]
     pub(crate) fn write(&mut self, line: &[&[u8]], count: u64) -> Result<(), Error> {
         self.lines += count;
@@ -82,7 +80,7 @@ impl<W: Write> LineWriter<W> {
         Ok(())
     }
 
-    /// Writes a part of a line, which goes on until [`end`](Self::end).
+    /// Writes a fragment of a line, which continues until [`end`](Self::end).
     pub(crate) fn piece(&mut self, piece: &[u8]) -> Result<(), Error> {
         self.buffer.extend_from_slice(piece);
         if self.buffer.len() >= PIPE_BYTES { self.flush() } else { Ok(()) }
@@ -101,7 +99,7 @@ impl<W: Write> LineWriter<W> {
         Ok(())
     }
 
-    /// Writes the rest; how many lines and bytes there were.
+    /// Flushes and returns the numbers of lines and bytes written.
     pub(crate) fn finish(mut self) -> Result<(u64, u64), Error> {
         self.flush()?;
         Ok((self.lines, self.bytes))
@@ -112,7 +110,7 @@ impl<W: Write> LineWriter<W> {
 mod tests {
     use super::*;
 
-    /// Gives out one byte at a time, which is the worst that a pipe can do.
+    /// Returns one byte per read, the worst case for a pipe.
     struct Drops<'a>(&'a [u8]);
 
     impl Read for Drops<'_> {
@@ -122,7 +120,7 @@ mod tests {
         }
     }
 
-    /// However a pipe cuts them, lines come whole; the last one needs no end.
+    /// Lines arrive whole however a pipe fragments them; the last one needs no terminator.
     #[test]
     fn lines_come_whole() {
         for (text, wanted) in [("a\n\nbc", vec!["a", "", "bc"]), ("", vec![]), ("a\n", vec!["a"])] {

@@ -1,4 +1,4 @@
-//! A map task: parts of the input become sorted runs, or an output of their own where nothing reduces.
+//! A map task: turns input splits into sorted runs, or directly into an output file in a map-only job.
 
 use super::blocks::{Blocks, Cut};
 use super::bytes::{hash, share};
@@ -26,13 +26,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::ChildStdout;
 
-/// What is shown of a line that is left out.
+/// How much of a skipped line is logged.
 const SHOWN_BYTES_MAX: usize = 200;
 
-/// What a map task does.
+/// The parameters of a map task.
 pub(crate) struct Mapping<'a> {
     pub(crate) map: &'a Map,
-    /// What surrounds a program, whose command this does not say.
+    /// The working directory and environment for programs; its command is unused.
     pub(crate) program: &'a Program,
     pub(crate) combine: Option<&'a str>,
     pub(crate) parts: &'a [Part],
@@ -40,7 +40,7 @@ pub(crate) struct Mapping<'a> {
     pub(crate) partitions: u32,
     pub(crate) memory: usize,
     pub(crate) skips: Skips,
-    /// What the names of files are relative to, where people see them.
+    /// File names are shown relative to this folder.
     pub(crate) base: &'a Path,
     pub(crate) surroundings: (&'a Report, &'a Stop),
 }
@@ -63,12 +63,12 @@ impl Sink<'_> {
 }
 
 impl Mapping<'_> {
-    /// Leaves sorted runs in `folder`, and tells their paths.
+    /// Writes sorted runs to `folder` and returns their paths.
     pub(crate) fn sort(&self, folder: &Path) -> Result<Vec<PathBuf>, Error> {
         let sorter = match self.combine {
             None => Sorter::new(folder, self.partitions, self.memory),
             Some(command) => {
-                // What the combiner puts out is little, or there would be none.
+                // A useful combiner's output is small.
                 let into = Sorter::new(folder, self.partitions, self.memory / 4);
                 let program = Program { command: command.to_owned(), ..self.program.clone() };
                 let (spread, surroundings) = (self.spread, self.surroundings);
@@ -77,11 +77,11 @@ impl Mapping<'_> {
         };
         match self.run(Sink::Sorter(self.spread, sorter))? {
             Sink::Sorter(_, sorter) => sorter.finish(),
-            Sink::Output(..) => unreachable!("a sink stays what it is"),
+            Sink::Output(..) => unreachable!("the sink keeps its variant"),
         }
     }
 
-    /// Writes what is mapped to `path`, in the input's order.
+    /// Writes the map output to `path`, in input order.
     pub(crate) fn write(&self, path: &Path) -> Result<(), Error> {
         let file = File::create(path).map_err(Error::at(path))?;
         let kept = file.try_clone()?;
@@ -112,7 +112,7 @@ impl Mapping<'_> {
         Ok(sink)
     }
 
-    /// Calls `each` with every block of a part.
+    /// Calls `each` with every block of a split.
     fn blocks(
         &self,
         part: &Part,
@@ -146,7 +146,7 @@ impl Mapping<'_> {
     ) -> Result<(), Error> {
         match function {
             Map::Words if !part.is_keyed => self.blocks(part, Cut::Words, before, |block| match sink {
-                // A word is a key: one hash places it and finds it again.
+                // A word is a key, so one hash serves both partitioning and table lookup.
                 Sink::Sorter(Spread::Hash, sorter) => words(block).try_for_each(|word| {
                     let hash = hash(word);
                     sorter.add(share(hash, self.partitions), hash, word)
@@ -163,7 +163,7 @@ impl Mapping<'_> {
             Map::Lines => self
                 .blocks(part, Cut::Lines, before, |block| lines(block).try_for_each(|line| sink.add(line))),
             Map::Index => self.index(part, before, sink),
-            Map::Program(_) => unreachable!("a program is no function of flotilla's own"),
+            Map::Program(_) => unreachable!("a program is not a built-in function"),
         }
     }
 
@@ -234,7 +234,7 @@ impl Mapping<'_> {
         Ok(())
     }
 
-    /// Gives the program a block at a time, and where it fails over one, halves of it, until the line is found that is to blame.
+    /// Feeds the program one block at a time, and bisects a block on which it fails to find the bad line.
     fn run_carefully(
         &self,
         program: &Program,
@@ -257,7 +257,7 @@ impl Mapping<'_> {
                         sink.add(line)
                     })?,
                     Err(Error::Again(why)) => {
-                        // What it has counted is counted again over the halves, or stands for nothing.
+                        // Roll back the failed run's counters: the halves are counted again.
                         report.go_back_to(before);
                         match halves(text) {
                             Some((first, second)) => rest.extend([second, first]),
@@ -280,7 +280,7 @@ impl Mapping<'_> {
     }
 }
 
-/// Lines in two parts of about the same length; `None` where there is one line.
+/// Splits lines into two halves of about equal length; `None` for a single line.
 fn halves(text: &[u8]) -> Option<(&[u8], &[u8])> {
     let middle = text.len() / 2;
     let before = memchr::memrchr(b'\n', &text[..middle]);
@@ -288,12 +288,12 @@ fn halves(text: &[u8]) -> Option<(&[u8], &[u8])> {
     Some(text.split_at(end + 1)).filter(|(_, second)| !second.is_empty())
 }
 
-/// A line of a space's values: its key, and what stands behind that.
+/// Splits a line exported from a space into its key and value.
 fn unkeyed(line: &[u8]) -> (&[u8], &[u8]) {
     memchr(b'\t', line).map_or((&[], line), |tab| (&line[..tab], &line[tab + 1..]))
 }
 
-/// A file's name as people see it, without what would end a key or a line.
+/// A file's display name, with the characters that would end a key or line replaced.
 fn shown_name(path: &Path, base: &Path) -> Vec<u8> {
     let path = path.strip_prefix(base).unwrap_or(path);
     let mut name = path.as_os_str().as_bytes().to_vec();
@@ -305,7 +305,7 @@ fn shown_name(path: &Path, base: &Path) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// Halving comes to every line, and ends there.
+    /// Bisection reaches every line and stops there.
     #[test]
     fn halves_end_at_lines() {
         assert_eq!(halves(b"one\ntwo\nthree\n"), Some((&b"one\n"[..], &b"two\nthree\n"[..])));

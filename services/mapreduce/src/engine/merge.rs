@@ -1,4 +1,4 @@
-//! Many runs as one, in order: a tournament in which each line that wins costs one comparison a round.
+//! A k-way merge of runs with a loser tree: each line costs one comparison per level.
 
 use super::error::Error;
 use super::run::{Extent, RunReader, RunWriter};
@@ -8,14 +8,14 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// How many runs are merged at a time; what is beyond is merged in steps, through the disk.
+/// The maximum fan-in; more runs are merged in several passes on disk.
 const RUNS_MAX: usize = 128;
 
-/// How much of each run is in memory, at most and at least.
+/// The bounds of each run's read buffer.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
 const BUFFER_BYTES_MIN: usize = 16 << 10;
 
-/// A place in the tournament that nobody has taken.
+/// An empty node of the tree.
 const NOBODY: usize = usize::MAX;
 
 /// A partition of a run, in a file.
@@ -25,16 +25,16 @@ pub(crate) struct Piece {
     pub(crate) extent: Extent,
 }
 
-/// Sorted lines out of several runs. Equal ones come together.
+/// Yields the lines of several runs in order, and combines equal lines.
 pub(crate) struct Merge {
     runs: Vec<RunReader>,
-    /// Who lost at each node; the winner of all at the first.
+    /// The loser at each node; index 0 holds the overall winner.
     tree: Vec<usize>,
     line: Vec<u8>,
 }
 
 impl Merge {
-    /// Merges `pieces` within about `memory` bytes; what is too much for one round goes through files in `folder`.
+    /// Merges `pieces` within about `memory` bytes. Intermediate passes write to `folder`.
     pub(crate) fn new(
         mut pieces: Vec<Piece>,
         memory: usize,
@@ -44,7 +44,7 @@ impl Merge {
         pieces.retain(|piece| piece.extent.length() > 0);
         let mut steps = 0;
         while pieces.len() > RUNS_MAX {
-            // The shortest first: each byte is written again as seldom as can be.
+            // Merge the shortest first, to rewrite as few bytes as possible.
             pieces.sort_by_key(|piece| piece.extent.length());
             let first = RUNS_MAX.min(pieces.len() - RUNS_MAX + 1);
             let merged: Vec<Piece> = pieces.drain(..first).collect();
@@ -90,7 +90,7 @@ impl Merge {
         self.runs.iter().map(RunReader::left).sum()
     }
 
-    /// The next line in order, and how often it is there in all runs together.
+    /// The next line in order, and its total count over all runs.
     #[inline]
     pub(crate) fn next(&mut self) -> io::Result<Option<(&[u8], u64)>> {
         let Some(&first) = self.tree.first() else { return Ok(None) };
@@ -116,7 +116,7 @@ impl Merge {
         }
     }
 
-    /// Has `run`, which is at another line, play its way up.
+    /// Replays the matches from `run` to the root after the run has advanced.
     #[inline]
     fn play(&mut self, run: usize) {
         let mut winner = run;

@@ -1,4 +1,4 @@
-//! People's programs: lines to their standard input, lines from their standard output, their errors into the log.
+//! Runs users' programs: feeds lines to stdin, reads lines from stdout, and copies stderr to the log.
 
 use super::error::Error;
 use super::report::Report;
@@ -11,23 +11,22 @@ use std::path::PathBuf;
 use std::process::{Child, ChildStderr, ChildStdout, Command, ExitStatus, Stdio};
 use std::thread;
 
-/// A longer line of a program's standard error goes to the log in several pieces.
+/// A longer line of a program's stderr is logged in several chunks.
 const LOG_PIECE_BYTES_MAX: u64 = 8 << 10;
 
 /// Lets a command find the job's files by their names, as under Hadoop.
 const EXTEND_PATH: &str = r#"PATH="$PATH:$PWD"; "#;
 
-/// A program as a shell is told it, and what surrounds it.
+/// A shell command with its working directory and environment.
 #[derive(Clone, Debug)]
 pub(crate) struct Program {
     pub(crate) command: String,
-    /// Where it runs.
+    /// The working directory.
     pub(crate) folder: PathBuf,
-    /// What it finds in its environment.
     pub(crate) environment: Environment,
 }
 
-/// A program's standard input. What it does not want to read any more is dropped, as in a shell's pipe.
+/// A program's stdin. Writes are discarded once the program closes it, as in a shell pipeline.
 pub(crate) struct Input<W>(Option<W>);
 
 impl<W: Write> Write for Input<W> {
@@ -48,10 +47,10 @@ impl<W: Write> Write for Input<W> {
 }
 
 impl Program {
-    /// Runs it to its end; `feed` writes its input, and `take` reads its output to the end.
+    /// Runs the program to completion; `feed` writes its input, and `take` reads all its output.
     ///
     /// # Errors
-    /// Those of `feed` and `take`; [`Error::Again`] where it cannot be started or ends badly.
+    /// Those of `feed` and `take`; [`Error::Again`] if the program cannot start or exits unsuccessfully.
     pub(crate) fn run(
         &self,
         (report, stop): (&Report, &Stop),
@@ -60,7 +59,7 @@ impl Program {
     ) -> Result<(), Error> {
         stop.check()?;
         let mut child = self.start().map_err(Error::of("cannot start a shell"))?;
-        // Numbers of processes fit.
+        // Process ids fit in an `i32`.
         let group = i32::try_from(child.id()).unwrap_or(i32::MAX);
         stop.add(group);
         let (input, output, errors) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
@@ -73,7 +72,7 @@ impl Program {
                 .name("output".to_owned())
                 .spawn_scoped(scope, || output.map_or(Ok(()), take));
             let fed = errors.map_err(Error::from).and_then(|_| feed(&mut Input(input)));
-            // Its input has ended by now, so that it can.
+            // Stdin is closed by now, so the program can exit.
             let taken = match taking.map(thread::ScopedJoinHandle::join) {
                 Ok(Ok(taken)) => taken,
                 Ok(Err(panic)) => std::panic::resume_unwind(panic),
@@ -90,7 +89,7 @@ impl Program {
         if status.success() { Ok(()) } else { Err(Error::Again(self.failure(status, &last))) }
     }
 
-    /// In a group of its own, which ends as a whole.
+    /// Spawns the program in its own process group, which can be killed as a whole.
     fn start(&self) -> io::Result<Child> {
         let mut shell = Command::new("/bin/sh");
         self.environment.surround(&mut shell);
@@ -113,7 +112,7 @@ impl Program {
     }
 }
 
-/// Waits until the program has ended, and gives its number back to the system at a moment when nobody uses it.
+/// Waits for the program to exit, and reaps it under the lock so that a reused process id is never signalled.
 fn wait(child: &mut Child, group: i32, stop: &Stop) -> Result<ExitStatus, Error> {
     if let Some(id) = Pid::from_raw(group) {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
@@ -126,7 +125,7 @@ fn wait(child: &mut Child, group: i32, stop: &Stop) -> Result<ExitStatus, Error>
     Ok(stop.remove(group, || child.wait())?)
 }
 
-/// Puts what a program says into the log, and its last line into `last`.
+/// Copies a program's stderr to the log, and its last line to `last`.
 fn listen(errors: ChildStderr, report: &Report, last: &mut String) {
     let mut errors = BufReader::new(errors);
     let (mut line, mut is_line_open) = (Vec::new(), false);
@@ -143,7 +142,7 @@ fn listen(errors: ChildStderr, report: &Report, last: &mut String) {
                     *last = text.into_owned();
                 }
             }
-            Err(error) => return report.say(&format!("what the program says cannot be read: {error}")),
+            Err(error) => return report.say(&format!("the program's stderr cannot be read: {error}")),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A reduce task: one partition of all runs, merged, becomes a file of the output.
+//! A reduce task: merges one partition of all runs into an output file.
 
 use super::bytes::key;
 use super::error::Error;
@@ -13,25 +13,25 @@ use std::fs::File;
 use std::path::Path;
 use std::process::ChildStdout;
 
-/// After so many lines it is said how far the task is, and asked whether it is over.
+/// The number of lines between progress reports and cancellation checks.
 const PACE: u64 = 1 << 16;
 
-/// What a reduce task does.
+/// The parameters of a reduce task.
 pub(crate) struct Reducing<'a> {
     pub(crate) reduce: &'a Reduce,
-    /// What surrounds a program, whose command this does not say.
+    /// The working directory and environment for programs; its command is unused.
     pub(crate) program: &'a Program,
-    /// With key settings, the pieces hold records and not lines.
+    /// With key settings, the segments hold records instead of lines.
     pub(crate) keys: Option<&'a KeyFormat>,
     pub(crate) pieces: Vec<Piece>,
     pub(crate) memory: usize,
-    /// For runs that are merged in steps.
+    /// The folder for intermediate merge passes.
     pub(crate) folder: &'a Path,
     pub(crate) surroundings: (&'a Report, &'a Stop),
 }
 
 impl Reducing<'_> {
-    /// Writes the partition's output to `path`; it is on the disk then.
+    /// Writes the partition's output to `path` and syncs it.
     pub(crate) fn write(self, path: &Path) -> Result<(), Error> {
         let (report, stop) = self.surroundings;
         let bytes = self.pieces.iter().map(|piece| piece.extent.length()).sum();
@@ -85,12 +85,12 @@ impl Reducing<'_> {
     }
 }
 
-/// Merged lines, with a word on them now and then.
+/// Yields merged lines and reports progress periodically.
 struct Lines<'a> {
     merge: Merge,
     report: &'a Report,
     stop: &'a Stop,
-    /// How much there is to read.
+    /// The total input size.
     bytes: u64,
     seen: u64,
     total: u64,
@@ -110,7 +110,7 @@ impl Lines<'_> {
     }
 }
 
-/// Each key once, with its values behind it.
+/// Writes each key once, followed by its values.
 fn index(lines: &mut Lines<'_>, output: &mut LineWriter<File>) -> Result<(), Error> {
     let mut last: Option<Vec<u8>> = None;
     while let Some((line, _)) = lines.next()? {

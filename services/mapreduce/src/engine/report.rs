@@ -1,22 +1,22 @@
-//! What an attempt tells of itself while it works on threads: its log, its counters, and how far it is.
+//! Collects an attempt's log, counters and progress from its threads.
 
 use crate::record::Counters;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The most counters of a task. Reports of further ones stay in the log, with a note.
+/// The maximum number of counters per task. Updates of further counters stay in the log, with a note.
 const COUNTERS_MAX: usize = 200;
 
 /// The longest name of a counter, in bytes.
 const NAME_BYTES_MAX: usize = 200;
 
-/// How Hadoop's streaming programs count and tell how they are, on their standard error.
+/// The stderr prefixes with which Hadoop Streaming programs report counters and status.
 const COUNTER: &str = "reporter:counter:";
 const STATUS: &str = "reporter:status:";
 
 type Say = dyn Fn(&[u8]) + Send + Sync;
 
-/// See the module.
+/// The log sink, counters and progress of one attempt.
 pub(crate) struct Report {
     say: Box<Say>,
     counters: Mutex<Counters>,
@@ -35,7 +35,7 @@ impl Report {
         (self.say)(format!("{line}\n").as_bytes());
     }
 
-    /// A line of a program's standard error with its end, or a piece of one.
+    /// Handles a line of a program's stderr, with its terminator, or a chunk of one.
     pub(crate) fn hear(&self, line: &[u8]) {
         // group,counter,amount: names may hold commas, the amount does not.
         if let Some(counted) = line.strip_prefix(COUNTER.as_bytes())
@@ -63,27 +63,27 @@ impl Report {
         }
     }
 
-    /// Forgets what was counted since.
+    /// Restores the counters to an earlier snapshot.
     pub(crate) fn go_back_to(&self, counted: Counters) {
         *self.counters.lock() = counted;
     }
 
-    /// What was counted.
+    /// A snapshot of the counters.
     pub(crate) fn counted(&self) -> Counters {
         self.counters.lock().clone()
     }
 
-    /// How much there is to do, in bytes.
+    /// Sets the total work, in bytes.
     pub(crate) fn expect(&self, total: u64) {
         self.total.store(total, Ordering::Relaxed);
     }
 
-    /// How much of it is done.
+    /// Sets the completed work, in bytes.
     pub(crate) fn reached(&self, done: u64) {
         self.done.store(done, Ordering::Relaxed);
     }
 
-    /// The part that is done, from 0 to 1.
+    /// The completed fraction, from 0 to 1.
     pub(crate) fn progress(&self) -> f64 {
         let total = self.total.load(Ordering::Relaxed);
         if total == 0 { 0.0 } else { (self.done.load(Ordering::Relaxed) as f64 / total as f64).min(1.0) }
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
     use std::sync::Arc;
 
-    /// Programs count as they do under Hadoop; all else that they say is their log.
+    /// Programs update counters as under Hadoop; their other stderr lines go to the log.
     #[test]
     fn programs_count() {
         let said = Arc::new(Mutex::new(Vec::new()));

@@ -1,12 +1,12 @@
-//! Sorted lines on a disk: what a map task leaves for the reducers, and what does not fit into memory.
+//! The file format of sorted runs, which hold map output for the reducers and data spilled from memory.
 //!
 //! ```text
 //! "flotrun1"  then, partition by partition, its lines in order, each as
-//!             how often it is there (LEB128), its length (LEB128), its bytes without the end of the line
+//!             its count (LEB128), its length (LEB128), its bytes without the end of the line
 //! index       for each partition: where it begins, where it ends (u64 each), the CRC-32 of that (u32)
 //! end         number of partitions (u32), CRC-32 of the index (u32), "flotrun1"
 //! ```
-//! Numbers of fixed length are little-endian. A partition is read without the rest, also from another machine.
+//! Fixed-length numbers are little-endian. Each partition can be read on its own, also from another machine.
 
 use super::{RECORD_BYTES_MAX, bytes};
 use ::bytes::Buf;
@@ -18,19 +18,19 @@ use std::path::Path;
 
 const MAGIC: &[u8; 8] = b"flotrun1";
 
-/// Bytes of a partition in the index.
+/// The size of a partition's index entry.
 const ENTRY_BYTES: usize = 20;
 
-/// Bytes after the index.
+/// The size of the footer.
 const END_BYTES: usize = 16;
 
-/// How many bytes are gathered before they are written.
+/// The size of the write buffer.
 const WRITE_BYTES: usize = 1 << 20;
 
 /// More partitions than any job has.
 const PARTITIONS_MAX: u32 = 1 << 16;
 
-/// A partition's place in its file.
+/// A partition's byte range and checksum in its file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extent {
     pub(crate) begin: u64,
@@ -42,7 +42,7 @@ pub(crate) struct Extent {
 pub(crate) struct RunWriter {
     file: File,
     buffer: Vec<u8>,
-    /// How much of the buffer the partition's checksum has seen.
+    /// How much of the buffer the partition's checksum covers.
     summed: usize,
     crc: Hasher,
     written: u64,
@@ -66,7 +66,7 @@ impl RunWriter {
         Ok(run)
     }
 
-    /// Adds a line that is there `count` times.
+    /// Adds a line that occurs `count` times.
     #[inline]
     pub(crate) fn add(&mut self, line: &[u8], count: u64) -> io::Result<()> {
         push_number(&mut self.buffer, count);
@@ -93,7 +93,7 @@ impl RunWriter {
         self.begin = end;
     }
 
-    /// Writes the index; the places of all partitions.
+    /// Writes the index and returns the extents of all partitions.
     pub(crate) fn finish(mut self) -> io::Result<Vec<Extent>> {
         let mut index = Vec::with_capacity(self.extents.len() * ENTRY_BYTES + END_BYTES);
         for Extent { begin, end, crc } in &self.extents {
@@ -123,7 +123,7 @@ fn damaged(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("sorted lines are damaged: {why}"))
 }
 
-/// The places of all partitions in a run.
+/// Reads the extents of all partitions of a run.
 pub(crate) fn index(file: &mut File) -> io::Result<Vec<Extent>> {
     let length = file.metadata()?.len();
     let mut end = [0; END_BYTES];
@@ -140,7 +140,7 @@ pub(crate) fn index(file: &mut File) -> io::Result<Vec<Extent>> {
     file.seek(SeekFrom::Start(at))?;
     file.read_exact(&mut entries)?;
     if crc32fast::hash(&entries) != crc {
-        return Err(damaged("the index is another"));
+        return Err(damaged("index checksum mismatch"));
     }
     let (entries, _) = entries.as_chunks::<ENTRY_BYTES>();
     Ok(entries.iter().map(Extent::read).collect())
@@ -157,18 +157,18 @@ impl Extent {
     }
 }
 
-/// Two numbers before each line, at their longest.
+/// The maximum size of the two varints before each line.
 const HEAD_BYTES_MAX: usize = 20;
 
-/// A partition of a run, line by line. Its checksum is looked at once all of it is read: what was made of it until then counts
-/// only after the end.
+/// Reads a partition of a run line by line. The checksum is verified at the end, so results are valid only once the whole
+/// partition has been read.
 pub(crate) struct RunReader {
     file: File,
     /// How much of the partition is still to be read from the file.
     left: u64,
     buffer: Vec<u8>,
     buffer_bytes: usize,
-    /// Where the next line's head begins in the buffer.
+    /// The buffer offset of the next line's header.
     at: usize,
     line: Range<usize>,
     beginning: u64,
@@ -178,7 +178,7 @@ pub(crate) struct RunReader {
 }
 
 impl RunReader {
-    /// `file` holds the partition at `extent`; about `buffer_bytes` are read at a time. Comes to the first line.
+    /// Opens the partition at `extent` and moves to its first line. Reads about `buffer_bytes` at a time.
     pub(crate) fn new(mut file: File, extent: Extent, buffer_bytes: usize) -> io::Result<Self> {
         file.seek(SeekFrom::Start(extent.begin))?;
         let mut run = Self {
@@ -197,19 +197,19 @@ impl RunReader {
         Ok(run)
     }
 
-    /// The line that the run is at.
+    /// The current line.
     #[inline]
     pub(crate) fn line(&self) -> &[u8] {
         &self.buffer[self.line.clone()]
     }
 
-    /// The line's [beginning](bytes::beginning).
+    /// The line's [sort prefix](bytes::beginning).
     #[inline]
     pub(crate) fn beginning(&self) -> u64 {
         self.beginning
     }
 
-    /// How often the line is there; 0 after the last one.
+    /// How often the line occurs; 0 after the last one.
     #[inline]
     pub(crate) fn count(&self) -> u64 {
         self.count
@@ -220,7 +220,7 @@ impl RunReader {
         self.left
     }
 
-    /// Goes on to the next line.
+    /// Moves to the next line.
     #[inline]
     pub(crate) fn advance(&mut self) -> io::Result<()> {
         if self.buffer.len() - self.at < HEAD_BYTES_MAX && self.left > 0 {
@@ -232,7 +232,7 @@ impl RunReader {
         self.count = self.number()?;
         let length = self.number()?;
         if length > RECORD_BYTES_MAX as u64 || self.count == 0 {
-            return Err(damaged("a line is none"));
+            return Err(damaged("invalid line header"));
         }
         let length = length as usize;
         if self.buffer.len() - self.at < length {
@@ -251,9 +251,9 @@ impl RunReader {
     fn end(&mut self) -> io::Result<()> {
         (self.count, self.line) = (0, 0..0);
         if std::mem::take(&mut self.crc).finalize() != self.wanted {
-            return Err(damaged("their checksum is another"));
+            return Err(damaged("checksum mismatch"));
         }
-        // Asked once more, it says the same.
+        // A repeated call must succeed too.
         self.wanted = Hasher::new().finalize();
         Ok(())
     }
@@ -269,10 +269,10 @@ impl RunReader {
                 return Ok(number);
             }
         }
-        Err(damaged("a number has no end"))
+        Err(damaged("a varint is too long"))
     }
 
-    /// Reads on, so that `wanted` bytes are there after `at`, where the partition has them.
+    /// Refills the buffer so that `wanted` bytes follow `at`, if the partition has that many.
     #[cold]
     fn fill(&mut self, wanted: usize) -> io::Result<()> {
         self.buffer.drain(..self.at);
@@ -302,7 +302,7 @@ mod tests {
         run.finish().unwrap()
     }
 
-    /// Another build reads what this one writes: these bytes stay as they are.
+    /// The format is stable: other builds must read these bytes.
     #[test]
     fn golden_bytes() {
         let folder = tempfile::tempdir().unwrap();
@@ -321,7 +321,7 @@ mod tests {
         assert_eq!(std::fs::read(&path).unwrap(), golden.concat());
     }
 
-    /// A partition comes back line by line, however little is read at a time; an empty one has none.
+    /// A partition reads back line by line with any buffer size; an empty one has no lines.
     #[test]
     fn partitions_come_back() {
         let folder = tempfile::tempdir().unwrap();
@@ -346,7 +346,7 @@ mod tests {
         }
     }
 
-    /// A byte that has changed on its way is noticed, wherever it is.
+    /// A corrupt byte is detected at any position.
     #[test]
     fn damage_is_noticed() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! How many lines a task may leave out, whichever of its files they are in, and whatever is wrong with them.
+//! The number of lines that a task may skip, over all its files and for any reason.
 
 use std::cell::Cell;
 
@@ -13,12 +13,12 @@ impl Skips {
         Self { max, left: Cell::new(max) }
     }
 
-    /// Whether any line may be left out at all.
+    /// Whether any line may be skipped.
     pub(crate) fn are_allowed(&self) -> bool {
         self.max > 0
     }
 
-    /// Leaves one more line out; false where they would be too many.
+    /// Counts one skipped line; returns false if the budget is exhausted.
     pub(crate) fn take(&self) -> bool {
         let left = self.left.get().checked_sub(1);
         self.left.set(left.unwrap_or_default());

@@ -1,4 +1,4 @@
-//! Lines of a map task, sorted: in memory as long as they fit, then in runs on the disk, through a combiner where there is one.
+//! Sorts a map task's lines in memory, and spills them to runs on disk, through the combiner if there is one.
 
 mod combine;
 
@@ -13,7 +13,7 @@ use super::spread::Spread;
 use super::table::{Event, Table};
 use std::path::{Path, PathBuf};
 
-/// See the module.
+/// An external sorter for map output.
 pub(crate) struct Sorter<'a> {
     table: Table,
     partitions: u32,
@@ -28,7 +28,7 @@ enum Target<'a> {
 }
 
 impl<'a> Sorter<'a> {
-    /// Runs of `partitions` go into `folder`; see [`Table::new`].
+    /// Writes runs with `partitions` partitions to `folder`; see [`Table::new`].
     pub(crate) fn new(folder: &Path, partitions: u32, memory: usize) -> Self {
         let target = Target::Runs(folder.to_owned(), Vec::new());
         Self { table: Table::new(memory), partitions, target }
@@ -40,7 +40,7 @@ impl<'a> Sorter<'a> {
         Self { table: Table::new(memory), partitions, target: Target::Combine(Box::new(combine)) }
     }
 
-    /// Adds a line that is there once. `hash` is the [whole line's](super::bytes::hash).
+    /// Adds one occurrence of a line. `hash` is the [whole line's](super::bytes::hash).
     #[inline]
     pub(crate) fn add(&mut self, partition: u32, hash: u64, line: &[u8]) -> Result<(), Error> {
         debug_assert!(partition < self.partitions, "the line belongs to a partition of the job");
@@ -52,7 +52,7 @@ impl<'a> Sorter<'a> {
         if line.len() > RECORD_BYTES_MAX {
             let (max, bytes) = (RECORD_BYTES_MAX >> 20, line.len());
             return Err(Error::Never(format!(
-                "what was mapped has a line longer than {max} MiB: {bytes} bytes"
+                "the map output has a line longer than {max} MiB: {bytes} bytes"
             )));
         }
         self.spill()?;
@@ -61,7 +61,7 @@ impl<'a> Sorter<'a> {
         Ok(())
     }
 
-    /// Adds a line that is there once, at the place that `spread` has for it.
+    /// Adds one occurrence of a line to the partition that `spread` chooses.
     #[inline]
     pub(crate) fn add_line(&mut self, spread: &Spread, line: &[u8]) -> Result<(), Error> {
         if let Some(keys) = spread.keys() {
@@ -77,7 +77,7 @@ impl<'a> Sorter<'a> {
         self.add(keys.partition(pair, self.partitions), hash(&record), &record)
     }
 
-    /// Empties the memory.
+    /// Spills the table to the target.
     #[cold]
     fn spill(&mut self) -> Result<(), Error> {
         match &mut self.target {
@@ -99,7 +99,7 @@ impl<'a> Sorter<'a> {
         }
     }
 
-    /// Writes what is left; the paths of all runs, one at least.
+    /// Spills the rest and returns the paths of all runs, at least one.
     pub(crate) fn finish(mut self) -> Result<Vec<PathBuf>, Error> {
         let has_none = matches!(&self.target, Target::Runs(_, runs) if runs.is_empty());
         if !self.table.is_empty() || has_none {

@@ -1,23 +1,23 @@
-//! Which reducer a line goes to.
+//! Assigns lines to reducers.
 
 use super::bytes::{hash, key, share};
 use super::keys::KeyFormat;
 use crate::raw::Raw;
 
-/// How keys are shared among reducers.
+/// How keys are partitioned among reducers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Spread {
-    /// By the hash of the key: all lines with it meet at one reducer.
+    /// By the key's hash, so that all lines with one key reach one reducer.
     Hash,
-    /// By order: each reducer has the lines from its own border on, so that their outputs are in order one after the other. The
-    /// first needs none.
+    /// By range: each reducer gets the lines from its split point on, so the concatenated outputs are sorted. The first
+    /// reducer has no split point.
     Ranges(Vec<Raw>),
     /// By fields of the key, which also set the order.
     KeyFields(Box<KeyFormat>),
 }
 
 impl Spread {
-    /// The place among `partitions` of a line whose hash is `whole`.
+    /// The partition of a line whose hash is `whole`.
     #[inline]
     pub(crate) fn partition(&self, line: &[u8], whole: u64, partitions: u32) -> u32 {
         match self {
@@ -38,8 +38,8 @@ impl Spread {
     }
 }
 
-/// Borders that share what is like `sample` among `reducers` evenly. Equal ones are one: a line that is there very often has a
-/// reducer for itself at most.
+/// Split points that divide `sample` evenly among `reducers`. Duplicates are removed, so a very frequent line gets at most
+/// one reducer.
 pub(crate) fn borders(mut sample: Vec<Vec<u8>>, reducers: u32) -> Vec<Raw> {
     sample.sort_unstable();
     let at = |reducer| sample.get(sample.len() * reducer / reducers as usize).cloned().map(Raw);
@@ -52,7 +52,7 @@ pub(crate) fn borders(mut sample: Vec<Vec<u8>>, reducers: u32) -> Vec<Raw> {
 mod tests {
     use super::*;
 
-    /// Borders are in order, none is there twice, and there are never more than reducers need.
+    /// Split points are sorted, unique, and no more than the reducers need.
     #[test]
     fn borders_share_evenly() {
         let sample = |text: &str| text.bytes().map(|byte| vec![byte]).collect::<Vec<_>>();

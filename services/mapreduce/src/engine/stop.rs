@@ -1,4 +1,4 @@
-//! The end of an attempt from outside: work on threads asks for it now and then, and programs that it has started are ended.
+//! Cancels an attempt: its threads poll the token, and its programs are killed.
 
 use super::error::Error;
 use parking_lot::Mutex;
@@ -7,19 +7,19 @@ use service_cli::program::signal_group;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Whether an attempt is over. Clones are the same.
+/// An attempt's cancellation token. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stop(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
     is_over: bool,
-    /// Groups of processes that are to end with the attempt. None of them has been waited for, so that the numbers are theirs.
+    /// Process groups to kill on cancellation. None has been reaped, so their ids cannot have been reused.
     groups: BTreeSet<i32>,
 }
 
 impl Stop {
-    /// Ends the attempt, with the programs that it has started.
+    /// Cancels the attempt and kills its programs.
     pub(crate) fn stop(&self) {
         let mut state = self.0.lock();
         state.is_over = true;
@@ -27,12 +27,12 @@ impl Stop {
     }
 
     /// # Errors
-    /// [`Error::Over`] where the attempt is over.
+    /// [`Error::Over`] if the attempt was cancelled.
     pub(crate) fn check(&self) -> Result<(), Error> {
         if self.0.lock().is_over { Err(Error::Over) } else { Ok(()) }
     }
 
-    /// Has a group of processes end with the attempt.
+    /// Registers a process group to kill on cancellation.
     pub(crate) fn add(&self, group: i32) {
         let mut state = self.0.lock();
         state.groups.insert(group);
@@ -41,14 +41,14 @@ impl Stop {
         }
     }
 
-    /// Ends one group of processes.
+    /// Kills one process group.
     pub(crate) fn end(&self, group: i32) {
         if self.0.lock().groups.contains(&group) {
             kill(group);
         }
     }
 
-    /// Does `wait`, which waits for a process that has ended, after which its number may be another's.
+    /// Unregisters the group and calls `wait`, which reaps the exited process; its id may be reused afterwards.
     pub(crate) fn remove<T>(&self, group: i32, wait: impl FnOnce() -> T) -> T {
         let mut state = self.0.lock();
         state.groups.remove(&group);
@@ -56,7 +56,7 @@ impl Stop {
     }
 }
 
-/// What the program has started goes with it.
+/// Kills a program together with its children.
 fn kill(group: i32) {
     Pid::from_raw(group).into_iter().for_each(|group| signal_group(group, Signal::KILL));
 }

@@ -1,43 +1,43 @@
-//! Lines in memory, within a bound, and their order.
+//! A bounded in-memory buffer that sorts lines.
 //!
-//! Equal lines are one record that counts them, as long as many are equal: a program that says `the<TAB>1` half a million times
-//! has one line sorted, kept and merged, and its reducer is still told half a million.
+//! While duplicates are common, equal lines share one record with a count. If a program writes `the<TAB>1` half a million
+//! times, the line is sorted, stored and merged once, and the reducer still reads it half a million times.
 //!
 //! ```text
-//! slots    hash table: a short line itself, or the hash of a longer one; how often it is there, and where
+//! slots    hash table: a short line itself, or the hash of a longer one; its count and its offset
 //! bytes    the lines, each behind its partition and its length
 //! records  what is sorted: made of the slots, or of each line as it comes where hardly any are equal
 //! ```
-//! A line that was there before costs one look into memory where it is short, and two where it is not.
+//! A repeated line costs one memory access if it is short, and two otherwise.
 
 use super::bytes::{beginning, hash};
 use super::error::Error;
 use super::{MEMORY_BYTES_MIN, RECORD_BYTES_MAX};
 use std::cmp::Ordering;
 
-/// What the slots take for each line, at the worst.
+/// The worst-case slot memory per line.
 const SLOTS_BYTES: usize = 4 * size_of::<Slot>();
 
-/// The hash table's size at the beginning, in slots. Twice as many as lines, and a power of two.
+/// The hash table's initial size in slots. The size is a power of two, at least twice the number of lines.
 const SLOTS_MIN: usize = 1 << 14;
 
-/// So many different lines decide whether it is worth while to look for equal ones.
+/// The number of distinct lines after which the table decides whether deduplication pays off.
 const TRIAL: usize = 1 << 18;
 
-/// It is, where lines come this often on average.
+/// Deduplication pays off if lines occur at least this often on average.
 const REPEATS_MIN: u64 = 2;
 
-/// A partition and a length, before each line.
+/// The size of the header before each line: its partition and its length.
 const HEAD_BYTES: usize = 8;
 
-/// Lines that are shorter are in their slots.
+/// Shorter lines are stored inline in their slots.
 const SHORT_BYTES: usize = 8;
 
 #[derive(Clone, Copy, Default)]
 struct Slot {
     /// See [`sign`].
     sign: u64,
-    /// 0 where the slot is free.
+    /// 0 if the slot is free.
     count: u32,
     at: u32,
 }
@@ -51,41 +51,41 @@ struct Record {
     partition: u32,
 }
 
-/// See the module.
+/// The sort buffer of a map task.
 pub(crate) struct Table {
     bytes: Vec<u8>,
     records: Vec<Record>,
     slots: Vec<Slot>,
-    /// How many slots are taken.
+    /// The number of occupied slots.
     different: usize,
-    /// Whether equal lines are looked for.
+    /// Whether equal lines are deduplicated.
     counts: bool,
-    /// Lines since it was empty.
+    /// Lines added since the last drain.
     lines: u64,
     /// How many bytes lines, records and slots may take together.
     memory: usize,
 }
 
-/// What tells lines apart: a short one as a whole with its length, which is below 8, and of others the hash.
+/// A line's fingerprint: a line below 8 bytes with its length, or else its hash.
 #[inline]
 fn sign(line: &[u8], hash: u64) -> u64 {
     if line.len() < SHORT_BYTES { beginning(line) | line.len() as u64 } else { hash | 0xff }
 }
 
-/// What a table holds, in order.
+/// An item of a drained table, in sorted order.
 pub(crate) enum Event<'a> {
-    /// A line, and how often it is there.
+    /// A line and its count.
     Line(&'a [u8], u64),
     /// A partition ends.
     End,
 }
 
 impl Table {
-    /// Lines and what is needed to sort them take up to `memory` bytes.
+    /// Lines and their sort structures use up to `memory` bytes.
     pub(crate) fn new(memory: usize) -> Self {
         let memory = memory.clamp(MEMORY_BYTES_MIN, u32::MAX as usize);
         Self {
-            // Neither grows, which would copy it. What is never touched takes no memory.
+            // Preallocate to avoid copies on growth. Untouched pages use no memory.
             bytes: Vec::with_capacity(memory.max(RECORD_BYTES_MAX + HEAD_BYTES)),
             records: Vec::with_capacity(memory / size_of::<Record>()),
             slots: vec![Slot::default(); SLOTS_MIN],
@@ -100,8 +100,8 @@ impl Table {
         self.lines == 0
     }
 
-    /// Adds a line that is there once; false where there is no room for it, and nothing was done. `hash` is the
-    /// [whole line's](super::bytes::hash).
+    /// Adds one occurrence of a line; returns false and changes nothing if the table is full. `hash` is the [whole
+    /// line's](super::bytes::hash).
     #[inline]
     pub(crate) fn add(&mut self, partition: u32, hash: u64, line: &[u8]) -> bool {
         if !self.counts {
@@ -123,20 +123,20 @@ impl Table {
         }
     }
 
-    /// The line whose head is at that place.
+    /// The line whose header is at that offset.
     fn line(&self, at: u32) -> &[u8] {
         let (_, length) = head(&self.bytes, at);
         &self.bytes[at as usize + HEAD_BYTES..][..length as usize]
     }
 
-    /// Whether so much more can be taken: any line fits in alone, unless it is longer than may be.
+    /// Whether `more` bytes fit. An empty table accepts any line up to the maximum length.
     #[inline]
     fn has_room(&self, more: usize, line: &[u8]) -> bool {
         let is_first = self.lines == 0 && line.len() <= RECORD_BYTES_MAX;
         self.bytes.len() + more <= self.memory && line.len() <= RECORD_BYTES_MAX || is_first
     }
 
-    /// Takes a free slot for a line that is not there yet.
+    /// Stores a new line in a free slot.
     fn insert(&mut self, place: usize, partition: u32, sign: u64, line: &[u8]) -> bool {
         let taken = (self.different + 1) * (size_of::<Record>() + SLOTS_BYTES);
         if !self.has_room(HEAD_BYTES + line.len() + taken, line) {
@@ -155,7 +155,7 @@ impl Table {
         true
     }
 
-    /// Adds a line whether or not there is an equal one.
+    /// Appends a line without deduplication.
     fn push(&mut self, partition: u32, line: &[u8]) -> bool {
         let taken = (self.records.len() + 1) * size_of::<Record>();
         if !self.has_room(line.len() + taken, line) {
@@ -168,7 +168,7 @@ impl Table {
         true
     }
 
-    /// Doubles the hash table, unless it has turned out not to be worth while.
+    /// Doubles the hash table, or turns deduplication off if it does not pay off.
     #[cold]
     fn grow(&mut self) {
         if self.different >= TRIAL && self.lines < REPEATS_MIN * self.different as u64 {
@@ -189,7 +189,7 @@ impl Table {
         self.slots = slots;
     }
 
-    /// Makes records of the slots, which are free then.
+    /// Converts the slots to records and frees them.
     fn record(&mut self) {
         for slot in self.slots.iter_mut().filter(|slot| slot.count > 0) {
             let Slot { count, at, .. } = std::mem::take(slot);
@@ -201,8 +201,8 @@ impl Table {
         self.different = 0;
     }
 
-    /// Calls `each` with every line in order, partition by partition, and how often it is there; `end` after each partition.
-    /// Then there are none.
+    /// Calls `each` with every line and its count in sorted order, and with an end marker after each partition. Leaves the
+    /// table empty.
     pub(crate) fn drain(
         &mut self,
         partitions: u32,
@@ -214,7 +214,7 @@ impl Table {
         records.sort_unstable_by(|left, right| {
             let order = (left.partition, left.beginning).cmp(&(right.partition, right.beginning));
             match order {
-                // What is shorter than eight bytes is there as a whole, but for zeros at its end.
+                // The prefix holds all of a line up to eight bytes, except for trailing zeros.
                 Ordering::Equal if left.length <= 8 && right.length <= 8 => left.length.cmp(&right.length),
                 Ordering::Equal => line(left).cmp(line(right)),
                 order => order,
@@ -243,7 +243,7 @@ impl Table {
     }
 }
 
-/// The partition and the length of the line whose head is at that place.
+/// The partition and length of the line whose header is at that offset.
 #[inline]
 fn head(bytes: &[u8], at: u32) -> (u32, u32) {
     let number = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);

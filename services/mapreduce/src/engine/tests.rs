@@ -1,4 +1,4 @@
-//! The engine as a whole, on one machine: what it makes of random text is what the plainest code makes of it.
+//! Tests the whole engine on one machine, against a naive implementation on random text.
 
 use super::error::Error;
 use super::keys::KeyFormat;
@@ -48,7 +48,7 @@ impl Default for Local<'_> {
 }
 
 impl Local<'_> {
-    /// What each reducer puts out.
+    /// Runs the job and returns each reducer's output.
     fn run(&self, text: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
         let folder = tempfile::tempdir().unwrap();
         let (report, stop) = (Report::new(|_| {}), Stop::default());
@@ -101,7 +101,7 @@ impl Local<'_> {
     }
 }
 
-/// Words of all lengths, some of them often, in bytes that need be no text.
+/// Words of all lengths, some of them frequent, in bytes that need not be UTF-8.
 fn text(seed: u64, words: usize, different: u32) -> Vec<u8> {
     let mut dice = StdRng::seed_from_u64(seed);
     let mut text = Vec::new();
@@ -132,7 +132,7 @@ fn sorted_lines(outputs: &[Vec<u8>]) -> Vec<Vec<u8>> {
     lines
 }
 
-/// Words are counted right, whether many are equal or hardly any, also where memory is full many times.
+/// Word counts are right with many or few duplicates, also with many spills.
 #[test]
 fn words_are_counted() {
     for (seed, words, different) in [(1, 20_000, 50), (2, 150_000, u32::MAX), (3, 100_000, 50_000), (4, 0, 1)]
@@ -148,7 +148,7 @@ fn words_are_counted() {
     }
 }
 
-/// Sorted by ranges, the outputs one after the other are the whole in order, with every line as often as it was there.
+/// With range partitioning, the concatenated outputs are the sorted input, including duplicates.
 #[test]
 fn ranges_sort_the_whole() {
     for seed in 0..4 {
@@ -176,7 +176,7 @@ fn ranges_sort_the_whole() {
     }
 }
 
-/// People's programs are given all lines in order, and what a combiner has put together counts as much.
+/// Programs read all lines in order, and a combiner does not change the totals.
 #[test]
 fn programs_map_and_reduce() {
     let text = text(7, 5_000, 300);
@@ -194,8 +194,8 @@ fn programs_map_and_reduce() {
     }
 }
 
-/// A program that fails is told with its exit code and last words, one that does not read to the end is not to blame, and a line
-/// over which a mapper fails is left out where that was asked for.
+/// A failing program is reported with its exit code and last stderr line; one that stops reading does not fail; a line that
+/// fails the mapper is skipped if the job allows that.
 #[test]
 fn programs_fail() {
     let run = |map: &str, skips_max| {
@@ -217,8 +217,7 @@ fn programs_fail() {
     run("exit 1", 3).unwrap_err();
 }
 
-/// Lines that are left out count for the whole task, however many files it reads, and a program that fails over one has counted
-/// nothing.
+/// The skip budget covers all files of a task, and a failed run's counters are discarded.
 #[test]
 fn bad_lines_count_for_the_task() {
     let folder = tempfile::tempdir().unwrap();
@@ -253,7 +252,7 @@ fn bad_lines_count_for_the_task() {
     assert_eq!(std::fs::read(folder.path().join("out")).unwrap(), b"one\ntwo\nthree\n");
 }
 
-/// Many runs are merged in steps, and come to the same.
+/// Merging many runs in several passes gives the same result.
 #[test]
 fn many_runs_are_merged() {
     let text = text(9, 30_000, 500);
@@ -261,7 +260,7 @@ fn many_runs_are_merged() {
     assert!(sorted_lines(&job.run(&text).unwrap()) == shown(&counted(super::words::words(&text))));
 }
 
-/// Each word has the names of all files that it is in, once.
+/// The index lists each file that contains a word once.
 #[test]
 fn words_are_indexed() {
     let job =

@@ -1,5 +1,5 @@
-//! What a word is: what `LC_ALL=C tr -s '[:space:]' '\n'` puts on a line of its own. Between words are space, tab, LF, VT, FF and CR;
-//! every other byte belongs to one, so that text in any encoding that keeps these bytes has its words.
+//! Splits text into words as `LC_ALL=C tr -s '[:space:]' '\n'` does. Space, tab, LF, VT, FF and CR separate words. Every
+//! other byte belongs to a word, so this works for any encoding that preserves those bytes.
 
 const SPACES: [bool; 256] = {
     let mut spaces = [false; 256];
@@ -17,7 +17,7 @@ pub(crate) fn is_space(byte: u8) -> bool {
     SPACES[byte as usize]
 }
 
-/// The words of `text`, in its order.
+/// The words of `text`, in order.
 pub(crate) fn words(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = text;
     std::iter::from_fn(move || {

@@ -1,8 +1,8 @@
-//! The end of a job on the disk: the files that count get their names, or all of it goes. Either can be done again, where a worker was
-//! lost over it: what has its name keeps it.
+//! The last phase of a job: renames the committed output files, or removes all output. Both are idempotent, so they can be
+//! repeated after a worker is lost.
 //!
-//! Whether the output counts is decided between the two: a transaction says that it is whole, unless the job was called off before. As
-//! long as that may come to nothing, the folder [aside](Record::aside) is there, and what has a name already can be taken back.
+//! After the renames, a transaction marks the output complete, unless the job was cancelled first. Until then the [staging
+//! folder](Record::aside) exists, and the renames can be rolled back.
 
 use super::{Attempt, Failure};
 use crate::depot;
@@ -15,7 +15,7 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// What tells other programs that the output is whole, as Hadoop has it.
+/// Hadoop's marker file for complete output.
 const DONE: &str = "_SUCCESS";
 
 impl Attempt {
@@ -34,7 +34,7 @@ impl Attempt {
             sync(&output)?;
             depot::remove(&record.aside());
             depot::clear(&attempt, &id, &record);
-            // Other workers of this machine may have folders elsewhere.
+            // Other workers on this machine may keep their folders elsewhere.
             runs.values().filter_map(|runs| runs.folder.parent()).for_each(depot::remove);
             Ok(())
         })
@@ -42,7 +42,7 @@ impl Attempt {
         Ok(Made::default())
     }
 
-    /// Removes what a job has left that came to nothing; the output's folder stays where something else is in it.
+    /// Removes the data of a failed or cancelled job. The output folder stays if it contains other files.
     pub(super) async fn tidy(&self) -> Result<Made, Failure> {
         let (record, id, attempt) = (self.record.clone(), self.id.clone(), self.turn.folder().to_owned());
         let files = self.what.plan.map_or(0, Plan::files);
@@ -56,7 +56,7 @@ impl Attempt {
     }
 }
 
-/// Gives the files of the output their names.
+/// Moves the output files to their final names.
 fn name(record: &Record, outputs: &BTreeMap<u32, Output>, stop: &Stop) -> Result<(), Error> {
     let (output, aside) = (record.output(), record.aside());
     for (number, Output { name, .. }) in outputs {
@@ -65,7 +65,7 @@ fn name(record: &Record, outputs: &BTreeMap<u32, Output>, stop: &Stop) -> Result
         match fs::rename(aside.join(name), &path) {
             Err(error) if error.kind() == ErrorKind::NotFound && path.exists() => {}
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                let why = format!("somebody has removed what was to be {}", path.display());
+                let why = format!("the staged file was removed before it could become {}", path.display());
                 return Err(Error::Never(why));
             }
             renamed => renamed.map_err(Error::at(&path))?,
@@ -74,12 +74,12 @@ fn name(record: &Record, outputs: &BTreeMap<u32, Output>, stop: &Stop) -> Result
     sync(&output)
 }
 
-/// Names are on the disk once their folder is.
+/// Syncs a folder, which makes renames in it durable.
 fn sync(folder: &Path) -> Result<(), Error> {
     File::open(folder).and_then(|folder| folder.sync_all()).map_err(Error::at(folder))
 }
 
-/// Removes all that a job has put into its output's folder, where that was not whole: so many files may have their names.
+/// Removes an incomplete job's output, of which up to `files` files may already have been renamed.
 fn take_back(record: &Record, files: u32) {
     let (output, aside) = (record.output(), record.aside());
     if !aside.exists() {
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
     use crate::job::{Job, Map};
 
-    /// Output that was named in part, because a job was called off or could not go on, is taken back; what is others' stays.
+    /// The partly renamed output of a cancelled or failed job is rolled back; other files stay.
     #[test]
     fn output_is_whole_or_not_there() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! A map task: its parts of the input become runs on this machine, or a file of the output where nothing reduces.
+//! Runs a map task: its splits become local runs, or an output file in a map-only job.
 
 use super::{Attempt, Failure, Unless};
 use crate::depot::{self, lending};
@@ -17,7 +17,7 @@ use service_work::{InvalidText, TextEncoding};
 use std::fs::File;
 
 impl Attempt {
-    /// The plan that the task's order names.
+    /// The plan in the task's parameters.
     pub(super) fn its_plan(&self) -> Result<Plan, Failure> {
         self.what.plan.ok_or_else(|| Error::Never("the task has no plan".to_owned()).into())
     }
@@ -90,7 +90,8 @@ impl Attempt {
         .await
     }
 
-    /// Has a file of the output count, unless another attempt was faster. Those that do not count go when the job is finished.
+    /// Commits an output file, unless another attempt has committed first. Uncommitted files are removed when the job
+    /// finishes.
     pub(super) async fn commit_output(&self, output: Output) -> Result<Made, Failure> {
         let turn = || self.turn.transaction();
         match self.store.commit(&self.id, (Kept::Outputs, self.what.number), &output, turn).await? {
@@ -101,7 +102,7 @@ impl Attempt {
         Ok(Made::default())
     }
 
-    /// Writes keys and values into a file: each line of a value, with its key and a tab before it.
+    /// Exports a key range to a file: each line of a value, preceded by its key and a tab.
     async fn spool(&self, keys: &Keys) -> Result<Part, Failure> {
         let path = self.turn.folder().join(format!("keys-{}", self.draw_name()));
         let mut file = LineWriter::new(File::create(&path)?);
@@ -114,7 +115,7 @@ impl Attempt {
                     break 'pages;
                 }
                 let mut key = found.key.to_vec();
-                // What would end it early.
+                // Replace characters that would end the key early.
                 key.iter_mut().filter(|byte| matches!(byte, b'\t' | b'\n')).for_each(|byte| *byte = b'?');
                 let encoding = TextEncoding::detect(&found.value);
                 let text = encoding.decode(&found.value).map_err(|InvalidText { offset, .. }| {

@@ -1,4 +1,4 @@
-//! Finds the input and splits it, on a worker: nodes need not see the files.
+//! Finds and splits the input. This runs on a worker, because nodes need not see the files.
 
 use super::{Attempt, Failure};
 use crate::engine::error::Error;
@@ -11,24 +11,24 @@ use client::{Code, Range};
 use std::fs;
 use std::path::PathBuf;
 
-/// Unless a job says how many reducers it wants, there is one for so much input, and never more than this.
+/// By default, a job has one reducer per this much input, up to this maximum.
 const REDUCER_BYTES: u64 = 256 << 20;
 const REDUCERS_MAX: u64 = 32;
 
-/// Text is about so many times as long as what gzip has made of it.
+/// The assumed compression ratio of gzip.
 const GZIP_RATIO: u64 = 4;
 
-/// Of keys, one line in so many is looked at to choose reducers' ranges.
+/// One key in this many is sampled to choose the reducers' ranges.
 const KEYS_STEP: usize = 100;
 const LINE_BYTES_MAX: usize = 64;
 
-/// What there is to read.
+/// A job's resolved input.
 #[derive(Default)]
 struct Input {
     paths: Vec<PathBuf>,
     keys: Vec<Keys>,
     keys_bytes: u64,
-    /// Lines as the keys' values have them.
+    /// Lines sampled from keys and their values.
     sample: Vec<Vec<u8>>,
 }
 
@@ -62,7 +62,7 @@ impl Attempt {
         Ok(Made { plan: Some(Plan { attempt, maps, reducers }), skipped, ..Made::default() })
     }
 
-    /// Where an earlier job's output is.
+    /// The output folder of an earlier job.
     async fn earlier(&self, id: &str) -> Result<PathBuf, Failure> {
         match self.store.job(id).await? {
             Some(record) if record.state() == State::Done => Ok(record.output()),
@@ -106,7 +106,7 @@ impl Attempt {
             }
         }
         if count == 0 {
-            return Err(Error::Never(format!("no key is there: {wanted}")).into());
+            return Err(Error::Never(format!("no keys match: {wanted}")).into());
         }
         add(&mut after, None);
         input.keys_bytes += bytes;
@@ -114,14 +114,14 @@ impl Attempt {
     }
 }
 
-/// Makes the output's folder, unless something is in it already.
+/// Creates the output folder; fails if it is not empty.
 fn prepare(record: &Record) -> Result<(), Error> {
     let (output, aside) = (record.output(), record.aside());
     let is_there = |why: &str| Error::Never(format!("the output's folder {why}: {}", output.display()));
     if output.exists() && !output.is_dir() {
         return Err(is_there("is a file"));
     }
-    // An earlier attempt may have been here.
+    // An earlier attempt may have created it.
     fs::create_dir_all(&aside).map_err(|error| is_there(&format!("cannot be made, {error}")))?;
     for entry in fs::read_dir(&output).map_err(Error::at(&output))? {
         if entry?.path() != aside {
@@ -132,7 +132,7 @@ fn prepare(record: &Record) -> Result<(), Error> {
     Ok(())
 }
 
-/// What each map task reads, how many reducers there are, and where their ranges begin.
+/// Computes the map tasks' splits, the number of reducers, and their range split points.
 fn look(
     job: &Job,
     files: &[Found],

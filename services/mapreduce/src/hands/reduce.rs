@@ -1,4 +1,4 @@
-//! A reduce task: its partition of all runs becomes a file of the output.
+//! Runs a reduce task: its partition of all runs becomes an output file.
 
 use super::{Attempt, Failure};
 use crate::depot::lending::fetch;
@@ -8,7 +8,7 @@ use crate::record::{Made, Output, Runs};
 use crate::store::Kept;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-/// Runs of so many map tasks are looked for at the same time.
+/// The number of map tasks whose runs are fetched concurrently.
 const SIDE_BY_SIDE: usize = 8;
 
 impl Attempt {
@@ -18,7 +18,7 @@ impl Attempt {
         let missing = (0..plan.maps).filter(|number| !all.contains_key(number));
         let missing: Vec<(u32, String)> = missing.map(|number| (number, String::new())).collect();
         if !missing.is_empty() {
-            // Another reducer has missed them: they are being made again.
+            // Another reducer has reported them lost, and they are being mapped again.
             return Ok(Made { lost: missing, ..Made::default() });
         }
         let (secret, folder) = (&self.record.secret, self.turn.folder());

@@ -1,4 +1,4 @@
-//! Patterns for paths, as shells have them: `*`, `?` and `[a-z]` within a name, `**` for folders at any depth. Names are bytes.
+//! Shell-style glob patterns: `*`, `?` and `[a-z]` within a name, `**` for folders at any depth. Names are bytes.
 
 use crate::engine::error::Error;
 use std::ffi::OsStr;
@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
-/// How many folders `**` looks through.
+/// The maximum number of folders that `**` visits.
 const FOLDERS_MAX: usize = 100_000;
 
 /// The paths that match, in order. `skip` gets the hidden ones that would have matched.
@@ -33,7 +33,7 @@ pub(super) fn expand(pattern: &Path, skip: &mut dyn FnMut(&Path)) -> Result<Vec<
                 if !matches(name.as_bytes(), own) {
                     continue;
                 }
-                // What is hidden must be named by its first letter.
+                // A hidden name matches only if the pattern spells out its first character.
                 if name.as_bytes().first() == own.first() || !super::is_hidden(&entry) {
                     next.push(entry);
                 } else if parts.peek().is_none() || entry.is_dir() {
@@ -46,7 +46,7 @@ pub(super) fn expand(pattern: &Path, skip: &mut dyn FnMut(&Path)) -> Result<Vec<
     Ok(paths)
 }
 
-/// What is in a folder, in order; nothing where it is none.
+/// A folder's sorted entries; empty if it is not a folder.
 fn entries(folder: &Path) -> Result<Vec<PathBuf>, Error> {
     if !folder.is_dir() {
         return Ok(Vec::new());
@@ -57,7 +57,7 @@ fn entries(folder: &Path) -> Result<Vec<PathBuf>, Error> {
     Ok(entries)
 }
 
-/// A folder, and all that are below it.
+/// Collects a folder and all its subfolders.
 fn below(folder: PathBuf, found: &mut Vec<PathBuf>, skip: &mut dyn FnMut(&Path)) -> Result<(), Error> {
     if found.len() >= FOLDERS_MAX {
         return Err(Error::Never(format!("more than {FOLDERS_MAX} folders: {}", folder.display())));
@@ -74,7 +74,7 @@ fn below(folder: PathBuf, found: &mut Vec<PathBuf>, skip: &mut dyn FnMut(&Path))
     Ok(())
 }
 
-/// Whether a name matches. After a `*` that did not, the last one takes a byte more: no other needs to.
+/// Whether a name matches. On a mismatch, only the last `*` needs to backtrack.
 fn matches(pattern: &[u8], name: &[u8]) -> bool {
     let (mut at, mut from, mut star) = (0, 0, None);
     while from < name.len() {
@@ -96,10 +96,10 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
     pattern[at..].iter().all(|byte| *byte == b'*')
 }
 
-/// How much of the pattern and of the name one letter takes, where it matches.
+/// Matches one character; returns the bytes consumed from the pattern and from the name.
 fn one(pattern: &[u8], name: &[u8]) -> Option<(usize, usize)> {
     match pattern.first()? {
-        // A letter may be several bytes.
+        // A character may have several bytes.
         b'?' => Some((1, 1 + name[1..].iter().take_while(|byte| (0x80..0xc0).contains(*byte)).count())),
         b'[' => match class(&pattern[1..], name[0]) {
             Some((length, is_in)) => is_in.then_some((length + 1, 1)),
@@ -109,11 +109,11 @@ fn one(pattern: &[u8], name: &[u8]) -> Option<(usize, usize)> {
     }
 }
 
-/// How long the set is that begins a pattern, and whether a byte is in it; `None` where it does not end.
+/// The length of the character class that starts `set`, and whether it contains `byte`; `None` if it is unterminated.
 fn class(set: &[u8], byte: u8) -> Option<(usize, bool)> {
     let is_inverse = matches!(set.first(), Some(b'!' | b'^'));
     let begin = usize::from(is_inverse);
-    // What stands first is a member, even the bracket.
+    // The first character is always a member, even `]`.
     let end = begin + 1 + set.get(begin + 1..)?.iter().position(|byte| *byte == b']')?;
     let (mut members, mut is_in) = (&set[begin..end], false);
     while let [first, rest @ ..] = members {
@@ -135,7 +135,7 @@ fn class(set: &[u8], byte: u8) -> Option<(usize, bool)> {
 mod tests {
     use super::*;
 
-    /// Names match as shells have it.
+    /// Names match as in a shell.
     #[test]
     fn names_match() {
         for (pattern, name, wanted) in [

@@ -1,19 +1,19 @@
-//! Lines from all over the input, by which reducers' ranges are chosen.
+//! Samples lines from the whole input to choose the reducers' ranges.
 
 use super::Found;
 use crate::engine::error::Error;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 
-/// How many places are looked at, how much is read there, and how many lines are taken.
+/// The number of sample positions, and the bytes and lines read at each.
 const PLACES: u64 = 256;
 const PLACE_BYTES: u64 = 32 << 10;
 const LINES_MAX: usize = 16;
 
-/// What is kept of a line: a border need not be one itself.
+/// Sampled lines are truncated: a split point need not be a whole line.
 const LINE_BYTES_MAX: usize = 64;
 
-/// See the module. The places are the same each time.
+/// Samples the files at deterministic positions.
 pub(crate) fn sample(files: &[Found]) -> Result<Vec<Vec<u8>>, Error> {
     let total: u64 = files.iter().map(|file| file.bytes).sum();
     let step = (total / PLACES).max(1);
@@ -21,7 +21,7 @@ pub(crate) fn sample(files: &[Found]) -> Result<Vec<Vec<u8>>, Error> {
     for file in files {
         while next < before + file.bytes {
             take(file, next - before, &mut lines)?;
-            // The beginning of what is compressed or decoded stands for the whole.
+            // A compressed or decoded file is sampled only at its start.
             next =
                 if file.format.is_splittable() { next + step.max(PLACE_BYTES) } else { before + file.bytes };
         }
@@ -34,14 +34,14 @@ fn take(file: &Found, at: u64, lines: &mut Vec<Vec<u8>>) -> Result<(), Error> {
     let mut source = File::open(&file.path).map_err(Error::at(&file.path))?;
     let mut text = Vec::new();
     if !file.format.is_splittable() {
-        // What is wrong with it is told by who reads all of it.
+        // The map task that reads the whole file reports any errors.
         drop(file.format.reader(source).take(PLACE_BYTES).read_to_end(&mut text));
     } else {
         source.seek(SeekFrom::Start(at)).map_err(Error::at(&file.path))?;
         source.take(PLACE_BYTES).read_to_end(&mut text).map_err(Error::at(&file.path))?;
     }
     let is_amid = usize::from(at > 0);
-    // The last one may not be whole, which is as good for a border.
+    // The last line may be partial, which is fine for a split point.
     for line in text.split(|byte| *byte == b'\n').skip(is_amid).take(LINES_MAX) {
         lines.push(line[..line.len().min(LINE_BYTES_MAX)].to_vec());
     }

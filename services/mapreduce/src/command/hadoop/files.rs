@@ -12,13 +12,13 @@ use std::path::{Component, Path, PathBuf};
 pub(super) struct Root(pub(super) PathBuf);
 
 impl Root {
-    /// Where a path lies that Hadoop's callers name: below the root where it is HDFS's, else on this machine.
+    /// Resolves a Hadoop path: `hdfs://` paths are below the root, all others are local.
     pub(super) fn path(&self, name: &str) -> Result<PathBuf, Failure> {
         if let Some(path) = name.strip_prefix("file://") {
             return Ok(path.into());
         }
         let Some(rest) = name.strip_prefix("hdfs://") else { return Ok(name.into()) };
-        // What stands before the first slash is a host.
+        // The part before the first slash is a host.
         let path = Path::new(rest.split_once('/').map_or("", |(_, path)| path));
         if path.components().any(|part| part == Component::ParentDir) {
             return Err(Failure::Usage(format!("path leads out of its folder: {name}")));
@@ -89,10 +89,10 @@ fn supported_options(command: &str) -> &'static [&'static str] {
 
 fn unknown(what: &str) -> Failure {
     let known = "-mkdir, -touchz, -put, -get, -cat, -rm, -ls and -du";
-    Failure::Usage(format!("of Hadoop's commands for files there are {known}, not: {what}"))
+    Failure::Usage(format!("the supported Hadoop fs commands are {known}, not: {what}"))
 }
 
-/// In Hadoop's words: callers look for them.
+/// Formats an error in Hadoop's wording, which callers match on.
 fn problem(what: &str, name: &str, error: &io::Error) -> Failure {
     let why = match error.kind() {
         ErrorKind::NotFound => "No such file or directory".to_owned(),
@@ -111,7 +111,7 @@ fn each(
     names.iter().try_for_each(|name| act(&root.path(name)?).map_err(|error| problem(what, name, &error)))
 }
 
-/// Into a folder under its own name, else as the file that is named.
+/// Copies `from` into `to` if that is a folder, and otherwise to the path `to`.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     let to = match from.file_name() {
         Some(name) if to.is_dir() => to.join(name),
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
     use std::time::{Duration, UNIX_EPOCH};
 
-    /// A file is told as Hadoop tells it, with its time in UTC.
+    /// A file is listed in Hadoop's format, with its time in UTC.
     #[test]
     fn files_are_listed() {
         let folder = tempfile::tempdir().unwrap();
@@ -186,7 +186,7 @@ mod tests {
         assert!(!folder.path().join("a").exists());
     }
 
-    /// A path of HDFS lies below the root, wherever it is said to be served, and leads nowhere else.
+    /// An HDFS path resolves below the root, whatever its host, and cannot escape it.
     #[test]
     fn paths_stay_below() {
         let root = Root("/r".into());

@@ -63,7 +63,7 @@ const CHOICES: [(&str, &[&str]); 11] = [
     ("stream.reduce.output", &["text"]),
 ];
 
-/// The starts of the names that belong to Hadoop, with spaces between them.
+/// Space-separated prefixes of Hadoop's own setting names.
 const NAMESPACES: &str = "mapreduce. mapred. stream. yarn. hadoop. dfs. fs. io. ipc. map.output. reduce.output. num.key. \
     key.value. textinputformat. total.order. aggregate. aggregator. xmlinput. avro. parquet. tmpfiles tmpjars tmparchives";
 
@@ -74,10 +74,10 @@ const TUNING: &str = "yarn. memory java.opts ulimit vcores queue priority specul
     user.name framework.name job.tracker jobtracker. jobhistory. log.level userlog counters.max counters.limit fileoutputcommitter.algorithm \
     dfs.replication dfs.block tmp.dir tmpdir temp.dir local.dir create.symlink jobconf.truncate.limit";
 
-/// The settings as given, and what follows from them.
+/// The parsed `-D` settings.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Settings {
-    /// By the names that are used here, and by the names as given. The last value wins.
+    /// Keyed by both the canonical name and the name as given. The last value wins.
     values: BTreeMap<String, String>,
     /// What the user should know about settings that were accepted.
     pub(super) notes: Vec<String>,
@@ -162,7 +162,7 @@ impl Settings {
         self.is_set(COMPARATOR_OPTIONS)
     }
 
-    /// How much a map task reads.
+    /// The input split size of a map task.
     pub(super) fn split_bytes(&self, default: u64) -> u64 {
         default
             .min(self.number(SPLIT_MAX).unwrap_or(u64::MAX))

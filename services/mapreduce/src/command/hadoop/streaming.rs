@@ -1,4 +1,4 @@
-//! `hadoop jar STREAMING …`: the options of Hadoop's streaming, as a job.
+//! `hadoop jar STREAMING …`: converts Hadoop Streaming options to a job.
 
 use super::files::Root;
 use super::settings::{INPUT_FORMAT, JOB_NAME, OUTPUT_FORMAT, PARTITIONER, REDUCES, Settings, class_name};
@@ -22,7 +22,7 @@ const SETTING_OPTIONS: [(&str, &str); 5] = [
 const SUPPORTED: &str = "-input -output -mapper -combiner -reducer -file -files -cacheFile -D -jobconf -cmdenv -numReduceTasks \
     -partitioner -inputformat -outputformat -io -verbose";
 
-/// See the module.
+/// The parsed options of a Hadoop Streaming command.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Streaming {
     mapper: Option<String>,
@@ -30,7 +30,7 @@ pub(super) struct Streaming {
     reducer: Option<String>,
     input: Vec<String>,
     pub(super) output: String,
-    /// Paths, each with the name that the file has beside the programs.
+    /// Paths, each with the file's name in the programs' working directory.
     files: Vec<String>,
     pub(super) settings: Settings,
     variables: BTreeMap<String, String>,
@@ -90,7 +90,7 @@ impl Streaming {
         }
         job.settings.finish()?;
         if job.input.is_empty() || job.output.is_empty() {
-            return Err("-input and -output must be there".to_owned());
+            return Err("-input and -output are required".to_owned());
         }
         Ok(job)
     }
@@ -106,7 +106,7 @@ impl Streaming {
         if was_set { Err(format!("{option} is given twice")) } else { Ok(()) }
     }
 
-    /// Takes an option that may be given several times.
+    /// Applies a repeatable option.
     fn append(&mut self, option: &str, value: &str) -> Result<(), String> {
         match option {
             "-input" => self.input.extend(paths(value)),
@@ -124,7 +124,7 @@ impl Streaming {
         Ok(())
     }
 
-    /// The job, with its files sent to the cluster.
+    /// Builds the job and uploads its files.
     pub(super) async fn job(&self, root: &Root, client: &Client) -> Result<Job, Failure> {
         let folder = current_folder()?;
         let text = |name: &str| Ok::<_, Failure>(root.path(name)?.to_string_lossy().into_owned());
@@ -166,7 +166,7 @@ impl Streaming {
 mod tests {
     use super::*;
 
-    /// What mrjob says is understood, and what would change the result and is not known is refused by its name.
+    /// The options that mrjob passes are accepted; an unknown option that would change the result is rejected by name.
     #[test]
     fn options_are_understood() {
         let words = "-files hdfs:///f/a.py#a.py,hdfs:///f/b#b -D mapreduce.job.reduces=0 -input hdfs:///in -output hdfs:///out -mapper";

@@ -1,4 +1,4 @@
-//! A combiner: a program that is given sorted lines and puts out fewer, which are sorted anew.
+//! A combiner: a program that reads sorted lines and writes fewer, which are sorted again.
 
 use super::Sorter;
 use crate::engine::error::Error;
@@ -11,17 +11,17 @@ use crate::engine::stop::Stop;
 use crate::engine::table::{Event, Table};
 use std::process::ChildStdout;
 
-/// See the module.
+/// The combine stage of a sorter.
 pub(crate) struct Combine<'a> {
     pub(crate) program: Program,
     pub(crate) spread: &'a Spread,
     pub(crate) surroundings: (&'a Report, &'a Stop),
-    /// Where lines go from the program.
+    /// Receives the program's output.
     pub(crate) into: Sorter<'a>,
 }
 
 impl Combine<'_> {
-    /// Has the program read all that the table holds.
+    /// Drains the table through the program.
     pub(super) fn run(&mut self, table: &mut Table) -> Result<(), Error> {
         let Self { program, spread, surroundings, into } = self;
         let partitions = into.partitions;
