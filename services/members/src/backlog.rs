@@ -1,4 +1,4 @@
-//! Dates datagrams that may have waited in the socket while this process was paused.
+//! Estimates the arrival time of datagrams that may have waited in the socket while this process was paused.
 //!
 //! A datagram carries no time of arrival. For a moment after a pause, each one therefore counts as having arrived when the pause
 //! began.
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// How long after a pause datagrams count as old. The endpoint empties its socket in far less.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
 
-/// The host reports only longer pauses. If the monotonic clock shows less, it stood still and says nothing of their length.
+/// The host reports only longer pauses. If the monotonic clock shows less, it stood still and the pause's length is unknown.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// When a datagram arrived.
@@ -40,8 +40,8 @@ impl Backlog {
         Self { pauses, last_running: now, drained_at: now, paused_at: None }
     }
 
-    /// Notes that the process runs, and dates a datagram that is read now. The clock is read on both sides of `pause_count`,
-    /// since a pause can fall between any two lines.
+    /// Records that the process is running, and timestamps a datagram that is read now. The clock is read on both sides of
+    /// `pause_count`, since a pause can fall between any two lines.
     pub(crate) fn observe(&mut self, pause_count: impl FnOnce() -> u64) -> Arrival {
         let (before, pauses, after) = (Instant::now(), pause_count(), Instant::now());
         if pauses != self.pauses {

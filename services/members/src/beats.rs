@@ -1,4 +1,4 @@
-//! Heartbeats as one node hears them: pure, with the time as an argument.
+//! Tracks the heartbeats that one node receives. Pure: the time is an argument.
 
 use crate::backlog::Arrival;
 use schemars::JsonSchema;
@@ -7,49 +7,49 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// For how long who is not heard from counts as alive, unless they say otherwise; and at most, in ms.
+/// The default and maximum TTL of a heartbeat, in ms.
 const TTL_MS: u64 = 10_000;
 const TTL_MS_MAX: u64 = 24 * 3_600_000;
 
-/// No name is longer, in bytes.
+/// The maximum length of a sender's id, in bytes.
 const ID_BYTES_MAX: usize = 255;
 
-/// A node hears of so many at most; others are not noted until some have gone.
+/// The maximum number of senders per node; new ones are rejected until some expire.
 const SENDERS_MAX: usize = 50_000;
 
-/// A number that is lower by more than this is no datagram that was late: its sender has begun anew.
+/// A sequence number that drops by more than this means that the sender has restarted, not that a datagram is late.
 const LATE_MAX: u64 = 100;
 
-/// Others are told of whoever goes on at least this often.
+/// The maximum interval between renewals of an active sender's key.
 const PACE_MAX: Duration = Duration::from_secs(10);
 
-/// Of a new distance, the part that counts for the jitter (RFC 3550, section 6.4.1).
+/// The smoothing divisor of the jitter estimate (RFC 3550, section 6.4.1).
 const JITTER_PART: f64 = 16.0;
 
-/// A datagram.
+/// A heartbeat datagram.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(crate) struct Heartbeat {
-    /// Who is alive.
+    /// The sender's id.
     pub(crate) id: String,
-    /// Rises by one each time; then it is known what was lost.
+    /// Increases by one per heartbeat, which lets the node count losses.
     #[serde(default)]
     pub(crate) seq: Option<u64>,
     #[serde(default)]
     pub(crate) ttl_ms: Option<u64>,
 }
 
-/// What is known of a sender.
+/// A sender's heartbeat statistics.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Heard {
-    /// For how long it has been alive, in ms.
+    /// How long the sender has been alive, in ms.
     pub for_ms: u64,
-    /// How many heartbeats came.
+    /// The number of heartbeats received.
     pub received: u64,
-    /// How many did not, by their numbers.
+    /// The number of heartbeats lost, judging by sequence numbers.
     pub lost: u64,
-    /// How much the distance between two varies, in ms.
+    /// The variation of the interval between heartbeats, in ms.
     pub jitter_ms: f64,
-    /// For how long it counts as alive without a word.
+    /// How long the sender counts as alive without a heartbeat, in ms.
     pub ttl_ms: u64,
 }
 
@@ -60,20 +60,20 @@ struct Sender {
     distance: Option<Duration>,
     seq: Option<u64>,
     heard: Heard,
-    /// When others were told last.
+    /// When its key was last renewed.
     told: Option<Instant>,
     /// Set when the TTL changes, or a fresh heartbeat follows a delayed one, whose write may not have created the key.
     is_urgent: bool,
 }
 
-/// A sender whose key is to be written.
+/// A pending write of a sender's key.
 #[derive(Debug)]
 pub(crate) struct Renewal {
     pub(crate) id: String,
     pub(crate) heard: Heard,
     /// Whether this node has not written the key yet.
     pub(crate) is_new: bool,
-    /// Of the last heartbeat.
+    /// The arrival time of the last heartbeat.
     pub(crate) arrival: Arrival,
 }
 
@@ -82,10 +82,10 @@ pub(crate) struct Renewal {
 pub(crate) struct Beats(HashMap<String, Sender>);
 
 impl Heartbeat {
-    /// What a datagram says.
+    /// Parses and validates a datagram.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the problem.
     pub(crate) fn read(bytes: &[u8]) -> Result<Self, String> {
         let beat: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         let is_name = (1..=ID_BYTES_MAX).contains(&beat.id.len())
@@ -103,7 +103,7 @@ impl Heartbeat {
 }
 
 impl Beats {
-    /// Notes a heartbeat; false where there is no room for another sender.
+    /// Records a heartbeat; false if the sender is new and the table is full.
     pub(crate) fn hear(&mut self, beat: Heartbeat, arrival: Arrival) -> bool {
         let now = arrival.read_at;
         if self.0.len() >= SENDERS_MAX && !self.0.contains_key(&beat.id) {
@@ -130,7 +130,7 @@ impl Beats {
         if let Some(seq) = beat.seq {
             match sender.seq {
                 Some(last) if seq > last => heard.lost = heard.lost.saturating_add(seq - last - 1),
-                // One that was taken for lost is only late.
+                // A heartbeat that was counted as lost has arrived late.
                 Some(last) if last - seq <= LATE_MAX && seq != last => {
                     heard.lost = heard.lost.saturating_sub(1)
                 }
@@ -141,14 +141,14 @@ impl Beats {
         }
         heard.received += 1;
         let ttl_ms = beat.ttl_ms.unwrap_or(TTL_MS);
-        // The key still has the old TTL, and would end before the pace of a longer one is due.
+        // The key still has the old TTL, and could expire before a longer TTL's renewal is due.
         sender.is_urgent |= std::mem::replace(&mut heard.ttl_ms, ttl_ms) != ttl_ms;
         sender.is_urgent |= sender.last.is_delayed() && !arrival.is_delayed();
         sender.last = arrival;
         true
     }
 
-    /// Goes on with what another node has heard of a sender.
+    /// Continues from the statistics that another node recorded for a sender.
     pub(crate) fn resume(&mut self, id: &str, before: &Heard) {
         let Some(sender) = self.0.get_mut(id) else { return };
         let known = Duration::from_millis(before.for_ms);
@@ -157,8 +157,8 @@ impl Beats {
         sender.heard.lost += before.lost;
     }
 
-    /// What others are to be told now: of those who are new, or were told of a third of their time ago and heard from since. Who was not heard
-    /// from in time is forgotten.
+    /// Returns the renewals that are due: new senders, and those with a heartbeat since their last renewal a third of a TTL
+    /// ago. Drops expired senders.
     pub(crate) fn news(&mut self, now: Instant) -> Vec<Renewal> {
         let ttl = |sender: &Sender| Duration::from_millis(sender.heard.ttl_ms);
         self.0.retain(|_, sender| now - sender.last.read_at < ttl(sender));
@@ -176,7 +176,7 @@ impl Beats {
         due.map(tell).collect()
     }
 
-    /// Has a sender be told of again: the last time failed.
+    /// Marks a sender's renewal as due again after a failure.
     pub(crate) fn untold(&mut self, id: &str) {
         if let Some(sender) = self.0.get_mut(id) {
             sender.told = None;
@@ -197,7 +197,7 @@ mod tests {
         Arrival { read_at: now, earliest: Some(now), pauses: 0 }
     }
 
-    /// A longer TTL is written at once, before the key ends by the shorter one.
+    /// A longer TTL is written at once, before the key expires by the shorter one.
     #[test]
     fn another_ttl_is_not_held_back() {
         let (mut beats, now) = (Beats::default(), Instant::now());
@@ -254,7 +254,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever numbers come, and when, counting goes on.
+        /// No sequence numbers or timings break the statistics.
         #[test]
         fn any_numbers(steps in prop::collection::vec((any::<u64>(), 0..20_000_u64), 1..40)) {
             let (mut beats, mut now) = (Beats::default(), Instant::now());

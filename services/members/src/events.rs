@@ -1,4 +1,4 @@
-//! Senders that come and go, from one watch that all listeners of a node share.
+//! Member up and down events, from one watch that all subscribers on a node share.
 
 use crate::HEARD;
 use axum::response::sse::Event;
@@ -6,10 +6,10 @@ use client::{Change, ChangeKind, Client, Error, Version, Watch, Watched};
 use serde_json::json;
 use tokio::sync::{Mutex, broadcast};
 
-/// A listener that is more events behind than this loses its stream.
+/// A subscriber that lags by more events than this loses its stream.
 const EVENTS_UNREAD_MAX: usize = 4_096;
 
-/// See the module. The watch runs while it has listeners.
+/// See the module. The watch runs while it has subscribers.
 #[derive(Debug, Default)]
 pub(crate) struct SharedEvents(Mutex<Option<broadcast::WeakSender<Event>>>);
 
@@ -17,7 +17,7 @@ impl SharedEvents {
     /// Receives the events from now on. The channel closes if the watch fails.
     pub(crate) async fn subscribe(&self, client: &Client) -> Result<broadcast::Receiver<Event>, Error> {
         let mut running = self.0.lock().await;
-        // A watch that has lost its last listener is about to end.
+        // A watch that has lost its last subscriber is about to end.
         let sender = running.as_ref().and_then(broadcast::WeakSender::upgrade);
         if let Some(sender) = sender {
             let receiver = sender.subscribe();
@@ -49,7 +49,7 @@ async fn forward(mut watch: Watch, sender: broadcast::Sender<Event>) {
     }
 }
 
-/// Heartbeats that go on are no news.
+/// Converts a key's creation or deletion to an event; renewals produce none.
 fn told(change: &Change) -> Option<Event> {
     let id = String::from_utf8_lossy(change.key.strip_prefix(HEARD.as_bytes())?);
     let what = match (change.kind, change.version) {

@@ -1,5 +1,5 @@
-//! Gossip among programs (SWIM, by `foca`): each asks another now and then whether it is there, and hears from all what others have
-//! found. Nobody is taken out by it: a suspicion is a hint.
+//! Gossip between programs (SWIM, using `foca`): each periodically probes another and spreads what it learns. Gossip removes
+//! no member: a suspicion is only a hint.
 
 use crate::swim::{EVENTS_MAX, Event, Members, Peer, Swim};
 use bytes::Bytes;
@@ -12,10 +12,10 @@ use tokio::net::UdpSocket;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
-/// So many messages wait to be looked at; more are lost, as others on the way.
+/// The capacity of the input queue; further datagrams are dropped, as the network may do.
 const WAITING_MAX: usize = 1_000;
 
-/// An event's name and text are no longer together, in bytes: it goes in a datagram with others.
+/// The maximum size of an event's name and text together, in bytes: it shares a datagram with others.
 pub const EVENT_BYTES_MAX: usize = 700;
 
 enum Input {
@@ -24,7 +24,7 @@ enum Input {
     Tell(String, String),
 }
 
-/// A program's part in the gossip, for as long as it or a clone is there.
+/// A handle to a gossip participant, which runs until the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Gossip {
     inputs: mpsc::Sender<Input>,
@@ -33,11 +33,11 @@ pub struct Gossip {
 }
 
 impl Gossip {
-    /// Takes part as `name`, which others reach at `address`: what comes there is to be [heard](Self::hear). The work is the future,
-    /// which ends when nobody holds the gossip any more.
+    /// Creates a participant `name` that peers reach at `address`. Pass the datagrams that arrive there to
+    /// [`hear`](Self::hear). The returned future drives the protocol and ends when the last handle is dropped.
     ///
     /// # Errors
-    /// Where the system gives no socket to send from.
+    /// If no socket can be bound for sending.
     pub async fn new(
         name: &str,
         address: SocketAddr,
@@ -62,10 +62,10 @@ impl Gossip {
         Ok((Self { inputs, members, events }, work))
     }
 
-    /// The same for a program by itself: it listens at `address`, and meets those at `others`.
+    /// Starts a standalone participant that listens at `address` and joins the peers at `others`.
     ///
     /// # Errors
-    /// Where it cannot listen there.
+    /// If `address` cannot be bound.
     pub async fn join(name: &str, address: SocketAddr, others: &[SocketAddr]) -> io::Result<Self> {
         let socket = Arc::new(UdpSocket::bind(address).await?);
         let (gossip, work) = Self::new(name, socket.local_addr()?).await?;
@@ -77,7 +77,7 @@ impl Gossip {
                 let received = socket.recv_from(&mut buffer).await;
                 let Some(inputs) = inputs.upgrade() else { return };
                 match received {
-                    // More than can wait is lost.
+                    // Dropped if the queue is full.
                     Ok((count, _)) => {
                         drop(inputs.try_send(Input::Data(Bytes::copy_from_slice(&buffer[..count]))))
                     }
@@ -91,21 +91,21 @@ impl Gossip {
         Ok(gossip)
     }
 
-    /// Takes in what came to this program's address.
+    /// Handles a datagram that arrived at this participant's address.
     pub fn hear(&self, datagram: Bytes) {
-        // More than can wait is lost, as on the way.
+        // Dropped if the queue is full, as the network may do.
         drop(self.inputs.try_send(Input::Data(datagram)));
     }
 
-    /// Makes itself known to who is at `address`, and so to all that they know.
+    /// Announces this participant to the peer at `address`, and thereby to all of its peers.
     pub async fn meet(&self, address: SocketAddr) {
         drop(self.inputs.send(Input::Meet(address)).await);
     }
 
-    /// Tells all something; they hear it once, within some seconds.
+    /// Broadcasts an event; each peer receives it once, within seconds.
     ///
     /// # Errors
-    /// Where it is too long.
+    /// If the event is too long.
     pub async fn tell(&self, name: &str, text: &str) -> Result<(), String> {
         if name.len() + text.len() > EVENT_BYTES_MAX {
             return Err(format!("an event has at most {EVENT_BYTES_MAX} bytes"));
@@ -114,12 +114,12 @@ impl Gossip {
         told.map_err(|_| "the gossip has ended".to_owned())
     }
 
-    /// Others, as they stand, and word of each change.
+    /// Subscribes to the other members and their states.
     pub fn members(&self) -> watch::Receiver<Members> {
         self.members.clone()
     }
 
-    /// What is told from now on.
+    /// Subscribes to future events.
     pub fn events(&self) -> broadcast::Receiver<Event> {
         self.events.subscribe()
     }
@@ -152,7 +152,7 @@ async fn work(
             is_other
         });
     }
-    // Others need not find out by themselves.
+    // Announce the departure, so that peers need not detect it.
     swim.leave();
     send_datagrams(&mut swim, &socket).await;
 }
@@ -174,7 +174,7 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(60);
 
-    /// Programs that know one of them find all, hear what one tells, and notice who leaves.
+    /// Participants that know one peer discover all others, receive broadcasts and notice departures.
     #[tokio::test]
     async fn all_hear_of_all() {
         let local: SocketAddr = "127.0.0.1:0".parse().unwrap();

@@ -1,12 +1,11 @@
-//! Who is alive. Anything that can send a datagram says so by heartbeats; nodes, and programs that join them, find out about each
-//! other by gossip.
+//! Membership and failure detection. Any program can report that it is alive with UDP heartbeats; nodes, and programs that
+//! join them, also monitor each other by gossip.
 //!
 //! ```text
-//!   {"id":"backup","seq":7} ──▶ any node ──▶ a key that goes unless it is written again ──▶ everybody sees, and is told
-//!   gossip ──▶ each node's own view: alive, suspected, gone ──▶ shown beside that, and a hint alone
+//!   {"id":"backup","seq":7} ──▶ any node ──▶ a key that expires unless it is renewed ──▶ everybody sees, and is told
+//!   gossip ──▶ each node's own view: alive, suspected, gone ──▶ shown alongside, only as a hint
 //! ```
-//! Only a key that was not written in time says that somebody is gone: the cluster's own time decides, and not one node's view of the
-//! network.
+//! A member is down only when its key expires: cluster time decides, not one node's view of the network.
 
 mod backlog;
 mod beats;
@@ -39,40 +38,40 @@ pub fn service() -> impl Service {
     Membership
 }
 
-/// The service.
+/// The membership service.
 #[derive(Clone, Copy, Debug)]
 pub struct Membership;
 
-/// The space in which it is noted who is alive, which is also the service's name.
+/// The space that stores the members, which is also the service's name.
 pub const SPACE: &str = "members";
 
-/// A key for each sender of heartbeats.
+/// The prefix of the heartbeat senders' keys.
 const HEARD: &str = "heard/";
 
-/// A key for each node that takes part in the gossip, with its address.
+/// The prefix of the keys that hold the gossiping nodes' addresses.
 const NODES: &str = "gossip/";
 
-/// How often a node says where it takes part, and for how long that holds.
+/// How often a node publishes its gossip address, and that key's TTL.
 const ROLL_CALL: Duration = Duration::from_secs(3);
 const ROLL_LIFETIME: Duration = Duration::from_secs(10);
 
-/// What a sender's key holds.
+/// A member that sends heartbeats.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Member")]
 pub struct Noted {
-    /// The node that heard of it last.
+    /// The node that last received its heartbeat.
     pub node: u64,
-    /// What that one knows.
+    /// That node's statistics.
     #[serde(flatten)]
     pub heard: Heard,
 }
 
-/// What a node's parts share.
+/// State shared by the service's tasks and routes on one node.
 #[derive(Debug)]
 pub(crate) struct Ear {
     beats: Mutex<Beats>,
     backlog: Mutex<Backlog>,
-    /// Set once the node takes part, and replaced when its task starts again.
+    /// Set once the node has joined the gossip, and replaced when its task restarts.
     gossip: Mutex<Option<Gossip>>,
 }
 
@@ -105,7 +104,7 @@ impl Service for Membership {
     }
 }
 
-/// Takes in a datagram: heartbeats are JSON, and gossip never begins as that does.
+/// Dispatches a datagram: heartbeats start with `{`, which gossip never does.
 async fn hear(ear: Arc<Ear>, host: Host, datagram: Datagram) -> Result<(), Failure> {
     if datagram.bytes.trim_ascii_start().first() != Some(&b'{') {
         if let Some(gossip) = &*ear.gossip.lock() {
@@ -117,11 +116,11 @@ async fn hear(ear: Arc<Ear>, host: Host, datagram: Datagram) -> Result<(), Failu
     let arrival = ear.backlog.lock().observe(|| host.pause_count());
     match ear.beats.lock().hear(beat, arrival) {
         true => Ok(()),
-        false => Err("no more senders can be noted".into()),
+        false => Err("too many heartbeat senders".into()),
     }
 }
 
-/// Takes part in the gossip, and finds the other nodes by the cluster's keys.
+/// Runs this node's gossip participant, and discovers the other nodes through the cluster's keys.
 async fn talk(ear: Arc<Ear>, host: Host) -> Result<(), Failure> {
     let address = own_address(&host).await?;
     let name = host.node().to_string();
@@ -132,7 +131,7 @@ async fn talk(ear: Arc<Ear>, host: Host) -> Result<(), Failure> {
     let client = host.space();
     let roll = async {
         loop {
-            // The gossip goes on while the cluster is unavailable.
+            // The gossip continues while the cluster is unavailable.
             if let Err(error) = call_roll(&client, &gossip, &name, address).await {
                 tracing::warn!(%error, "cannot list the nodes that gossip; retrying");
             }
@@ -145,7 +144,7 @@ async fn talk(ear: Arc<Ear>, host: Host) -> Result<(), Failure> {
     }
 }
 
-/// Lists this node, and announces it to the listed nodes that the gossip does not know as alive.
+/// Publishes this node's address, and announces it to the listed nodes that the gossip does not know as alive.
 async fn call_roll(client: &Client, gossip: &Gossip, name: &str, address: SocketAddr) -> Result<(), Error> {
     client
         .transaction()
@@ -167,19 +166,20 @@ async fn call_roll(client: &Client, gossip: &Gossip, name: &str, address: Socket
     Ok(())
 }
 
-/// Where others reach this node's door.
+/// The address at which peers reach this node's listener.
 async fn own_address(host: &Host) -> Result<SocketAddr, Failure> {
     let listen = host.door_address("udp").ok_or("the door is closed")?;
-    let mut address = lookup_host(listen).await?.next().ok_or("the door's address is no address")?;
+    let mut address =
+        lookup_host(listen).await?.next().ok_or("cannot resolve the members listener's address")?;
     if address.ip().is_unspecified() {
-        let http = host.listed().await?.ok_or("this node does not know itself")?.http;
-        let known = lookup_host(http).await?.next().ok_or("this node's address is no address")?;
+        let http = host.listed().await?.ok_or("the cluster does not list this node")?.http;
+        let known = lookup_host(http).await?.next().ok_or("cannot resolve this node's address")?;
         address.set_ip(known.ip());
     }
     Ok(address)
 }
 
-/// Who is alive, by their heartbeats.
+/// Lists the members whose heartbeats arrive.
 pub(crate) async fn noted(client: &Client) -> Result<Vec<(String, Noted)>, Error> {
     let records = client.scan(Range::prefix(HEARD)).collect(usize::MAX).await?;
     let noted = records.iter().filter_map(|record| {

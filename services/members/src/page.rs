@@ -1,4 +1,4 @@
-//! `/members` in the console: by heartbeats and by gossip, side by side.
+//! The console's `/members` page: heartbeat and gossip status side by side.
 
 use crate::routes::by_gossip;
 use crate::swim::Standing;
@@ -22,7 +22,7 @@ pub(crate) async fn page(host: Host, ear: Arc<Ear>) -> Result<Markup, Failure> {
     };
     Ok(html! {
         @if names.is_empty() {
-            p.soft { "Nobody was heard from. " code { r#"echo '{"id":"me"}' > /dev/udp/127.0.0.1/7400"# } " is enough." }
+            p.soft { "No heartbeats have arrived." code { r#"echo '{"id":"me"}' > /dev/udp/127.0.0.1/7400"# } " is enough." }
         } @else {
             (table("Who is alive", &["name", "alive for", "received", "lost", "jitter", "by gossip"], html! {
                 @for name in names {
@@ -40,7 +40,7 @@ pub(crate) async fn page(host: Host, ear: Arc<Ear>) -> Result<Markup, Failure> {
                     }
                 }
             }))
-            p.soft { "Who sends no heartbeat in time is gone. What gossip says is this node's view, and a hint." }
+            p.soft { "A member is removed when its heartbeats stop. The gossip state is this node's view, and only a hint." }
         }
     })
 }

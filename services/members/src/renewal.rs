@@ -13,10 +13,10 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-/// How often is looked for senders that others are to be told of.
+/// How often due renewals are collected.
 const PACE: Duration = Duration::from_millis(200);
 
-/// So many keys are written at once.
+/// The maximum number of concurrent writes.
 const WRITES_AT_ONCE: usize = 32;
 
 /// A key lasts this much longer than its TTL, which covers the time from a last-moment heartbeat to its write.
@@ -25,7 +25,7 @@ const WRITE_GRACE: Duration = Duration::from_millis(500);
 /// At most this many keys wait to be created. Further senders are tried again in the next round.
 const CREATIONS_MAX: usize = 4_096;
 
-/// A sender's key as it is to be written.
+/// The value and TTL to write to a sender's key.
 struct KeyWrite {
     id: String,
     value: Vec<u8>,
@@ -33,7 +33,7 @@ struct KeyWrite {
     arrival: Arrival,
 }
 
-/// Has everybody see who was heard from.
+/// Publishes received heartbeats by creating and extending their senders' keys.
 pub(crate) async fn note(ear: &Ear, host: &Host) -> Result<(), Failure> {
     // Slow writes must not look like a pause.
     let tick = async {
@@ -78,7 +78,7 @@ async fn write_renewals(ear: &Ear, host: &Host, creations: &mpsc::Sender<KeyWrit
 }
 
 fn retry(ear: &Ear, id: &str, error: &Error) {
-    tracing::warn!(id, %error, "others do not hear yet that somebody is alive");
+    tracing::warn!(id, %error, "cannot renew a member's key; retrying");
     ear.beats.lock().untold(id);
 }
 
@@ -90,7 +90,7 @@ async fn note_one(ear: &Ear, host: &Host, renewal: &Renewal) -> Result<Option<Ke
         && let Some(before) = client.get(format!("{HEARD}{id}")).await?
         && let Ok(before) = serde_json::from_slice::<Noted>(&before.bytes)
     {
-        // Another node has heard of it until now, or this one before it started anew.
+        // Another node received its heartbeats until now, or this node did before a restart.
         ear.beats.lock().resume(id, &before.heard);
         noted.heard.for_ms += before.heard.for_ms;
     }

@@ -1,4 +1,4 @@
-//! `/v1/members`: who is alive, who comes and goes, and what nodes hear by gossip.
+//! `/v1/members`: the member list, membership events and the node's gossip view.
 
 use crate::events::SharedEvents;
 use crate::gossip::Gossip;
@@ -34,7 +34,7 @@ async fn broadcast(ear: Extension<Arc<Ear>>, Path(name): Path<String>, text: Str
 }
 
 fn gossip(ear: &Ear) -> Result<Gossip, Problem> {
-    let closed = "this node takes no part in the gossip: services.members.enabled has it do so";
+    let closed = "this node takes no part in the gossip: set services.members.enabled";
     ear.gossip.lock().clone().ok_or_else(|| Problem::new(StatusCode::SERVICE_UNAVAILABLE, closed))
 }
 
@@ -51,7 +51,7 @@ async fn events(
     Ok(Sse::new(events).keep_alive(KeepAlive::default()))
 }
 
-/// What this node hears of others, by their names.
+/// This node's gossip view of its peers, by name.
 pub(crate) fn by_gossip(ear: &Ear) -> Members {
     ear.gossip.lock().as_ref().map(|gossip| gossip.members().borrow().clone()).unwrap_or_default()
 }

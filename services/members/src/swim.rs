@@ -25,10 +25,10 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
-/// So many programs are expected; it works with more.
+/// The expected cluster size; larger clusters work too.
 const EXPECTED: NonZeroU32 = NonZeroU32::new(20).expect("not zero");
 
-/// So many events are remembered, each to be told once.
+/// How many events are remembered for deduplication.
 pub(crate) const EVENTS_MAX: usize = 1_000;
 
 /// The driver calls [`Swim::tick`] at least this often, so that a participant without timers notices a pause too.
@@ -44,12 +44,12 @@ const IDENTITY_PAUSE_MAX: Duration = Duration::from_secs(4);
 /// identity below the one it knows with another notice.
 const DOWN_NOTICE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Who takes part.
+/// A participant's identity.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Peer {
     pub(crate) address: SocketAddr,
     pub(crate) name: String,
-    /// Higher each time that it begins anew.
+    /// Increases with each restart.
     pub(crate) incarnation: u64,
 }
 
@@ -75,35 +75,35 @@ impl Identity for Peer {
     }
 }
 
-/// What the others say of a program.
+/// A peer's state according to the gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Standing {
-    /// It answers.
+    /// It responds to probes.
     Alive,
-    /// It did not answer, and may do so yet.
+    /// It missed a probe, and may still respond.
     Suspected,
-    /// It has not answered for a while.
+    /// It has not responded for a while.
     Gone,
 }
 
-/// What somebody has told all.
+/// An event broadcast to all participants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Who.
+    /// The sender's name.
     pub from: String,
-    /// Their events are numbered.
+    /// The sender's sequence number for the event.
     pub number: u64,
-    /// What it is about.
+    /// The event's name.
     pub name: String,
-    /// The rest.
+    /// The event's payload.
     pub text: String,
 }
 
-/// All that is known of others: by name, where they are and how they stand.
+/// The address and state of each peer, by name.
 pub type Members = BTreeMap<String, (SocketAddr, Standing)>;
 
-/// An event as it is told on: each once.
+/// Identifies an event, so that it is delivered once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Told(String, u64);
 
@@ -113,7 +113,7 @@ impl Invalidates for Told {
     }
 }
 
-/// Hands on events, and remembers which.
+/// Delivers received events and deduplicates them.
 struct EventBroadcaster {
     known: VecDeque<Told>,
     events: broadcast::Sender<Event>,
@@ -131,7 +131,7 @@ impl BroadcastHandler<Peer> for EventBroadcaster {
         }
         self.known.truncate(EVENTS_MAX - 1);
         self.known.push_front(told.clone());
-        // Perhaps nobody here wants to know.
+        // There may be no subscriber.
         drop(self.events.send(event));
         Ok(Some(told))
     }
@@ -278,7 +278,7 @@ impl Swim {
         is_accepted
     }
 
-    /// Continues with an incarnation above `incarnation`. This cancels the probe and the suspicions under way.
+    /// Continues with an incarnation above `incarnation`. This cancels the probe and the suspicions in flight.
     fn renew_identity(&mut self, incarnation: u64) {
         let Some(renewed) = Peer { incarnation, ..self.foca.identity().clone() }.renew() else { return };
         let changed = self.foca.change_identity(renewed, &mut self.runtime);
@@ -296,11 +296,11 @@ impl Swim {
         self.finish(announced);
     }
 
-    /// Takes over the timers that a call of foca has asked for.
+    /// Logs a failed foca call and schedules the timers that the call requested.
     fn finish(&mut self, result: Result<(), foca::Error>) {
         if let Err(error) = result {
-            // Anybody can send anything here.
-            tracing::debug!(%error, "gossip was not understood");
+            // Datagrams are untrusted input.
+            tracing::debug!(%error, "cannot process a gossip message");
         }
         while let Some((after, timer)) = self.runtime.to_schedule() {
             self.timer_number += 1;
