@@ -30,7 +30,9 @@ pub(crate) async fn acknowledge(topics: &Topics, wanted: &Wanted, number: u64) -
             ])
         }
         (None, None) => {
-            return Err(Problem::bad_request("who has no name and no group has nothing to acknowledge"));
+            return Err(Problem::bad_request(
+                "a subscriber without a name or group has nothing to acknowledge",
+            ));
         }
     };
     execute_array(&topics.data, [command]).await.map(drop)
@@ -54,7 +56,7 @@ async fn cap(topics: &Topics, topic: &str, number: u64) -> Result<u64, Problem> 
     }
 }
 
-/// How far named subscribers are.
+/// The key that holds the named subscribers' positions.
 fn places_of(topic: &str) -> String {
     format!("places:{{{topic}}}")
 }

@@ -3,7 +3,7 @@
 use crate::log::Entry;
 use bytes::Bytes;
 
-/// What a subscriber is told.
+/// An event for a subscriber.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Told {
     Message {
@@ -12,7 +12,7 @@ pub(crate) enum Told {
         reply: Bytes,
         number: u64,
     },
-    /// So many messages are missing here: they were too many for this subscriber, or too old.
+    /// This many messages were skipped, because the subscriber was too slow or they were too old.
     Lost {
         name: String,
         count: u64,

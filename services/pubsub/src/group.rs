@@ -37,7 +37,7 @@ for _, row in ipairs(redis.call('xinfo', 'CONSUMERS', KEYS[1], ARGV[1])) do
 end
 return removed";
 
-/// See the module.
+/// A consumer that fetches its share of a group's messages.
 #[derive(Debug)]
 pub(crate) struct Member<'a> {
     topics: &'a Topics,

@@ -1,10 +1,10 @@
-//! Publish and subscribe. What is published on a topic comes to all who have subscribed to it, at whichever node.
+//! Publish/subscribe: a message published on a topic reaches its subscribers at every node.
 //!
 //! ```text
-//!   nc, WebSocket, HTTP, Rust ──▶ talk ──▶ topics ──┬── live: the bus, in memory alone, at most once
-//!                                                   └── kept: a log in the cluster, numbered, at least once
+//!   nc, WebSocket, HTTP, Rust ─▶ session ─▶ topics ─┬── live: the bus, only in memory, at most once
+//!                                                   └── persistent: a log in the cluster, numbered, at least once
 //! ```
-//! Whether a topic is kept is one setting, and no subscriber has to know it.
+//! One setting makes a topic persistent, and subscribers need not know about it.
 
 mod ack;
 mod command;
@@ -31,12 +31,12 @@ use service_host::{Command, Door, Host, Page, Parts, Right, Service, Settings, T
 use std::sync::Arc;
 use topics::Topics;
 
-/// Makes the service for the binary's catalog.
+/// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {
     PubSub
 }
 
-/// The service.
+/// The publish/subscribe service.
 #[derive(Clone, Copy, Debug)]
 pub struct PubSub;
 

@@ -1,4 +1,4 @@
-//! The port for `nc` and `telnet`: a command a line, and a line for each message.
+//! The listener for `nc` and `telnet`: one line per command or message.
 
 use crate::delivery::Told;
 use crate::request::Wanted;
@@ -13,17 +13,17 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 
 const HELP: &str = "\
-SUB topic [GROUP name] [AS name] [FROM number]   hear a topic; orders.* and orders.> stand for several
+SUB topic [GROUP name] [AS name] [FROM number]   subscribe; orders.* and orders.> match several topics
     [PREFETCH count]                             the most unacknowledged messages of a group's member; default 8
 UNSUB topic
 PUB topic text                                   publish
-KEEP topic text                                  publish, also for those who subscribe later
+KEEP topic text                                  publish, and retain for later subscribers
 REQ topic text                                   publish, and print the first answer
-ACK topic number                                 with AS, the messages up to there are done; with GROUP, that one is
+ACK topic number                                 acknowledge: with AS, all up to number; with GROUP, only that one
 QUIT
 ";
 
-/// How long an answer to `REQ` is waited for.
+/// How long `REQ` waits for a reply.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 pub(crate) async fn talk(topics: Arc<Topics>, mut connection: Connection) -> Result<(), Failure> {
@@ -69,7 +69,7 @@ fn escape_word(topic: &[u8]) -> String {
     escape_controls(topic).replace(' ', "\\x20")
 }
 
-/// The first word, and what follows it.
+/// Splits off the first word.
 fn split(text: &str) -> (&str, &str) {
     let text = text.trim_start();
     text.split_once(char::is_whitespace).unwrap_or((text, ""))
@@ -117,7 +117,7 @@ fn published(Published { heard, number }: Published) -> String {
     }
 }
 
-/// What stands behind `SUB`.
+/// Parses the arguments of `SUB`.
 fn wanted(topic: &str, options: &str) -> Result<Wanted, Problem> {
     let mut wanted = Wanted { name: topic.to_owned(), ..Wanted::default() };
     let mut words = options.split_whitespace();

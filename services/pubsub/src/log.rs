@@ -25,17 +25,17 @@ pub(crate) struct Extent {
     pub(crate) last: u64,
 }
 
-/// Where a topic's messages are.
+/// The key of a topic's log.
 pub(crate) fn log_of(topic: &str) -> String {
     format!("log:{{{topic}}}")
 }
 
-/// Where the size of a topic's messages is counted.
+/// The key that counts the size of a topic's messages.
 pub(crate) fn bytes_of(topic: &str) -> String {
     format!("bytes:{{{topic}}}")
 }
 
-/// What a message counts for, in bytes.
+/// A message's size for retention, in bytes.
 pub(crate) fn size_of(payload: &[u8]) -> u64 {
     payload.len() as u64 + 100
 }
@@ -56,7 +56,7 @@ pub(crate) fn read_after(topic: &str, number: u64, count: usize) -> Vec<Bytes> {
     words(&[b"xrange", log_of(topic).as_bytes(), from.as_bytes(), b"+", b"COUNT", count.as_bytes()])
 }
 
-/// The entries that a command has answered with.
+/// Parses the entries in a command's reply.
 pub(crate) fn entries(reply: Reply) -> Result<Vec<Entry>, Problem> {
     let rows = match reply {
         Reply::Array(rows) => rows,
@@ -97,7 +97,7 @@ pub(crate) fn field<'r>(info: &'r Reply, name: &str) -> Option<&'r Reply> {
     pairs.iter().find(|(key, _)| matches!(key, Reply::Bulk(key) if key == name)).map(|(_, value)| value)
 }
 
-/// Executes commands at one moment, and fails if one of them does.
+/// Executes commands atomically, and fails if one of them does.
 pub(crate) async fn execute(data: &Collections, commands: Vec<Vec<Bytes>>) -> Result<Vec<Reply>, Problem> {
     let replies = data.together(commands, None).await.expect("commands without a condition are executed");
     match replies.iter().find(|reply| matches!(reply, Reply::Error(_))) {

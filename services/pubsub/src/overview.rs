@@ -1,4 +1,4 @@
-//! The answer to `GET /v1/pubsub`, which the console and the command line also read.
+//! The response to `GET /v1/pubsub`, which the console and the command line also read.
 
 use crate::setting::{Setting, applicable};
 use client::Client;

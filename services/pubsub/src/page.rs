@@ -11,17 +11,17 @@ pub(crate) async fn page(host: Host, _request: PageRequest) -> Result<Markup, Fa
     let Overview { kept, settings } = Overview::fetch(host.client()).await?;
     Ok(html! {
         @if settings.is_empty() {
-            p.soft { "All topics are live. " code { "PUT /v1/pubsub/settings/{topic}" } " has one be kept." }
+            p.soft { "All topics are live. " code { "PUT /v1/pubsub/settings/{topic}" } " makes a topic persistent." }
         }
         @if !kept.is_empty() {
-            (table("Topics that are kept", &["topic", "messages", "bytes"], html! {
+            (table("Persistent topics", &["topic", "messages", "bytes"], html! {
                 @for TopicSummary { topic, messages, bytes } in &kept {
                     tr { td { (topic) } td { (messages) } td { @if let Some(bytes) = bytes { (bytes) } } }
                 }
             }))
         }
         @if !settings.is_empty() {
-            h2 { "What is kept" }
+            h2 { "Retention settings" }
             ul { @for (name, setting) in &settings { li { code { (name) } " " (json!(setting)) } } }
         }
     })

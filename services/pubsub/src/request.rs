@@ -9,25 +9,25 @@ use service_host::Problem;
 /// The longest name of a group or a subscriber, in bytes: what a stream can store.
 const NAME_BYTES_MAX: usize = 900;
 
-/// What somebody subscribes to.
+/// A subscription's topic and options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Wanted {
     /// A topic, or a pattern.
     pub(crate) name: String,
-    /// One of a group gets each message.
+    /// The consumer group; each message goes to one of its members.
     pub(crate) group: Option<String>,
-    /// Under this name the cluster remembers how far the subscriber is: which messages it has acknowledged.
+    /// The name under which the cluster stores the subscriber's acknowledged position.
     pub(crate) subscriber: Option<String>,
-    /// The first number that is wanted of a topic that is kept.
+    /// The first message number to deliver, on a persistent topic.
     pub(crate) from: Option<u64>,
-    /// The most unacknowledged messages of a group's member, on a topic that is kept.
+    /// The most unacknowledged messages of a group's member, on a persistent topic.
     pub(crate) prefetch: Option<usize>,
-    /// Whether it is to be cut off where it is too slow, instead of losing the oldest messages.
+    /// Whether a slow subscription ends instead of losing its oldest messages.
     pub(crate) ends_when_slow: bool,
 }
 
 impl Wanted {
-    /// Refuses a subscription that could never start.
+    /// Rejects a subscription that could never start.
     pub(crate) fn validate(&self) -> Result<(), Problem> {
         check(&self.name, true)?;
         if self.group.iter().chain(&self.subscriber).any(|name| name.len() > NAME_BYTES_MAX) {

@@ -1,4 +1,4 @@
-//! `/v1/pubsub`: topics by HTTP.
+//! `/v1/pubsub`: the HTTP API for topics.
 
 use crate::ack::acknowledge;
 use crate::log::extent;
@@ -31,7 +31,7 @@ use std::time::Duration;
 struct PublishQuery {
     /// The topic for replies.
     reply: Option<String>,
-    /// An idempotency key: a kept topic stores a message with the same stamp only once.
+    /// An idempotency key: a persistent topic stores a message with the same stamp only once.
     stamp: Option<String>,
     /// If present, the topic retains the message for later subscribers.
     keep: Option<String>,
@@ -85,7 +85,7 @@ async fn overview(topics: SharedTopics) -> Result<Json<Overview>, Problem> {
 }
 
 async fn retained(topics: SharedTopics, Path(topic): Path<String>) -> Result<Bytes, Problem> {
-    topics.last(&topic).await?.ok_or_else(|| Problem::not_found(format!("no message stays on {topic}")))
+    topics.last(&topic).await?.ok_or_else(|| Problem::not_found(format!("{topic} has no retained message")))
 }
 
 async fn put_setting(
@@ -113,7 +113,8 @@ async fn ack(topics: SharedTopics, Query(query): Query<SubscriberQuery>) -> Resu
     if query.from.is_some() || query.prefetch.is_some() {
         return Err(Problem::bad_request("an acknowledgement takes no from or prefetch: leave them out"));
     }
-    let number = query.number.ok_or_else(|| Problem::bad_request("number must say which message is done"))?;
+    let number =
+        query.number.ok_or_else(|| Problem::bad_request("number is required: the message to acknowledge"))?;
     acknowledge(&topics, &query.wanted(), number).await
 }
 
@@ -166,7 +167,8 @@ async fn subscribe(
         };
         Some((Ok(event), talk))
     });
-    // The first event says that from now on nothing is missed. Its id lets a client resume that has received no message yet.
+    // The first event confirms that the subscription is active. Its id lets a client resume before it has received a
+    // message.
     let ready = Event::default().event("ready").data("{}");
     let begun = stream::iter([Ok(match position {
         Some(position) => ready.id(position.to_string()),

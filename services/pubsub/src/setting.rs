@@ -1,4 +1,4 @@
-//! What is kept of a topic.
+//! Topics' retention settings and name validation.
 
 use bytes::Bytes;
 use schemars::JsonSchema;
@@ -8,24 +8,24 @@ use service_host::Problem;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// No topic has a longer name, in bytes.
+/// The maximum length of a topic's name, in bytes.
 const NAME_BYTES_MAX: usize = 200;
 
 /// The default and the limits of `ack_timeout_ms`: from a second to a day.
 pub(crate) const ACK_TIMEOUT_MS_DEFAULT: u64 = 30_000;
 const ACK_TIMEOUTS_MS: RangeInclusive<u64> = 1_000..=86_400_000;
 
-/// How a topic, or all that a pattern means, is kept. One without a setting is live.
+/// The retention of a topic, or of all topics that match a pattern. A topic without a setting is live.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Setting {
-    /// The last so many messages.
+    /// The most messages to retain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) count_max: Option<u64>,
-    /// The last so many bytes of them.
+    /// The most bytes to retain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) bytes_max: Option<u64>,
-    /// Those of the last so many ms.
+    /// The maximum age of a retained message, in ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) age_ms_max: Option<u64>,
     /// How long a group member may hold a message unacknowledged before another member gets it.
@@ -59,7 +59,7 @@ pub(crate) fn applicable<'a>(
     settings.get_key_value(topic).or_else(|| patterns.max_by_key(|(pattern, _)| pattern.len()))
 }
 
-/// Refuses what cannot be a topic's name: words with points between them.
+/// Rejects an invalid topic name. A name consists of dot-separated words.
 pub(crate) fn check(name: &str, may_be_pattern: bool) -> Result<(), Problem> {
     let is_bad = |letter: char| letter.is_whitespace() || letter.is_control() || "{}/".contains(letter);
     if name.is_empty()
@@ -68,11 +68,11 @@ pub(crate) fn check(name: &str, may_be_pattern: bool) -> Result<(), Problem> {
         || name.split('.').any(str::is_empty)
     {
         return Err(Problem::bad_request(format!(
-            "a topic is words with points between them, at most {NAME_BYTES_MAX} bytes, as orders.eu, not {name:?}"
+            "a topic is dot-separated words, at most {NAME_BYTES_MAX} bytes, as orders.eu, not {name:?}"
         )));
     }
     if is_closed(name.as_bytes()) {
-        return Err(Problem::bad_request(format!("this topic is the chat's own: {name}")));
+        return Err(Problem::bad_request(format!("this topic is reserved for the chat: {name}")));
     }
     match is_pattern(name) && !may_be_pattern {
         true => Err(Problem::bad_request(format!("nothing can be published on a pattern: {name}"))),
@@ -80,7 +80,7 @@ pub(crate) fn check(name: &str, may_be_pattern: bool) -> Result<(), Problem> {
     }
 }
 
-/// Whether a name stands for several topics.
+/// Whether a name contains a wildcard.
 pub(crate) fn is_pattern(name: &str) -> bool {
     name.split('.').any(|word| word == "*" || word == ">")
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// Settings are below this.
+/// The key prefix of the settings.
 const SETTINGS: &str = "settings/";
 
 /// Ends the key of a setting's acknowledgement timeout; no topic contains a slash. The timeout has a key of its own because older nodes
@@ -24,7 +24,7 @@ const ACK_SUFFIX: &str = "/ack";
 /// How long a request waits for the cache to be filled.
 const FILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// See the module.
+/// A mirror of the topics' settings.
 #[derive(Debug)]
 pub(crate) struct SettingCache {
     host: Host,
@@ -61,7 +61,7 @@ impl SettingCache {
         self.mirror.changes()
     }
 
-    /// How a topic is kept; `None` if it is live.
+    /// A topic's retention setting; `None` if it is live.
     pub(crate) async fn get(&self, topic: &str) -> Result<Option<Setting>, Problem> {
         self.filled().await?;
         if let Some(own) = self.mirror.get(&key_of(topic)) {

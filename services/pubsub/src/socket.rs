@@ -1,4 +1,4 @@
-//! `GET /v1/pubsub/socket`: the same over a WebSocket, an object of JSON for each command and each message.
+//! `GET /v1/pubsub/socket`: a WebSocket with one JSON object per command or message.
 
 use crate::delivery::Told;
 use crate::request::Wanted;
@@ -17,7 +17,7 @@ use service_host::{Host, Problem};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often something is sent where nothing else is: so both sides notice when the other has gone.
+/// How often an idle connection is pinged, so that both sides notice a disconnect.
 const HEARTBEAT: Duration = Duration::from_secs(20);
 
 /// The longest command, in bytes. The bus cannot carry a much longer message to other nodes.
@@ -32,7 +32,7 @@ struct Asked {
     r#pub: Option<String>,
     req: Option<String>,
     ack: Option<String>,
-    /// Comes back with the answer.
+    /// Echoed in the reply.
     id: Option<Value>,
     /// Text, or any JSON.
     data: Option<Value>,
@@ -45,7 +45,7 @@ struct Asked {
     from: Option<u64>,
     prefetch: Option<usize>,
     number: Option<u64>,
-    /// How long an answer to `req` is waited for, in ms.
+    /// How long `req` waits for a reply, in ms.
     wait: Option<u64>,
 }
 
@@ -84,7 +84,7 @@ async fn serve(mut talk: Talk, socket: &mut WebSocket) -> Option<Result<Message,
     }
 }
 
-/// Bytes as JSON: text where they are text.
+/// Encodes a payload for JSON: as text if it is UTF-8, otherwise as base64.
 pub(crate) fn data(bytes: &[u8]) -> (&'static str, Value) {
     match std::str::from_utf8(bytes) {
         Ok(text) => ("data", json!(text)),

@@ -1,4 +1,4 @@
-//! A subscription: it follows a topic, whether that is live or kept, also where that changes meanwhile.
+//! A subscription's task: delivers a topic's messages, also when the topic switches between live and persistent.
 
 use crate::ack::position;
 use crate::delivery::Told;
@@ -16,13 +16,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// So many messages of a log are read at once.
+/// The most messages in one read of a log.
 const PAGE: usize = 64;
 
-/// The pause after the cluster did not answer.
+/// The retry delay after the cluster did not answer.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Follows until nobody listens any more. `ready` is told once whatever is published from then on is heard.
+/// Delivers messages until the connection ends. Signals `ready` once no later message can be missed.
 pub(crate) async fn follow(
     topics: Arc<Topics>,
     wanted: Wanted,
@@ -42,7 +42,7 @@ pub(crate) async fn follow(
             Ok(true) => {}
             Ok(false) => return,
             Err(problem) => {
-                tracing::debug!(topic = wanted.name, %problem, "a topic cannot be followed, it is tried again");
+                tracing::debug!(topic = wanted.name, %problem, "cannot read a subscribed topic; retrying");
                 sleep(PAUSE).await;
             }
         }
@@ -51,10 +51,11 @@ pub(crate) async fn follow(
 
 type Ready = Option<tokio::sync::oneshot::Sender<()>>;
 
-/// How far a subscriber is in a topic's log: the last number that it needs no more, and those after it that it has heard live.
+/// A subscriber's position in a topic's log: the last number that it does not need, and the later ones that it received
+/// live.
 type Since = Option<(u64, BTreeSet<u64>)>;
 
-/// The number after which somebody begins who has heard nothing yet.
+/// The number after which a new subscription starts.
 pub(crate) async fn begin(topics: &Topics, wanted: &Wanted) -> Result<u64, Problem> {
     let place = match &wanted.subscriber {
         Some(subscriber) => position(topics, &wanted.name, subscriber).await?,
@@ -63,7 +64,7 @@ pub(crate) async fn begin(topics: &Topics, wanted: &Wanted) -> Result<u64, Probl
     let first = wanted.from.map(|from| from.saturating_sub(1));
     match place.max(first) {
         Some(last) => Ok(last),
-        // From now on.
+        // Start at the end of the log.
         None => Ok(extent(&topics.data, &wanted.name).await?.last),
     }
 }
@@ -74,7 +75,7 @@ fn is_ready(ready: &mut Ready) {
     }
 }
 
-/// Follows a live topic, or a pattern; true where the topic is kept from now on.
+/// Follows a live topic or a pattern; returns true when the topic has become persistent.
 async fn live(
     topics: &Arc<Topics>,
     wanted: &Wanted,
@@ -88,17 +89,17 @@ async fn live(
         Some(group) => ear.want_with(wanted.interest(), group.clone().into()).await,
         None => ear.want(wanted.interest()).await,
     }
-    // Should the topic be kept one day, nothing is missing in between, nor told twice.
+    // If the topic becomes persistent, this prevents gaps and duplicates.
     let mut known = match is_pattern(&wanted.name) {
         true => None,
         false => Some((extent(&topics.data, &wanted.name).await?.last, BTreeSet::new())),
     };
-    // Who comes later hears what stays.
+    // A new subscriber receives the retained message.
     let stays = match ready.is_some() && !is_pattern(&wanted.name) {
         true => topics.last(&wanted.name).await?,
         false => None,
     };
-    // Messages are taken only from who is ready: until then nothing may be told.
+    // The connection reads messages only from a ready subscription, so signal before sending.
     is_ready(ready);
     if let Some(payload) = stays {
         let topic = Bytes::copy_from_slice(wanted.name.as_bytes());
@@ -151,7 +152,7 @@ async fn live(
     }
 }
 
-/// Follows a topic's log from where the subscriber is, which `heard` says also after an error; true where the topic is live from now on.
+/// Follows a topic's log from the position in `heard`, which survives errors; returns true when the topic has become live.
 async fn alone(
     topics: &Arc<Topics>,
     wanted: &Wanted,
@@ -193,7 +194,7 @@ async fn alone(
     }
 }
 
-/// Takes a topic's messages in turns with the others of a group; true where the topic is live from now on.
+/// Follows a topic's log as a member of a consumer group; returns true when the topic has become live.
 async fn together(
     member: &mut Member<'_>,
     wanted: &Wanted,

@@ -1,4 +1,4 @@
-//! What one connection has subscribed to, whatever it speaks.
+//! One connection's subscriptions, independent of its protocol.
 
 use crate::ack::acknowledge;
 use crate::delivery::Told;
@@ -12,10 +12,10 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 
-/// No connection has more subscriptions.
+/// The most subscriptions of a connection.
 const SUBSCRIPTIONS_MAX: usize = 10_000;
 
-/// See the module.
+/// A connection's subscriptions and their queued events.
 pub(crate) struct Talk {
     pub(crate) topics: Arc<Topics>,
     subscriptions: BTreeMap<String, (Wanted, AbortHandle)>,
@@ -29,7 +29,7 @@ impl Talk {
         Self { topics, subscriptions: BTreeMap::new(), outbox, told }
     }
 
-    /// Subscribes: whatever is published once this has returned is heard.
+    /// Subscribes; messages published after this returns are delivered.
     pub(crate) async fn subscribe(&mut self, wanted: Wanted) -> Result<(), Problem> {
         wanted.validate()?;
         self.unsubscribe(&wanted.name);
@@ -41,12 +41,12 @@ impl Talk {
         let (ready, is_ready) = oneshot::channel();
         let following = tokio::spawn(follow(self.topics.clone(), wanted.clone(), self.outbox.clone(), ready));
         self.subscriptions.insert(wanted.name.clone(), (wanted, following.abort_handle()));
-        // Where it has ended at once, that is told as well.
+        // This also returns if the task ended immediately.
         drop(is_ready.await);
         Ok(())
     }
 
-    /// Ends a subscription; whether there was one.
+    /// Cancels a subscription; returns whether it existed.
     pub(crate) fn unsubscribe(&mut self, name: &str) -> bool {
         let ended = self.subscriptions.remove(name).map(|(_, following)| following.abort());
         ended.is_some()
@@ -63,7 +63,7 @@ impl Talk {
     pub(crate) async fn next(&mut self) -> Told {
         match self.told.recv().await {
             Some(told) => told,
-            // One sender is held here.
+            // Unreachable, because the session holds a sender.
             None => std::future::pending().await,
         }
     }

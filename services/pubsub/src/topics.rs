@@ -1,4 +1,4 @@
-//! Topics: what becomes of a message that is published.
+//! Publishes messages and manages topics' settings.
 
 use crate::log::{bytes_of, count_in, log_of, number, size_of};
 use crate::overview::TopicSummary;
@@ -16,16 +16,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How long a stamp is remembered, in ms: who publishes again with the same one within that time has published once.
+/// The deduplication window, in ms: messages with the same stamp within it are published once.
 const STAMP_MS: &str = "3600000";
 
 /// A topic with `count_max` is also trimmed by the publisher of every message whose number is a multiple of this.
 const TRIM_EVERY: u64 = 100;
 
-/// How long other nodes may take to hear of a setting.
+/// How long to wait for other nodes to see a changed setting.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// A node's access to all topics.
 #[derive(Debug)]
 pub(crate) struct Topics {
     pub(crate) host: Host,
@@ -34,25 +34,25 @@ pub(crate) struct Topics {
     pub(crate) settings: SettingCache,
 }
 
-/// What came of a message.
+/// The result of publishing a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct Published {
-    /// How many hear it at once.
+    /// The number of subscribers that receive it immediately.
     pub(crate) heard: usize,
-    /// Its number, where the topic is kept.
+    /// Its number, on a persistent topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) number: Option<u64>,
 }
 
-/// What is published.
+/// A message to publish.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Said {
     pub(crate) topic: String,
     pub(crate) payload: Bytes,
     pub(crate) reply: String,
-    /// Whoever publishes with the same stamp twice has published once.
+    /// An idempotency key: messages with the same stamp are published once.
     pub(crate) stamp: Option<String>,
-    /// Whether those are to hear it, too, who subscribe later, until the next one comes.
+    /// Whether the topic retains it for later subscribers, until it is replaced.
     pub(crate) stays: bool,
 }
 
@@ -70,13 +70,13 @@ impl Topics {
         }
     }
 
-    /// Has a topic, or all that a pattern means, be kept from now on; `None` makes it live again.
+    /// Makes a topic, or all that match a pattern, persistent; `None` makes it live again.
     pub(crate) async fn set(&self, name: &str, setting: Option<&Setting>) -> Result<(), Problem> {
         check(name, true)?;
         setting.map_or(Ok(()), Setting::validate)?;
         self.settings.write(name, setting).await?;
         self.cancel_removals().await?;
-        // Who publishes next may ask any node: all that can be reached know it by then.
+        // The next publisher may use any node, so wait until all reachable nodes have the setting.
         let nodes = self.host.nodes().await?;
         let path = format!("/v1/pubsub/settings/{}", utf8_percent_encode(name, NON_ALPHANUMERIC));
         let known = join_all(nodes.iter().map(|node| async {
@@ -90,12 +90,12 @@ impl Topics {
             }
         }));
         if timeout(PATIENCE, known).await.is_err() {
-            tracing::warn!(topic = name, "a node has not heard yet how this topic is kept");
+            tracing::warn!(topic = name, "a node has not yet seen this topic's new setting");
         }
         Ok(())
     }
 
-    /// Publishes a message: once this has returned, one on a topic that is kept is on the disks of a majority.
+    /// Publishes a message. On a persistent topic, it is on a quorum's disks when this returns.
     pub(crate) async fn publish(&self, said: Said) -> Result<Published, Problem> {
         check(&said.topic, false)?;
         let Said { topic, payload, reply, stamp, stays } = said;
@@ -115,13 +115,13 @@ impl Topics {
             reply: reply.into(),
             number: number.as_ref().map_or(0, |(number, _)| *number),
         };
-        // What was published before is heard once.
+        // A duplicate is not delivered again.
         let is_new = number.is_none_or(|(_, is_new)| is_new);
         let heard = if is_new { self.bus.say(message) } else { 0 };
         Ok(Published { heard, number: number.map(|(number, _)| number) })
     }
 
-    /// Writes a message to its topic's log; its number, and whether it is new.
+    /// Appends a message to its topic's log; returns its number and whether it is new.
     async fn keep(
         &self,
         topic: &str,
@@ -155,7 +155,7 @@ impl Topics {
             Some([Reply::Bulk(id), ..]) => {
                 let number = number(id).unwrap_or_default();
                 if let Some(stamp) = stamp {
-                    // For those who ask again. Where that is not known, they are told so by a number of 0.
+                    // Store the number for retries. If this write is lost, a retry gets the number 0.
                     let number = number.to_string();
                     self.data
                         .call([b"set", stamp.as_bytes(), number.as_bytes(), b"PX", STAMP_MS.as_bytes()])
@@ -177,7 +177,7 @@ impl Topics {
         }
     }
 
-    /// The message that stays of a topic.
+    /// Reads a topic's retained message.
     pub(crate) async fn last(&self, topic: &str) -> Result<Option<Bytes>, Problem> {
         match self.data.call([b"get", last_of(topic).as_bytes()]).await {
             Reply::Bulk(payload) => Ok(Some(payload)),
@@ -186,7 +186,7 @@ impl Topics {
         }
     }
 
-    /// Asks whoever listens, and waits for the first answer.
+    /// Publishes a request and waits for the first reply.
     pub(crate) async fn request(
         &self,
         topic: &str,
@@ -200,7 +200,7 @@ impl Topics {
         let said = Said { topic: topic.to_owned(), payload, reply: inbox, ..Said::default() };
         let published = self.publish(said).await?;
         if published.heard == 0 && published.number.is_none() {
-            return Err(Problem::not_found(format!("nobody listens to {topic}")));
+            return Err(Problem::not_found(format!("no subscriber for {topic}")));
         }
         let answer = async {
             loop {
@@ -215,12 +215,12 @@ impl Topics {
             Ok(Some(answer)) => Ok(answer),
             _ => Err(Problem::new(
                 axum::http::StatusCode::GATEWAY_TIMEOUT,
-                format!("nobody has answered on {topic} in {patience:?}"),
+                format!("no subscriber has answered on {topic} in {patience:?}"),
             )),
         }
     }
 
-    /// The topics that have messages, with how many and, where that is counted, how large.
+    /// Lists the topics that have a log, with their message count and, if tracked, their size.
     pub(crate) async fn kept(&self) -> Result<Vec<TopicSummary>, Problem> {
         let mut all = Vec::new();
         for topic in self.with_logs().await? {

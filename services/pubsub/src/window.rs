@@ -62,7 +62,7 @@ pub(crate) struct FetchPlan {
     pub(crate) next_timeout_ms: Option<u64>,
 }
 
-/// See the module.
+/// A group member's unacknowledged messages and their timeouts.
 #[derive(Debug)]
 pub(crate) struct Window {
     prefetch: usize,
@@ -132,7 +132,7 @@ impl Window {
         let mut claims: Vec<Claim> =
             others.iter().filter(is_claimable).take(free).map(|entry| entry.claim(ack_ms)).collect();
         let new_max = free - claims.len();
-        // A member that is at work takes this one's expired messages as soon as it has room.
+        // An active member takes this member's expired messages as soon as it has capacity.
         if others.iter().all(|entry| entry.idle_ms >= ack_ms) {
             claims
                 .extend(held.iter().filter(|entry| entry.idle_ms >= own_ms).map(|entry| entry.claim(ack_ms)));
