@@ -1,8 +1,8 @@
-//! What any node can tell as well as another.
+//! Requests that any node can serve.
 
 use client::{Client, Error};
 
-/// What the first node that answers says to a `GET` of `path`, as in `/v1/pubsub`.
+/// Sends `GET` for `path`, such as `/v1/pubsub`, and returns the first node's response.
 ///
 /// # Errors
 /// As [`Client::look_anywhere`].

@@ -1,4 +1,4 @@
-//! The time of the world, by which people say when something is due or gone, and are told when it happened. No claim rests on it.
+//! This machine's wall clock, for times that users give or read. No lock or lease depends on it.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

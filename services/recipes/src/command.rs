@@ -145,7 +145,7 @@ async fn elect(args: ElectArgs) -> Result<ExitCode, Failure> {
     }
 }
 
-/// Waits until this process leads, however long the cluster is away.
+/// Waits until this process leads, retrying while the cluster is unreachable.
 async fn campaign(election: &Election) -> Result<Held, client::Error> {
     loop {
         match election.campaign().await {
@@ -210,7 +210,7 @@ async fn release(held: Held) {
         Err(client::Error::Unavailable { attempts: 1, last: format!("no answer in {RELEASE_TIMEOUT:?}") })
     };
     if let Err(error) = timeout(RELEASE_TIMEOUT, held.release()).await.unwrap_or_else(late) {
-        tracing::warn!(%error, "others have their turn later: no node has heard that this is free");
+        tracing::warn!(%error, "release failed, so the next holder waits for the TTL: no node has heard that this is free");
     }
 }
 
@@ -218,7 +218,7 @@ async fn release(held: Held) {
 mod tests {
     use super::*;
 
-    /// A program under a lock can ask the cluster with the token that its caller has, and knows the lock's number by its own name.
+    /// The program keeps its caller's access token, and gets the fencing token in a separate variable.
     #[test]
     fn credentials_stay_what_they_are() {
         let value = |has_credential, name| {

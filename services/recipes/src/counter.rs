@@ -1,10 +1,10 @@
-//! A number that many add to.
+//! A distributed counter.
 
 use crate::fresh;
 use crate::records::bad_request;
 use client::{Client, Draft, Error};
 
-/// A counter. It is the text of a number under a key of the caller's choice.
+/// A counter, stored as decimal text under a key.
 #[derive(Clone, Debug)]
 pub struct Counter {
     client: Client,
@@ -17,11 +17,11 @@ impl Counter {
         Self { client: fresh(client), key: key.to_owned() }
     }
 
-    /// Adds to it; what it is then.
+    /// Adds `amount` and returns the new value.
     ///
     /// # Errors
-    /// [`Error::Indeterminate`] where it may have counted; [`Error::Rejected`] where the key holds no number, or one that would
-    /// become too large.
+    /// [`Error::Indeterminate`] if it may have taken effect; [`Error::Rejected`] if the key holds no number or the sum
+    /// overflows.
     pub async fn add(&self, amount: i64) -> Result<i64, Error> {
         let key = self.key.clone();
         let added = move |draft: Draft| {
@@ -36,10 +36,10 @@ impl Counter {
         self.client.transact(added).await
     }
 
-    /// What it is.
+    /// The current value.
     ///
     /// # Errors
-    /// As [`Client::get`], and [`Error::Rejected`] where the key holds no number.
+    /// As [`Client::get`], and [`Error::Rejected`] if the key holds no number.
     pub async fn get(&self) -> Result<i64, Error> {
         let found = self.client.get(&self.key).await?;
         number(&self.key, found.as_ref().map(|found| &*found.bytes))

@@ -1,9 +1,9 @@
-//! Numbers that every process draws alike, also one of another build: so that many choose the same one for a key without a word.
+//! A hash that is stable across processes and builds, so that they agree on a key's owner without coordination.
 
-/// A number for a key and whoever `of` stands for. Where each of several draws for a key and the highest wins, keys are spread
-/// evenly, and only those of one that leaves go to others.
+/// Hashes `key` with the seed `of`. In rendezvous hashing, where the highest value wins, keys spread evenly and only a
+/// departing member's keys move.
 pub fn draw(key: &[u8], of: u64) -> u64 {
-    // FNV-1a, then the last steps of SplitMix64: the first tells texts apart, the second spreads what is alike.
+    // FNV-1a, then the SplitMix64 finalizer to spread similar keys.
     let seed = 0xcbf2_9ce4_8422_2325_u64;
     let sum = key.iter().fold(seed, |sum, byte| (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3));
     let mixed = sum.wrapping_add(of.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -16,7 +16,7 @@ pub fn draw(key: &[u8], of: u64) -> u64 {
 mod tests {
     use super::*;
 
-    /// The numbers are the same for ever, and keys that are alike are spread evenly.
+    /// The values never change, and similar keys spread evenly.
     #[test]
     fn draws_are_fair() {
         assert_eq!(draw(b"web/1", 2), 0xa2d7_586d_b204_1a6d);

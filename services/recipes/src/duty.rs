@@ -1,13 +1,12 @@
-//! Work that one process does at a time: a key that whoever does it keeps changing, and others watch.
+//! Singleton tasks: the owner keeps rewriting a key, and the other processes poll it.
 //!
-//! Each change is a compare-and-set on the version before. Who finds the key unchanged for [`LIFETIME`], by their own
-//! monotonic clock, takes it over; and the work stops [`HOLDING_MAX`] after the *beginning* of the last change that
-//! succeeded. The watcher began to count when it had seen that change, which is later: so the work stops before another
-//! begins, as long as no clock runs a quarter faster than another. No lease is needed, nor a clock that others share.
+//! Each renewal is a compare-and-set. A process that sees the key unchanged for [`LIFETIME`] on its monotonic clock takes
+//! over; the owner stops [`HOLDING_MAX`] after the *start* of its last successful renewal. The observer starts counting
+//! later, when it sees that renewal, so the owner stops first unless one clock runs a quarter faster than another. This
+//! needs no lease or shared clock.
 //!
-//! A write that the work sent before it was stopped may still take effect. Where that matters, it is to have a condition, or
-//! to say its [token](OnDuty::token). Deleting the key by hand ends the work in the name of its process, which notices with
-//! its next change.
+//! A write sent before the task stopped may still take effect. If that matters, make it conditional or include the
+//! [token](OnDuty::token). Deleting the key stops the task at the owner's next renewal.
 
 use crate::fresh;
 use client::{Client, Error, Expect, Revision, Version};
@@ -23,32 +22,32 @@ const LIFETIME: Duration = Duration::from_secs(8);
 /// How long the work goes on after the beginning of the last change that succeeded.
 const HOLDING_MAX: Duration = Duration::from_secs(6);
 
-/// How often the key is changed, and how often others look at it.
+/// The renewal and polling interval.
 const PACE: Duration = Duration::from_secs(2);
 
-/// The pause after a look or a change that failed.
+/// The delay after a failed read or renewal.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// How long giving the key up may take; without it, others wait for its [`LIFETIME`].
+/// The release timeout. Without a release, other processes wait for [`LIFETIME`].
 const RELEASE_TIME: Duration = Duration::from_millis(300);
 
-/// Work that one process does at a time, for as long as it is in touch with the cluster.
+/// A task that one process runs at a time, while it can reach the cluster.
 #[derive(Clone, Debug)]
 pub struct Duty {
     client: Client,
     key: String,
-    /// What the key says while this process is on duty.
+    /// The key's value while this process owns it.
     worker: String,
 }
 
-/// The key as it was changed last.
+/// The key's version and revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Mark {
     version: Version,
     revision: Revision,
 }
 
-/// It is this process's turn.
+/// This process's ownership of a singleton task.
 #[derive(Debug)]
 pub struct OnDuty {
     mark: Mark,
@@ -57,33 +56,35 @@ pub struct OnDuty {
     token: u64,
 }
 
-/// Another's change, and when this process first saw it.
+/// Another process's renewal, and when this process first saw it.
 struct Seen {
     mark: Mark,
     at: Instant,
 }
 
 impl OnDuty {
-    /// Rises from one process's turn to the next: who is told of a lower one than before is told by one whose turn is over.
+    /// The fencing token, which increases with each owner; a lower one comes from a stale owner.
     pub fn token(&self) -> u64 {
         self.token
     }
 }
 
 impl Duty {
-    /// The duty that `key` stands for, and what this process calls itself there: no other that takes part may have that name.
+    /// The singleton task under `key`. `worker` must be unique among the participants.
     pub fn new(client: &Client, key: impl Into<String>, worker: impl Into<String>) -> Self {
         Self { client: fresh(client), key: key.into(), worker: worker.into() }
     }
 
-    /// Waits until it is this process's turn. The turn is over in some seconds, unless [`run`](Self::run) goes on with it.
+    /// Waits until this process owns the task. Ownership expires within seconds unless [`run`](Self::run) renews it.
     pub async fn begin(&self) -> OnDuty {
         let mut seen = None;
         loop {
             match self.try_to_begin(&mut seen).await {
                 Ok(Some(turn)) => return turn,
                 Ok(None) => {}
-                Err(error) => tracing::debug!(key = self.key, %error, "cannot see whose turn it is"),
+                Err(error) => {
+                    tracing::debug!(key = self.key, %error, "cannot read the singleton task's owner")
+                }
             }
             sleep(PACE).await;
         }
@@ -92,7 +93,7 @@ impl Duty {
     async fn try_to_begin(&self, seen: &mut Option<Seen>) -> Result<Option<OnDuty>, Error> {
         let expect = match self.look().await? {
             None => Expect::Absent,
-            // A turn that this process had when it was stopped or had no answer: the work does not run.
+            // This process's own claim, left by a stop or a lost reply; the task is not running.
             Some((mark, true)) => mark.expected(),
             Some((mark, false)) => match seen {
                 Some(Seen { mark: same, at }) if *same == mark => match at.elapsed() >= LIFETIME {
@@ -112,7 +113,7 @@ impl Duty {
         }
     }
 
-    /// Does `work` for as long as it is this process's turn; `None` where the turn was lost, and the work was dropped.
+    /// Runs `work` while renewing ownership; `None` if ownership was lost and `work` was dropped.
     pub async fn run<T>(&self, turn: &mut OnDuty, work: impl Future<Output = T>) -> Option<T> {
         enum Next<T> {
             Changed(Option<(Mark, Instant)>),
@@ -135,7 +136,7 @@ impl Duty {
         }
     }
 
-    /// Changes the key once it is time, however often that takes; `None` where another process has it.
+    /// Renews the key when due, with retries; `None` if this process no longer owns it.
     async fn keep(&self, turn: &OnDuty) -> Option<(Mark, Instant)> {
         sleep_until(turn.since + PACE).await;
         let mut mark = turn.mark;
@@ -147,21 +148,27 @@ impl Duty {
             match self.look().await {
                 Ok(Some((found, true))) => mark = found,
                 Ok(_) => return None,
-                Err(error) => tracing::debug!(key = self.key, %error, "cannot see whose turn it is"),
+                Err(error) => {
+                    tracing::debug!(key = self.key, %error, "cannot read the singleton task's owner")
+                }
             }
             sleep(RETRY_PAUSE).await;
         }
     }
 
-    /// Ends the turn, so that another process need not wait.
+    /// Releases ownership, so that another process need not wait.
     pub async fn end(&self, turn: OnDuty) {
         let ended = timeout(RELEASE_TIME, self.client.delete_if(&self.key, turn.mark.expected())).await;
         if !matches!(ended, Ok(Ok(_))) {
-            tracing::debug!(key = self.key, ?ended, "not given up, others wait for its end");
+            tracing::debug!(
+                key = self.key,
+                ?ended,
+                "release failed: other processes wait for the claim to expire"
+            );
         }
     }
 
-    /// The key's last change, and whether it says that it is this process's turn; `None` where there is no key.
+    /// The key's version and whether this process owns it; `None` if the key is absent.
     async fn look(&self) -> Result<Option<(Mark, bool)>, Error> {
         let value = self.client.get(&self.key).await?;
         Ok(value.map(|value| {
@@ -170,7 +177,7 @@ impl Duty {
         }))
     }
 
-    /// Writes this process's name where `expect` holds; also when that began.
+    /// Writes this process's name if `expect` holds. Also returns when the write began.
     async fn change(&self, expect: Expect) -> Result<(Mark, Instant), Error> {
         let since = Instant::now();
         let written = self.client.put_if(&self.key, &self.worker, expect).await?;
@@ -179,14 +186,13 @@ impl Duty {
 }
 
 impl Mark {
-    /// That nobody has changed the key since, nor deleted it and made it again.
+    /// The condition that the key has been neither changed nor recreated.
     fn expected(self) -> Expect {
         Expect::Exactly { version: self.version, revision: self.revision }
     }
 }
 
-/// What `future` comes to, unless `until` comes first. The clock is looked at before each poll: in a process that was
-/// paused, timers may be late.
+/// Runs `future` until the deadline. Checks the clock before each poll, because timers may fire late after a process pause.
 async fn before<T>(until: Instant, future: impl Future<Output = T>) -> Option<T> {
     let mut future = pin!(future);
     let mut timer = pin!(sleep_until(until));
@@ -203,7 +209,7 @@ async fn before<T>(until: Instant, future: impl Future<Output = T>) -> Option<T>
 mod tests {
     use super::*;
 
-    /// Work whose time is up is not polled once more, though it could go on and no timer has fired.
+    /// Work past its deadline is not polled again, even if no timer has fired.
     #[tokio::test(start_paused = true)]
     async fn the_clock_is_looked_at_first() {
         let now = Instant::now();

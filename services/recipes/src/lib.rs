@@ -1,13 +1,13 @@
-//! What programs need to work together, built on the client alone: on leases, transactions and watches.
+//! Coordination primitives built on the client's leases, transactions and watches.
 //!
 //! | Recipe | What it guarantees |
 //! |---|---|
 //! | [`Duty`] | one process at a time does some work, which is dropped when that process is cut off |
 //! | [`Counter`] | every addition counts once |
-//! | [`draw`] | all choose the same one of many for a key, and others only when that one has gone |
-//! | [`Mirror`] | keys in memory, as they were a moment ago, and word of each change |
-//! | [`look_anywhere`] | what any node can tell is told as long as one answers |
-//! | [`now_ms`] | nothing: it is what this machine's clock says, for people |
+//! | [`draw`] | all processes choose the same owner for a key, until that owner leaves |
+//! | [`Mirror`] | a slightly stale copy of keys in memory, with change notifications |
+//! | [`look_anywhere`] | a request succeeds as long as one node responds |
+//! | [`now_ms`] | nothing: it reads this machine's clock |
 //!
 //! [`Lock`], [`RwLock`], [`Semaphore`], [`Election`], [`Barrier`] and [`Queue`] are re-exported from [`client::recipes`].
 //! [`commands`] brings locks and elections to the command line.
@@ -38,7 +38,7 @@ pub use records::{bad_request, from_json, or_empty, scan_prefix, to_hex, to_json
 
 use client::{Client, Consistency};
 
-/// The same client, whose reads see whatever was written before them.
+/// The same client with linearizable reads.
 fn fresh(client: &Client) -> Client {
     client.with_consistency(Consistency::Linearizable)
 }

@@ -1,8 +1,7 @@
-//! Keys in memory, as they are in the cluster: for what is read far more often than it changes.
+//! An in-memory cache of keys, for data that is read far more often than it changes.
 //!
-//! A mirror follows its keys by a watch, and is behind the cluster by as long as news takes. While the cluster cannot be
-//! reached it says what it knew last. A write that follows from a mirror must therefore be conditional on the revision that the
-//! mirror showed.
+//! A mirror follows a watch and lags by the watch's latency. While the cluster is unreachable it serves its last state. A
+//! write based on a mirror must therefore be conditional on the mirrored revision.
 
 use crate::journal::{Journal, MirrorCursor};
 use client::{Change, ChangeKind, Changes, Client, Code, Error, Range, Record, Revision, Watched};
@@ -15,43 +14,43 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// The pause after a failure, and between looks for a space that is not there yet.
+/// The delay after a failure, and between polls for a missing space.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// See the module. It holds what `read` makes of each record; what that makes nothing of is left out.
+/// A watched cache of the values that `read` decodes; records that it rejects are left out.
 pub struct Mirror<T> {
     read: fn(&Record) -> Option<T>,
     items: RwLock<BTreeMap<Vec<u8>, Mirrored<T>>>,
     /// Written while `items` is locked or later: a reader of the journal finds the change in `items`.
     journal: Mutex<Journal>,
-    /// How often something has changed; 0 until the keys are known.
+    /// The change count; 0 until the keys are loaded.
     changes: watch::Sender<u64>,
 }
 
-/// What a key says.
+/// A key's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mirrored<T> {
-    /// What was made of its value.
+    /// The decoded value.
     pub value: T,
     /// The shard's revision at its last change.
     pub revision: Revision,
 }
 
 impl<T> Mirror<T> {
-    /// Nothing is known until somebody [follows](Self::follow).
+    /// An empty mirror, which [`follow`](Self::follow) fills.
     pub fn new(read: fn(&Record) -> Option<T>) -> Self {
         Self { read, items: RwLock::default(), journal: Mutex::default(), changes: watch::Sender::new(0) }
     }
 
-    /// Keeps the mirror up to date with all keys that start with `prefix`, until something is wrong with that.
+    /// Keeps the mirror up to date with the keys under `prefix`, until a non-retryable error.
     pub async fn follow(&self, client: &Client, prefix: &str) -> Error {
         loop {
             let Err(error) = self.follow_once(client, prefix).await;
             match error {
-                // Nobody has written there yet.
+                // The space does not exist yet.
                 Error::Rejected { code: Code::UnknownSpace, .. } => self.replace(Vec::new()),
                 error if error.retryable() => {
-                    tracing::debug!(prefix, %error, "cannot list keys, what is known of them may be old");
+                    tracing::debug!(prefix, %error, "cannot list keys; the mirror may be stale");
                 }
                 error => return error,
             }
@@ -64,7 +63,7 @@ impl<T> Mirror<T> {
         let mut is_listed = false;
         loop {
             if !is_listed {
-                // What changes from the watch's beginning on is told by it.
+                // The watch reports every change since its start.
                 self.replace(client.scan(Range::prefix(prefix)).collect(usize::MAX).await?);
             }
             match watch.next().await {
@@ -73,7 +72,7 @@ impl<T> Mirror<T> {
                     self.apply(told);
                 }
                 Err(error) if error.retryable() => {
-                    tracing::debug!(prefix, %error, "cannot hear of changes, what is known may be old");
+                    tracing::debug!(prefix, %error, "cannot watch keys; the mirror may be stale");
                     sleep(PAUSE).await;
                 }
                 Err(error) => return Err(error),
@@ -98,7 +97,7 @@ impl<T> Mirror<T> {
         }
         let mut items = self.items.write();
         for Change { kind, key, revision, version, value, .. } in told.changes {
-            // A list may have been ahead of what is told after it.
+            // The scan may be newer than this event.
             if items.get(&*key).is_some_and(|known| known.revision >= revision) {
                 continue;
             }
@@ -111,7 +110,7 @@ impl<T> Mirror<T> {
                         None => items.remove(&*record.key),
                     };
                 }
-                // Replaced since, which is told as well.
+                // The value was overwritten; a later event reports that.
                 (ChangeKind::Put, ..) => {}
                 (ChangeKind::Delete, ..) => {
                     items.remove(&*key);
@@ -122,12 +121,12 @@ impl<T> Mirror<T> {
         self.changes.send_modify(|changes| *changes += 1);
     }
 
-    /// Whether the keys are known: before that there seem to be none.
+    /// Whether the keys have been loaded; until then the mirror is empty.
     pub fn is_known(&self) -> bool {
         *self.changes.borrow() > 0
     }
 
-    /// Tells of every change: the number that it holds rises.
+    /// Subscribes to a counter that increases with every change.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
@@ -138,7 +137,7 @@ impl<T> Mirror<T> {
         self.journal.lock().read(cursor)
     }
 
-    /// Has `look` see all keys that start with `prefix`, in their order, as they are at one moment.
+    /// Calls `look` for each key under `prefix`, in order, on one consistent state.
     pub fn each(&self, prefix: &str, mut look: impl FnMut(&[u8], &Mirrored<T>)) {
         let items = self.items.read();
         let prefix = prefix.as_bytes();
@@ -146,7 +145,7 @@ impl<T> Mirror<T> {
         from.take_while(|(key, _)| key.starts_with(prefix)).for_each(|(key, item)| look(key, item));
     }
 
-    /// What a key says.
+    /// A key's value.
     pub fn get(&self, key: &str) -> Option<T>
     where
         T: Clone,
@@ -186,7 +185,7 @@ mod tests {
         }
     }
 
-    /// Changes that a list was ahead of are no news; the newest value holds, and what makes no sense is not there.
+    /// Events older than the scan are ignored, the newest value wins, and undecodable values are left out.
     #[test]
     fn the_newest_holds() {
         let mirror = Mirror::new(|record| std::str::from_utf8(&record.value).ok()?.parse::<u32>().ok());
