@@ -1,4 +1,4 @@
-//! What callers ask of the server, and say of themselves.
+//! Server and connection commands, such as `HELLO`, `AUTH`, `INFO`, `CONFIG` and `COMMAND`.
 
 use crate::caller::Caller;
 use crate::client_command::{self, set_name};
@@ -22,7 +22,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 const DEFAULT_USER: &[u8] = b"default";
 
-/// What this module answers, and the caller: commands that are not about one key's data.
+/// The commands that do not operate on one key's data. This module or its caller handles them.
 const OTHERS: &[&str] = &[
     "auth",
     "bgrewriteaof",
@@ -69,7 +69,7 @@ const OTHERS: &[&str] = &[
     "lolwut",
 ];
 
-/// Settings that callers look at.
+/// The settings that clients read with `CONFIG GET`.
 const SETTINGS: [(&str, &str); 12] = [
     ("appendfsync", "always"),
     ("appendonly", "yes"),
@@ -92,7 +92,7 @@ pub(crate) fn is_known(name: &[u8]) -> bool {
     OTHERS.iter().any(|known| is(name, known))
 }
 
-/// Whether one of [`OTHERS`], in lower case, takes so many words, its name among them.
+/// Whether a lower-case command of [`OTHERS`] accepts this many words, including its name.
 pub(crate) fn takes_count(name: &str, count: usize) -> bool {
     let arity = match name {
         "bgrewriteaof" | "dbsize" | "discard" | "exec" | "lastsave" | "multi" | "randomkey" | "reset"
@@ -140,7 +140,7 @@ pub(crate) async fn answer(caller: &mut Caller, name: &str, command: &[Bytes]) -
         ("auth", [user, token]) => authenticate(caller, user, token).map(|()| Reply::OK),
         ("client", [subcommand, rest @ ..]) => client_command::execute(caller, subcommand, rest).await,
         ("config", [_, ..]) => config(caller, arguments),
-        // What was answered is on the disks of a majority already.
+        // Acknowledged writes are already on a quorum's disks.
         ("save", []) => Ok(Reply::OK),
         ("bgsave", _) => Ok(Reply::Simple("Background saving started".into())),
         ("bgrewriteaof", []) => Ok(Reply::Simple("Background append only file rewriting started".into())),
@@ -197,7 +197,7 @@ pub(crate) fn serve_scripts(node: &Arc<Node>) {
         .set_node_commands(Arc::new(move |command| answer(weak.upgrade(), command).boxed()));
 }
 
-/// The time of day that the cluster agrees on.
+/// The cluster's wall time, in ms.
 async fn wall_ms(node: &Node) -> Result<u64, Stop> {
     match node.host.time().await {
         Ok(time) => Ok(time.wall_ms()),
@@ -205,7 +205,8 @@ async fn wall_ms(node: &Node) -> Result<u64, Stop> {
     }
 }
 
-/// Takes a token as the password of any user. Without tokens the default user has any password, as in a Redis that sets none.
+/// Accepts an access token as any user's password. Without tokens the default user may give any password, as in a Redis that
+/// sets none.
 fn authenticate(caller: &Caller, user: &[u8], token: &[u8]) -> Result<(), Stop> {
     let is_right = match caller.pass.is_asked() {
         true => std::str::from_utf8(token).is_ok_and(|token| caller.pass.show(token).is_ok()),
@@ -297,7 +298,7 @@ fn commands(arguments: &[Bytes]) -> Done {
             let told = |name: &Bytes| find(name).map_or(Reply::Nothing, described);
             Ok(Reply::Array(names.iter().map(told).collect()))
         }
-        // Callers show less help without.
+        // Without documentation, clients only show less help.
         [what, ..] if is(what, "DOCS") => Ok(Reply::Map(Vec::new())),
         [what, name, rest @ ..] if is(what, "GETKEYS") => match find(name).map(|entry| entry.keys_of(rest)) {
             None => refused("ERR Invalid command specified"),
@@ -405,7 +406,7 @@ async fn info(node: &Node, sections: &[Bytes]) -> String {
     add("Stats", &[("total_commands_processed", node.clients.commands.load(Relaxed).to_string())]);
     add("Replication", &[("role", "master".into()), ("connected_slaves", "0".into())]);
     add("Cluster", &[("cluster_enabled", "0".into())]);
-    // To count all keys takes as long as there are some: who asks for everything does not mean that.
+    // Counting keys takes linear time, so it needs an explicit `keyspace` or `everything`.
     if sections.iter().any(|wanted| is(wanted, "keyspace") || is(wanted, "everything")) {
         let mut lines = Vec::new();
         for (db, keys) in (0..DATABASES).zip(&node.engine.store.all(&node.host)) {

@@ -1,7 +1,8 @@
-//! Commands that block until a key has something for them: `BLPOP` and its like, and `XREAD` and `XREADGROUP` with `BLOCK`.
+//! Commands that block until a key has data: the `BLPOP` family, and `XREAD` and `XREADGROUP` with `BLOCK`.
 //!
-//! As in Redis, a key of the wrong type is an error only when the command arrives. A client that is blocked already passes over such a
-//! key and keeps waiting. The exceptions are the destination of a move, and the stream of `XREADGROUP`, whose group is gone then.
+//! As in Redis, a key of the wrong type is an error only when the command arrives. A client that is already blocked skips
+//! such a key and keeps waiting. The exceptions are the destination of a move, and the stream of `XREADGROUP`, whose group
+//! is gone then.
 
 use crate::caller::Caller;
 use crate::groups::retry_xreadgroup;
@@ -34,7 +35,7 @@ static CHECK: Entry = Entry { name: "check", arity: -2, effect: Effect::Reads, k
 static RESUME: Entry =
     Entry { name: "resume", arity: -2, effect: Effect::Waits, keys: (0, 0, 0), run: resume };
 
-/// Executes a command once there is something for it, or gives up after `timeout_ms`; 0 is never.
+/// Executes a command once it has data, or times out after `timeout_ms`; 0 waits forever.
 pub(crate) async fn execute(caller: &Caller, command: Asked, timeout_ms: u64) -> Reply {
     let (node, client) = (&caller.node, &caller.registered.client);
     let deadline = (timeout_ms > 0).then(|| Instant::now() + Duration::from_millis(timeout_ms));

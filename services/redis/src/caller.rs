@@ -1,4 +1,4 @@
-//! Who is connected, and what they have said of themselves.
+//! The state of a connection that its commands run with.
 
 use crate::clients::Registered;
 use crate::node::Node;
@@ -6,15 +6,15 @@ use client::Principal;
 use service_host::Pass;
 use std::sync::Arc;
 
-/// See the module.
+/// A connection's credentials, database and protocol version.
 #[derive(Debug)]
 pub(crate) struct Caller {
     pub(crate) node: Arc<Node>,
     pub(crate) registered: Registered,
-    /// What it has shown of who it is.
+    /// The credentials that the client has presented.
     pub(crate) pass: Pass,
     pub(crate) db: u16,
-    /// Whether it reads RESP3.
+    /// Whether the client uses RESP3.
     pub(crate) is_modern: bool,
 }
 

@@ -1,7 +1,7 @@
 //! The keys that change in a database, read from a node's `watch` route as server-sent events.
 //!
-//! A stream from the own node, not the client's long polls: it costs no request for each change, a busy group cannot crowd
-//! out a slower one, and a paused peer does not hold it up. The feed never resumes from a token. It reports
+//! The feed streams from the local node instead of using the client's long polls: it costs no request per change, a busy
+//! group cannot starve a slower one, and a paused peer does not delay it. It never resumes from a token, and reports
 //! [`Wakeup::All`] wherever changes may be missing.
 
 use base64::Engine;
@@ -171,7 +171,7 @@ fn changed_keys(data: &str) -> Result<Vec<Vec<u8>>, Failure> {
 mod tests {
     use super::*;
 
-    /// In whatever pieces events arrive, the start and a gap wake all waiters, a message wakes its keys, and silence is an error.
+    /// However events are chunked, the start and a gap wake all waiters, a message wakes its keys, and silence is an error.
     #[tokio::test(start_paused = true)]
     async fn events_become_wakeups() {
         let text = concat!(

@@ -1,4 +1,4 @@
-//! Channel names: which ones a client may use, and the topics that stand for them.
+//! Validates channel names and maps them to bus topics.
 
 use crate::reply::Reply;
 use crate::scan::check_pattern;
@@ -9,18 +9,18 @@ use service_bus::is_closed;
 /// The longest channel name, in bytes: each is matched against all patterns.
 const CHANNEL_BYTES_MAX: usize = 4_096;
 
-/// The topic that stands for a channel of `SSUBSCRIBE`.
+/// The bus topic for a channel of `SSUBSCRIBE`.
 pub(crate) fn sharded(channel: &[u8]) -> Bytes {
     [SHARDED, channel].concat().into()
 }
 
-/// Their topics begin so: no topic of people's does.
+/// The prefix of those topics; no user's topic has it.
 pub(crate) const SHARDED: &[u8] = b"\0sharded\0";
 
-/// Answers who asks for a channel that is another service's own, as Redis does where a user may not have one.
+/// The error for a channel that is private to another service; Redis sends it for a channel that the user may not access.
 const REFUSED: &str = "NOPERM this user has no permissions to access one of the channels used as arguments";
 
-/// Why a caller may not hear these channels, or say something there.
+/// The error reply if a client may not subscribe or publish to these channels.
 pub(crate) fn refusal(name: &str, channels: &[Bytes]) -> Option<Reply> {
     let longest = channels.iter().max_by_key(|channel| channel.len())?;
     if let ("psubscribe", Err(Stop::Refused(why))) = (name, check_pattern(longest)) {

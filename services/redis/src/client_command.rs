@@ -36,7 +36,7 @@ struct ClientQuery {
     kill: bool,
 }
 
-/// `POST /v1/redis/clients`, by which nodes run a query at each other. The right is that of the Redis port.
+/// `POST /v1/redis/clients`, by which nodes query each other. It needs the same permission as the Redis port.
 pub(crate) fn routes() -> Routes {
     Routes::new().route("POST /clients", Write, answer_peer, "queryClients", "Between nodes: run CLIENT")
 }
@@ -171,7 +171,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Text that can stand in a line of `CLIENT LIST`.
+/// Validates text for use in a line of `CLIENT LIST`.
 fn printable(bytes: &[u8], what: &str) -> Result<String, Stop> {
     match bytes.iter().all(u8::is_ascii_graphic) {
         true => Ok(text(bytes)),

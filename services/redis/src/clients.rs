@@ -10,16 +10,17 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// IDs are unique in the cluster: each node has so many, in one of so many ranges. All fit into a JavaScript number.
+/// IDs are unique in the cluster: each node allocates from one of several ranges of this size. All fit into a JavaScript
+/// number.
 const IDS_PER_NODE: u64 = 1_000_000_000_000;
 const ID_RANGES: u64 = 9_000;
 
-/// See the module.
+/// A node's open connections, by ID.
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
     last: AtomicU64,
     all: Mutex<BTreeMap<u64, Arc<Client>>>,
-    /// How many commands were carried out since the node has started.
+    /// The number of commands executed since the node started.
     pub(crate) commands: AtomicU64,
 }
 
@@ -31,11 +32,11 @@ pub(crate) struct Client {
     local: Option<SocketAddr>,
     since: Instant,
     known: Mutex<Known>,
-    /// Told when somebody wants the connection to end.
+    /// Notified to close the connection.
     pub(crate) ending: Notify,
 }
 
-/// What changes about a connection.
+/// A connection's mutable attributes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Known {
     pub(crate) name: String,
@@ -48,7 +49,7 @@ pub(crate) struct Known {
     pub(crate) is_blocked: bool,
     /// How many commands wait for `EXEC`; `None` outside of a transaction.
     pub(crate) queued: Option<usize>,
-    /// Channels and patterns that it hears.
+    /// The numbers of subscribed channels and patterns.
     pub(crate) channels: (usize, usize),
     pub(crate) last: Option<Instant>,
 }
@@ -128,7 +129,7 @@ impl Client {
     }
 }
 
-/// A connection, for as long as it is there.
+/// Removes a connection from the registry when dropped.
 #[derive(Debug)]
 pub(crate) struct Registered {
     pub(crate) clients: Arc<Clients>,

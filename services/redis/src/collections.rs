@@ -1,4 +1,4 @@
-//! Strings, lists, streams and all else that this door offers, for other services: each has keys of its own, in its own space.
+//! Redis' data types (strings, lists, streams and the rest) for other services, each with its own keys in its own space.
 
 use crate::engine::Engine;
 use crate::place::place;
@@ -14,67 +14,67 @@ use service_host::{Host, Problem, Task};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// See the module. Clones are cheap and the same.
+/// Executes Redis commands in a service's space. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
 pub struct Collections {
     engine: Arc<Engine>,
     waiting: Arc<Waiting>,
 }
 
-/// Tells when a key may have changed.
+/// Signals when a key may have changed.
 #[derive(Debug)]
 pub struct Changes {
     _key: Arc<Key>,
     changes: watch::Receiver<()>,
 }
 
-/// A command, word by word.
+/// Builds a command from its words.
 pub fn words(words: &[&[u8]]) -> Vec<Bytes> {
     words.iter().map(|word| Bytes::copy_from_slice(word)).collect()
 }
 
-/// What a command was refused with, for callers of the service.
+/// Converts an error or unexpected reply into a problem for the service's callers.
 pub fn refusal(reply: &Reply) -> Problem {
     match reply {
         Reply::Error(why) => client::Error::Unavailable { attempts: 1, last: why.to_string() }.into(),
-        other => Problem::bad_request(format!("the answer makes no sense: {other:?}")),
+        other => Problem::bad_request(format!("unexpected reply: {other:?}")),
     }
 }
 
 impl Changes {
-    /// Waits for the next change since this was called last, or since the beginning.
+    /// Waits for a change since the last call, or since creation.
     pub async fn next(&mut self) {
-        // The key is held here: its sender lives as long.
+        // Cannot fail: this holds the key, which owns the sender.
         drop(self.changes.changed().await);
     }
 }
 
 impl Collections {
-    /// Those of the host's service.
+    /// Opens the collections of the host's service.
     pub fn new(host: &Host) -> Self {
         let store = Store::new(host, 1);
         Self { waiting: Arc::new(Waiting::new(host, &store)), engine: Arc::new(Engine::new(store)) }
     }
 
-    /// What the service has to run for them on every node, and on one.
+    /// The tasks that the service must run: the first on every node, the second on one.
     pub fn tasks(&self) -> [Task; 2] {
         [self.engine.task(), sweep::task(1)]
     }
 
     fn asked(words: Vec<Bytes>) -> Asked {
         let entry = words.first().and_then(|name| find(name)).filter(|entry| takes(entry.arity, words.len()));
-        Asked { db: 0, entry: entry.expect("services ask for commands that there are"), words }
+        Asked { db: 0, entry: entry.expect("services send only valid commands"), words }
     }
 
-    /// Carries a command of Redis' out: its name, then its arguments.
+    /// Executes a Redis command, given as its name and arguments.
     ///
     /// # Panics
-    /// Where there is no such command, or it takes another number of arguments.
+    /// If the command is unknown or has the wrong number of arguments.
     pub async fn call<const N: usize>(&self, words: [&[u8]; N]) -> Reply {
         self.ask(words.map(Bytes::copy_from_slice).to_vec()).await
     }
 
-    /// The same with any number of words.
+    /// Executes a command of any number of words.
     ///
     /// # Panics
     /// As [`call`](Self::call).
@@ -87,7 +87,7 @@ impl Collections {
         told.and_then(|mut told| told.pop()).unwrap_or(Reply::Nothing)
     }
 
-    /// Carries commands out at one moment; `None`, and nothing is done, where the key `unless` exists.
+    /// Executes commands atomically; does nothing and returns `None` if the key `unless` exists.
     ///
     /// # Panics
     /// As [`call`](Self::call).
@@ -114,7 +114,7 @@ impl Collections {
         self.engine.write(commands.into_iter().map(Self::asked).collect(), watched).await
     }
 
-    /// The keys that a pattern means, in no order.
+    /// Lists the keys that match a pattern, in no order.
     ///
     /// # Errors
     /// Those of the client.
@@ -123,8 +123,8 @@ impl Collections {
         Ok(found.into_iter().map(Bytes::from).collect())
     }
 
-    /// Hears when a key may have changed, also by other nodes. Call this first, then read the key, then wait: no change
-    /// is missed that way. All keys share one watch.
+    /// Watches a key for changes by any node. To miss none, call this first, then read the key, then wait. All keys share
+    /// one watch.
     pub fn changes(&self, key: &[u8]) -> Changes {
         let key = self.waiting.key((0, place(key)));
         let changes = key.changes();

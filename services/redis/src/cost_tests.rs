@@ -1,4 +1,4 @@
-//! What commands ask of the store, counted against a map in its place.
+//! Measures the store operations that commands need, against an in-memory map.
 
 use crate::known::{At, Known, Need, Reading};
 use crate::reply::Reply;
@@ -261,7 +261,7 @@ fn outdated_heads_cause_a_conflict() {
     }
 }
 
-/// Samples have the size asked for, repeat no member unless the count is negative, and reach every member in time.
+/// Samples have the requested size, repeat no member unless the count is negative, and eventually reach every member.
 #[test]
 fn samples_cover_the_collection() {
     let mut store = FakeStore::default();
@@ -279,7 +279,8 @@ fn samples_cover_the_collection() {
     assert_eq!(draws.iter().flat_map(names).collect::<BTreeSet<_>>().len(), 300);
 }
 
-/// Many keys are one commit up to the limit, and refused beyond it. A collection whose changes exceed a log entry is written anew.
+/// Many keys are one commit up to the limit, and rejected beyond it. A collection whose changes exceed a log entry is
+/// rewritten.
 #[test]
 fn commits_are_planned_by_size() {
     let mut store = FakeStore::default();

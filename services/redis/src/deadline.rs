@@ -1,4 +1,4 @@
-//! Converts between the times that clients name and the stored deadlines, which are cluster time.
+//! Converts between clients' times and the stored deadlines, which are in cluster time.
 //!
 //! A reading of the cluster clock is an interval. Deadlines count from its upper bound and are judged by its lower bound, so
 //! no key expires early.
@@ -6,7 +6,7 @@
 use client::ClusterTime;
 use std::time::Duration;
 
-/// A deadline that has passed at any time. 0 stands for none.
+/// A deadline that has always passed. 0 means no deadline.
 const PAST: u64 = 1;
 
 /// By how much a writer's upper bound may still be ahead of the cluster time when it replies, in ms. Readers subtract this from

@@ -1,7 +1,7 @@
-//! Notices a client that gives up while a command that removes items for it is still under way. The items then stay.
+//! Detects a client that disconnects while a command that removes items for it is in flight. The items then stay.
 //!
-//! A client that closes its side right behind its commands may still read, as `nc` does, or may not care for replies. Redis executes
-//! such commands, so only a later end counts.
+//! A client that half-closes right after its commands may still read, as `nc` does, or may not need replies. Redis executes
+//! such commands, so only a later close counts.
 
 use crate::reply::Reply;
 use crate::request::{Reader, is};
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 pub(crate) const NOT_EXECUTED: Reply =
     Reply::Error(Cow::Borrowed("ERR not executed, because the connection's input has ended"));
 
-/// An end of the input within so long after the commands belongs to them.
+/// A close within this time after the commands counts as a half-close.
 const HALF_CLOSE_TIME: Duration = Duration::from_millis(50);
 
 /// The commands whose reply is the only copy of what they remove, or after which a transaction's reply is. Blocking commands watch
@@ -43,7 +43,7 @@ pub(crate) fn removes_items(commands: &VecDeque<Vec<Bytes>>) -> bool {
     commands.iter().any(|command| REMOVING.iter().any(|name| is(&command[0], name)))
 }
 
-/// Sets `has_departed` when the client closes its connection. What it sends instead is kept.
+/// Sets `has_departed` when the client closes its connection. Any data that it sends instead is buffered.
 pub(crate) async fn watch(
     connection: &mut Connection,
     reader: &mut Reader,
@@ -54,7 +54,7 @@ pub(crate) async fn watch(
         Ok(0) => begun.elapsed() > HALF_CLOSE_TIME,
         Ok(_) => false,
         Err(error) => {
-            tracing::debug!(%error, "the connection broke while a command was under way");
+            tracing::debug!(%error, "the connection broke while a command was in flight");
             true
         }
     };

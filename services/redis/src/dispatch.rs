@@ -12,7 +12,7 @@ use crate::view::View;
 use crate::{script, script_keys, streams};
 use bytes::Bytes;
 
-/// No key is longer, in bytes.
+/// The maximum length of a key, in bytes.
 const KEY_BYTES_MAX: usize = 1_000;
 
 /// Compiles its argument for `SCRIPT LOAD`. As a command of the lane it is scheduled and limited like a script.
@@ -90,7 +90,7 @@ pub(crate) fn publisher(words: &[Bytes]) -> Option<&'static Entry> {
         .filter(|entry| entry.name.ends_with("publish") && takes(entry.arity, words.len()))
 }
 
-/// Refuses a command with a key that is too long.
+/// Rejects a command with a key that is too long.
 pub(crate) fn check_keys(entry: &Entry, arguments: &[Bytes]) -> Result<(), Stop> {
     match entry.keys_of(arguments).into_iter().map(Bytes::len).max().unwrap_or_default() {
         ..=KEY_BYTES_MAX => Ok(()),
@@ -149,7 +149,7 @@ fn select(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
 }
 
 fn time(view: &mut View<'_>, _: &[Bytes]) -> Done {
-    // The script may store a deadline, so the lane must look for a pause before it commits.
+    // The script may store a deadline, so the lane must check for a pause before it commits.
     view.starts_duration = true;
     let time_us = view.script.next_time_us();
     Ok(Reply::bulks([time_us / 1_000_000, time_us % 1_000_000].map(|part| part.to_string().into())))

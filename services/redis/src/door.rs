@@ -1,4 +1,4 @@
-//! The port: commands come in, answers go out in their order.
+//! The Redis listener: reads commands and writes their replies in order.
 
 use crate::clients::Client;
 use crate::node::Node;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// So many commands are taken at once.
+/// The most commands parsed in one batch.
 const COMMANDS_MAX: usize = 1_024;
 
 /// The connection closes when the client has not read a byte of a pending reply for so long.
@@ -23,7 +23,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most reply bytes before `AUTH`. Unread, they would fill the kernel's socket buffers.
 const UNAUTHENTICATED_REPLY_BYTES_MAX: usize = 64 << 10;
 
-/// While a caller waits, it may send so many bytes more.
+/// The most bytes that a blocked client may send ahead.
 const AHEAD_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) async fn serve(node: Arc<Node>, mut connection: Connection) -> Result<(), Failure> {
@@ -35,7 +35,7 @@ pub(crate) async fn serve(node: Arc<Node>, mut connection: Connection) -> Result
     let mut unauthenticated_bytes = 0;
     loop {
         let mut broken = None;
-        // Whether more may follow is known once a stranger's command is answered: it may be the one that says who they are.
+        // An unauthenticated client's commands run one at a time, because each may be the one that authenticates it.
         let is_known = session.caller.pass.is_good();
         while commands.len() < if is_known { COMMANDS_MAX } else { 1 } {
             match reader.next(is_known) {
@@ -78,7 +78,7 @@ pub(crate) async fn serve(node: Arc<Node>, mut connection: Connection) -> Result
                     flush(&mut connection, &client, &mut out).await?;
                     let reply = tokio::select! {
                         reply = blocking::execute(&session.caller, asked, ms) => reply,
-                        // Who has gone is given nothing.
+                        // A client that has disconnected must not consume an item.
                         gone = gone(&mut connection, &mut reader) => return gone.map_err(Failure::from),
                         () = client.ending.notified() => return Ok(()),
                     };
@@ -123,14 +123,14 @@ async fn write_with_timeout(stream: &mut (impl AsyncWrite + Unpin), mut bytes: &
     Ok(())
 }
 
-/// Ends when the caller has gone; what it sends meanwhile is kept.
+/// Returns when the client disconnects, buffering what it sends meanwhile.
 async fn gone(connection: &mut Connection, reader: &mut Reader) -> io::Result<()> {
     loop {
         if connection.read_buf(reader.buffer(true)).await? == 0 {
             return Ok(());
         }
         if reader.arrived.len() > AHEAD_BYTES_MAX {
-            return Err(io::Error::other("a caller sends on while it waits"));
+            return Err(io::Error::other("a blocked client sent too much data"));
         }
     }
 }

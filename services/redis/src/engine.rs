@@ -1,15 +1,15 @@
-//! Carries commands out: what reads by itself, what writes one after the other.
+//! Executes commands: reads run concurrently, and writes run in order.
 //!
 //! ```text
-//!   connections ── commands ──▶ one lane for each node ──▶ all that wait: read what they need, carry them out in memory,
+//!   connections ── commands ──▶ one lane for each node ──▶ all that wait: read what they need, execute them in memory,
 //!                                                          and commit what changed, as one transaction
 //! ```
-//! So a command that waits for a disk takes those along that have come meanwhile, also where all of them change one key, and a
-//! connection's commands take effect in their order. Nodes do not wait for each other: a transaction rests on the heads that its commands
-//! have seen, and where another node was faster they are carried out anew.
+//! Commands that arrive during a commit form the next batch, even if they all change one key, and a connection's commands
+//! take effect in order. Nodes do not wait for each other: a transaction is conditional on the heads that its commands read,
+//! and the commands run again after a conflict with another node.
 //!
-//! A unit that reads or changes much, or whose scripts are slow, leaves its batch for a lane that takes such units one at a time. It
-//! holds up only the writers of its own keys, and those only once they have overtaken it.
+//! A unit that reads or changes much, or whose scripts are slow, moves from its batch to a lane that runs one unit at a
+//! time. It delays only the writers of its own keys, and only after a conflict with them.
 
 use crate::departure::NOT_EXECUTED;
 use crate::head::{Head, What};
@@ -32,16 +32,16 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// So many commands wait at most; who comes then waits before that.
+/// The capacity of the write queue; further writers wait to enter it.
 const WAITING_MAX: usize = 4_096;
 
-/// So many are carried out together.
+/// The most units in one batch.
 const TOGETHER_MAX: usize = 1_024;
 
-/// The most slow units that wait, with scripts and without.
+/// The most queued slow units, separately for those with and without scripts.
 const SLOW_UNITS_MAX: usize = 1_024;
 
-/// How many slow units without scripts run at a time. Of those with scripts one does.
+/// How many slow units without scripts run at a time. Those with scripts run one at a time.
 const LARGE_UNIT_LANES: usize = 2;
 
 /// A unit with more words is slow from the start.
@@ -51,13 +51,13 @@ const BATCHED_WORDS_MAX: usize = 4_096;
 const BATCHED_SCRIPT_TIME_MAX: Duration = Duration::from_millis(25);
 const SCRIPT_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// How often a read starts over because its keys change, before it has their writers wait.
+/// How often a read restarts because its keys change, before it makes their writers wait.
 const READ_ATTEMPTS_MAX: usize = 2;
 
 /// A unit that has left its batch, with what was read for it.
 type SlowUnit = (Unit, Known);
 
-/// See the module.
+/// Executes a node's commands against the store.
 #[derive(Debug)]
 pub(crate) struct Engine {
     pub(crate) store: Store,
@@ -65,7 +65,7 @@ pub(crate) struct Engine {
     waiting: Mutex<mpsc::Receiver<Unit>>,
 }
 
-/// How much of a collection is read with its head: many commands need nothing else then.
+/// How many items of a collection are read with its head; many commands then need no further read.
 fn read_ahead(name: &str) -> usize {
     match name {
         "hgetall" | "hkeys" | "hvals" | "smembers" | "lrange" | "zrange" | "zrevrange" | "zrangebyscore"
@@ -87,19 +87,19 @@ impl Engine {
         Self { store, queue, waiting: Mutex::new(waiting) }
     }
 
-    /// The task that carries out writes. It survives pauses because its callers wait for the outcome of a transaction that is
-    /// under way; the lane itself discards what it computed before a pause.
+    /// The task that executes writes. It survives pauses because its callers wait for the outcome of a transaction in
+    /// flight; the lane itself discards what it computed before a pause.
     pub(crate) fn task(self: &Arc<Self>) -> Task {
         let run = with_state(self, async |engine, host| engine.run(host).await);
         Task::on_every_node("writes", run).surviving_pauses()
     }
 
-    /// Carries commands out together, and answers each.
+    /// Executes commands atomically and returns their replies.
     pub(crate) async fn write(&self, asked: Vec<Asked>, watched: Vec<(At, Expect)>) -> Told {
         self.write_unless(None, asked, watched).await
     }
 
-    /// The same, but nothing is done if `has_departed` is set before the commit.
+    /// Executes commands atomically, unless `has_departed` is set before the commit.
     pub(crate) async fn write_unless(
         &self,
         has_departed: Option<Arc<AtomicBool>>,
@@ -129,7 +129,7 @@ impl Engine {
         told
     }
 
-    /// Makes a key a string, whatever stood there.
+    /// Sets a key to a string, replacing any value.
     pub(crate) async fn set(&self, db: u16, key: &[u8], text: &Bytes) -> Reply {
         let head = Head { until: 0, what: What::Text(text.clone()) };
         match self.store.database(db).put(place(key), head.write()).await {
@@ -138,7 +138,7 @@ impl Engine {
         }
     }
 
-    /// Answers a command that changes nothing.
+    /// Executes a read-only command.
     pub(crate) async fn read(&self, asked: &Asked) -> Reply {
         match self.try_read(asked).await {
             Ok(reply) => reply,
@@ -149,7 +149,7 @@ impl Engine {
     async fn try_read(&self, asked: &Asked) -> Result<Reply, Error> {
         let keys = self.store.database(asked.db);
         if let ("get", [key]) = (asked.entry.name, asked.arguments()) {
-            // By far the most frequent one, and a single reading.
+            // `GET` is by far the most frequent command, and needs a single read.
             let at = (asked.db, place(key));
             let Some(found) = keys.get(&at.1).await? else { return Ok(Reply::Nothing) };
             if let Some(Head { until: 0, what: What::Text(text) }) = Head::read(&found.bytes) {
@@ -164,12 +164,12 @@ impl Engine {
             let mut known = self.read_ahead(asked).await?;
             let reply;
             (reply, heads) = self.evaluate(asked, &mut known).await?;
-            // What was read at once was so at one moment.
+            // A single read is consistent by itself.
             if known.readings <= 1 || self.store.changed(&heads, &known).await?.is_empty() {
                 return Ok(reply);
             }
         }
-        // A plain `SET` takes no lane and does not wait for a reservation, so only the store can hold strings still.
+        // A plain `SET` bypasses the lanes and reservations, so only a snapshot gives a consistent view of strings.
         if read_ahead(asked.entry.name) == 0 {
             match self.store.snapshot(&heads).await {
                 Ok(mut known) => return Ok(self.evaluate(asked, &mut known).await?.0),
@@ -194,11 +194,11 @@ impl Engine {
         Ok(known)
     }
 
-    /// Executes a command that changes nothing, and reads what it needs. Returns the reply and the heads that it rests on.
+    /// Executes a read-only command, fetching what it needs. Returns the reply and the heads that it depends on.
     async fn evaluate(&self, asked: &Asked, known: &mut Known) -> Result<(Reply, BTreeSet<At>), Error> {
         let luck = rand::random();
         loop {
-            // What has no deadline can be read while the cluster time cannot.
+            // Keys without a deadline stay readable while the cluster time is unavailable.
             let shows_idle_times = matches!(asked.entry.name, "xpending" | "xinfo");
             let time = match shows_idle_times || known.items().any(has_deadline) {
                 true => self.store.database(asked.db).time().await?,
@@ -245,7 +245,7 @@ impl Engine {
         }
     }
 
-    /// Carries out what waits, in batches, and gives slow units to `isolate`.
+    /// Executes queued units in batches, and passes slow units to `isolate`.
     async fn run_batched(&self, host: Host, isolate: impl Fn(Unit, Known)) {
         let mut waiting = self.waiting.lock().await;
         let mut lane = Lane::new(host, self.store.clone(), Schedule::Batched);
@@ -273,7 +273,7 @@ impl Engine {
                     None => return,
                 },
             }
-            // Those who were just answered ask again: they are let go first, while more come in.
+            // Yield, so that clients that were just answered can add their next commands to this batch.
             for _ in 0..4 {
                 let before = units.len();
                 while units.len() < TOGETHER_MAX
@@ -300,7 +300,7 @@ fn is_script(command: &str) -> bool {
     matches!(command, "eval" | "eval_ro" | "script")
 }
 
-/// Carries out slow units, one at a time.
+/// Executes slow units, one at a time.
 async fn run_isolated(host: Host, store: Store, waiting: Arc<Mutex<mpsc::Receiver<SlowUnit>>>) {
     let mut lane = Lane::new(host, store.clone(), Schedule::Isolated);
     loop {

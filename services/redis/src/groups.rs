@@ -1,6 +1,7 @@
-//! Consumer groups of streams: who was given which entry, until it is acknowledged.
+//! Consumer groups of streams: tracks each delivered entry and its consumer until it is acknowledged.
 //!
-//! A group, each of its consumers and each entry that is pending stand by themselves in the stream, so that each costs what it is.
+//! Each group, consumer and pending entry is a separate record in the stream, so an operation costs only the records that it
+//! touches.
 
 use crate::head::Kind;
 use crate::known::end_of;
@@ -13,32 +14,32 @@ use crate::view::{Collection, Direction, View};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// Where groups stand in their stream, their consumers, and what is pending.
+/// The stream's sections for groups, consumers and pending entries.
 const GROUPS: u8 = b'g';
 const CONSUMERS: u8 = b'c';
 const PENDING: u8 = b'p';
 
-/// No group and no consumer has a longer name, in bytes.
+/// The maximum length of a group's or consumer's name, in bytes.
 const NAME_BYTES_MAX: usize = 900;
 
-/// Where a group is in its stream.
+/// A consumer group's position in its stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Group {
     last: Id,
-    /// How many entries it has read, where that is known.
+    /// How many entries it has read, if known.
     read: Option<u64>,
 }
 
 /// An entry that a consumer has not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Pending {
-    /// When it was delivered last, in ms since 1970, and how often.
+    /// When it was last delivered, in ms since 1970, and how often.
     delivered_ms: u64,
     deliveries: u64,
     consumer: Bytes,
 }
 
-/// When a consumer has asked last, and when it was given something; 0 for never.
+/// When a consumer last read, and when it last received an entry; 0 for never.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Consumer {
     seen_ms: u64,
@@ -75,7 +76,7 @@ impl Pending {
     }
 }
 
-/// What stands behind a group's name.
+/// A record's name: the group's length-prefixed name, followed by `rest`.
 fn of_group(group: &[u8], rest: &[u8]) -> Vec<u8> {
     let length = u16::try_from(group.len()).unwrap_or(u16::MAX);
     [&length.to_be_bytes(), group, rest].concat()
@@ -96,7 +97,7 @@ fn put_group(view: &mut View<'_>, stream: &Collection, name: &[u8], group: Group
     view.put(stream, GROUPS, name, group.write());
 }
 
-/// A stream and one of its groups.
+/// Opens a stream and one of its groups for writing.
 fn open(view: &mut View<'_>, key: &Bytes, name: &Bytes, behind: &str) -> Result<(Collection, Group), Stop> {
     let stream = view.open_to_change(key, Kind::Stream)?;
     let group = stream.as_ref().map(|stream| group(view, stream, checked(name)?)).transpose()?.flatten();
@@ -112,7 +113,7 @@ fn open(view: &mut View<'_>, key: &Bytes, name: &Bytes, behind: &str) -> Result<
 /// All ids.
 const ALL: (Id, Id) = (Id(0, 0), Id::LAST);
 
-/// What is pending in a group from one id to another, at most `count`.
+/// Reads at most `count` pending entries of a group within a range of ids.
 fn pending(
     view: &mut View<'_>,
     stream: &Collection,
@@ -129,7 +130,7 @@ fn pending(
         .collect())
 }
 
-/// The first `count` of them that are wanted. It reads on only until it has them.
+/// Reads the first `count` pending entries that match a predicate, and stops once it has them.
 fn pending_where(
     view: &mut View<'_>,
     (stream, name): (&Collection, &[u8]),
@@ -164,11 +165,11 @@ fn consumers(
     Ok(own.map(|(place, bytes)| (Bytes::copy_from_slice(&place[prefix.len()..]), read(&bytes))).collect())
 }
 
-/// Within so long, it is not noted again that a consumer has asked in vain, in ms: who waits for a stream would wake itself, and
-/// others, without end.
+/// The minimum interval between updates of a consumer's seen time by empty reads, in ms. Without it, blocked readers would
+/// wake themselves and others endlessly.
 const SEEN_MS: u64 = 1_000;
 
-/// Notes that a consumer has asked; whether there is anything to save.
+/// Updates a consumer's timestamps; returns whether anything must be saved.
 fn see(
     view: &mut View<'_>,
     stream: &Collection,
@@ -267,7 +268,8 @@ pub(crate) fn xreadgroup(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     read_group(view, arguments, false)
 }
 
-/// `XREADGROUP` for a blocked client that was woken. Its consumer was noted when it asked, so a vain wake-up writes nothing.
+/// `XREADGROUP` for a blocked client that was woken. Its first attempt recorded the consumer, so a spurious wake-up writes
+/// nothing.
 pub(crate) fn retry_xreadgroup(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     read_group(view, arguments, true)
 }
@@ -319,7 +321,7 @@ fn read_group(view: &mut View<'_>, arguments: &[Bytes], is_retry: bool) -> Done 
                 continue;
             }
         } else {
-            // What it was given before, and has not acknowledged.
+            // The consumer's own unacknowledged entries.
             let Some(from) = Id::read(after, 0)?.next() else { continue };
             if see(view, &stream, name, consumer, false)? {
                 view.save(&stream);
@@ -403,7 +405,8 @@ pub(crate) fn xpending(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     Ok(Reply::Array(told.collect()))
 }
 
-/// Gives an entry to another consumer; `None` where the stream has it no more: then it is pending no more, either.
+/// Assigns an entry to another consumer. If the entry was deleted from the stream, drops it from the pending entries and
+/// returns `None`.
 fn claim(
     view: &mut View<'_>,
     (stream, name): (&Collection, &[u8]),
@@ -611,7 +614,7 @@ fn groups(view: &mut View<'_>, stream: &Collection) -> Done {
         let group = Group::read_from(&bytes);
         let consumers = consumers(view, stream, &name)?.len();
         let pending = pending(view, stream, &name, ALL, usize::MAX)?.len();
-        // Where it is not known how many it has read, the ends of the stream still are.
+        // Without the group's read count, the lag is still known at either end of the stream.
         let count = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
         let lag = match group.read {
             Some(read) => Some(count(stream.many.more[2]) - count(read)),

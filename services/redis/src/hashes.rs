@@ -1,4 +1,4 @@
-//! Hashes: names with their values.
+//! Hash commands.
 
 use crate::head::Kind;
 use crate::names::{NAMES, name_at, placed};
@@ -18,7 +18,7 @@ fn get(view: &mut View<'_>, of: Option<&Collection>, name: &[u8]) -> Result<Opti
     }
 }
 
-/// Sets a name's value; whether it is new.
+/// Sets a field's value; returns whether the field is new.
 fn put(view: &mut View<'_>, of: &mut Collection, name: &[u8], value: &Bytes) -> Result<bool, Stop> {
     let place = placed(name)?;
     let is_new = view.item(of, NAMES, &place)?.is_none();
@@ -32,7 +32,7 @@ fn put_all(view: &mut View<'_>, arguments: &[Bytes], command: &str) -> Result<us
         return refused(format!("ERR wrong number of arguments for '{command}' command"));
     };
     let mut hash = view.open_or_begin(&arguments[0], Kind::Hash)?;
-    // All that has to be read is asked for at once.
+    // Collect first, so that all missing records are fetched at once.
     let put: Vec<_> = pairs.iter().map(|[name, value]| put(view, &mut hash, name, value)).collect();
     let new = put.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().filter(|is_new| *is_new).count();
     view.save(&hash);
@@ -82,7 +82,7 @@ pub(crate) fn hdel(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     take_names(view, hash, &arguments[1..], |_, _, _, _| {})
 }
 
-/// Takes names out of a collection, and tells of each with what stood there; how many there were.
+/// Removes members from a collection, passes each with its value to the closure, and replies with their count.
 pub(crate) fn take_names(
     view: &mut View<'_>,
     mut of: Collection,
@@ -95,7 +95,7 @@ pub(crate) fn take_names(
     let mut count = 0;
     for ((place, name), value) in places.iter().zip(names).zip(found) {
         let Some(value) = value else { continue };
-        // It may have been named twice.
+        // The command may list it twice.
         if view.item(&of, NAMES, place)?.is_some() {
             view.take(&of, NAMES, place);
             taken(view, &of, name, &value);
@@ -156,7 +156,7 @@ pub(crate) fn hincrbyfloat(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     Ok(Reply::Bulk(text))
 }
 
-/// The most that is drawn at once.
+/// The most items in a random sample with repetitions.
 pub(crate) const DRAWN_MAX: i64 = 1 << 20;
 
 pub(crate) fn count_to_draw(argument: &[u8]) -> Result<i64, Stop> {

@@ -1,7 +1,7 @@
-//! What the head of a key holds: a string, or what kind of collection stands there. Its layout is on disks: it never changes.
+//! A key's head record: a string, or a collection's metadata. The layout is stored on disk and must never change.
 //!
-//! A letter says the kind, in capitals where eight bytes follow with the cluster time, in ms, from which on the key is gone. Then
-//! come a string's own bytes, or numbers of eight bytes each: the collection's id, how much is in it, and what its kind needs.
+//! A letter gives the type. If it is upper case, eight bytes follow with the key's expiry in ms of cluster time. Then come a
+//! string's bytes, or eight-byte numbers: the collection's id, its item count, and type-specific fields.
 
 use bytes::Bytes;
 use client::ClusterTime;
@@ -25,16 +25,16 @@ const LETTERS: [(Kind, u8, &str); 5] = [
 ];
 
 impl Kind {
-    /// What Redis calls it.
+    /// The type's name in Redis.
     pub(crate) fn name(self) -> &'static str {
         LETTERS.iter().find(|(kind, ..)| *kind == self).map_or("none", |(.., name)| name)
     }
 }
 
-/// See the module.
+/// A key's expiry, and its string or its collection's metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
-    /// From then on the key is gone; 0 for never.
+    /// The expiry in ms of cluster time; 0 for never.
     pub(crate) until: u64,
     pub(crate) what: What,
 }
@@ -45,14 +45,14 @@ pub(crate) enum What {
     Many(Many),
 }
 
-/// A collection.
+/// A collection's metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Many {
     pub(crate) kind: Kind,
-    /// What is in it is found by this. No other collection that has ever stood at the key had the same.
+    /// The id in its items' keys; unique among all collections that this key has held.
     pub(crate) id: u64,
     pub(crate) count: u64,
-    /// What its kind needs.
+    /// Type-specific fields.
     pub(crate) more: Vec<u64>,
 }
 
@@ -60,7 +60,7 @@ pub(crate) struct Many {
 pub(crate) const LIST_ITEMS: u8 = b'i';
 
 impl Many {
-    /// The section and name at which its contents begin. What a list stores before that was popped, and waits for the sweep.
+    /// The section and name at which its contents begin. A list's records before that were popped, and await the sweep.
     pub(crate) fn start(&self) -> Vec<u8> {
         match (self.kind, self.more.first()) {
             (Kind::List, Some(first)) => [&[LIST_ITEMS][..], &first.to_be_bytes()].concat(),
@@ -96,7 +96,7 @@ impl Head {
         bytes.into()
     }
 
-    /// `None` where somebody else has written there.
+    /// Decodes a head; `None` if the bytes are not one.
     pub(crate) fn read(bytes: &Bytes) -> Option<Self> {
         let letter = *bytes.first()?;
         let (until, from) = match letter.is_ascii_uppercase() {
@@ -119,7 +119,7 @@ impl Head {
 mod tests {
     use super::*;
 
-    /// Heads come back, and their layout does not drift.
+    /// Heads round-trip, and their layout is stable.
     #[test]
     fn heads_are_kept() {
         let text = |until| Head { until, what: What::Text(Bytes::from_static(b"abc")) };

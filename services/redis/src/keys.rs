@@ -1,4 +1,4 @@
-//! What can be done with any key, whatever it holds.
+//! Commands that apply to keys of any type.
 
 use crate::deadline;
 use crate::head::{Head, Kind, What};
@@ -9,7 +9,7 @@ use crate::view::View;
 use bytes::Bytes;
 use client::ClusterTime;
 
-/// As many databases as Redis has unless told otherwise.
+/// The number of databases; Redis' default.
 pub(crate) const DATABASES: u16 = 16;
 
 pub(crate) fn del(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
@@ -32,7 +32,7 @@ pub(crate) fn kind(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     Ok(Reply::Simple(view.head(&arguments[0])?.map_or("none", |head| kind_of(&head)).into()))
 }
 
-/// What Redis calls what stands there.
+/// The Redis type name of a key's value.
 pub(crate) fn kind_of(head: &Head) -> &'static str {
     match &head.what {
         What::Text(_) => "string",
@@ -96,7 +96,7 @@ pub(crate) fn pexpireat(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     expire_at(view, arguments, (1, false), "pexpireat")
 }
 
-/// The time until which a key is there, as `tell` says it: -2 without the key, -1 without an end.
+/// Replies with a key's expiry as the closure converts it: -2 if the key is missing, -1 if it has no expiry.
 fn until(view: &mut View<'_>, arguments: &[Bytes], tell: impl Fn(u64, ClusterTime) -> u64) -> Done {
     Ok(Reply::Integer(match view.head(&arguments[0])? {
         None => -2,
@@ -154,7 +154,7 @@ pub(crate) fn renamenx(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     Ok(Reply::Integer(1))
 }
 
-/// The database of that number.
+/// Parses a database number.
 pub(crate) fn database(argument: &[u8]) -> Result<u16, Stop> {
     let database = integer(argument).or_else(|_| refused("ERR invalid DB index"))?;
     match u16::try_from(database) {
@@ -163,7 +163,7 @@ pub(crate) fn database(argument: &[u8]) -> Result<u16, Stop> {
     }
 }
 
-/// Copies a key where another database has none; whether it did.
+/// Copies a key unless the destination exists and may not be replaced; returns whether it copied.
 fn copied(view: &mut View<'_>, from: &[u8], (db, to): (u16, &[u8]), replaces: bool) -> Result<bool, Stop> {
     if db == view.db && from == to {
         return refused("ERR source and destination objects are the same");
@@ -209,7 +209,7 @@ pub(crate) fn shift(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     Ok(Reply::Integer(has_moved.into()))
 }
 
-/// What programs that look after a Redis ask of its keys.
+/// `OBJECT`, which administration tools use to inspect keys.
 pub(crate) fn object(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let [word, key] = arguments else { return syntax() };
     let head = view.head(key)?;
@@ -225,7 +225,7 @@ pub(crate) fn object(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     }
 }
 
-/// How Redis would keep it: some callers look at that to tell small things from large ones.
+/// The encoding that Redis would use; some clients read it to distinguish small values from large ones.
 fn encoding(head: &Head) -> &'static str {
     match &head.what {
         What::Text(text) if integer(text).is_ok() => "int",

@@ -1,27 +1,28 @@
-//! What was read of the store: single keys, and stretches within which all keys are known.
+//! A cache of reads from the store: single keys, and ranges in which all keys are known.
 //!
-//! The first reading of a key holds. A script that goes on after a read has already acted on it, and the commit checks that one.
+//! The first read of a key wins: a script that continues after a read has already acted on it, and the commit validates that
+//! read.
 
 use crate::script_context::ScriptInputs;
 use bytes::Bytes;
 use client::{Record, Value};
 use std::collections::BTreeMap;
 
-/// A key of the store: which database, and where.
+/// A key of the store, with its database.
 pub(crate) type At = (u16, Vec<u8>);
 
-/// Something to read.
+/// A read that a command needs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Need {
     Key(At),
-    /// So many keys that start with `prefix`, from `from` on.
+    /// Up to `count` keys that start with `prefix`, from `from` on.
     After {
         db: u16,
         prefix: Vec<u8>,
         from: Vec<u8>,
         count: usize,
     },
-    /// So many keys that start with `prefix`, backwards from before `before`.
+    /// Up to `count` keys that start with `prefix`, backwards from before `before`.
     Before {
         db: u16,
         prefix: Vec<u8>,
@@ -30,24 +31,24 @@ pub(crate) enum Need {
     },
 }
 
-/// What the store has answered to a [`Need`].
+/// The store's reply to a [`Need`].
 #[derive(Debug)]
 pub(crate) enum Reading {
     Key(At, Option<Value>),
-    /// The records in the order of the need, and whether there are more beyond.
+    /// The records in the requested order, and whether more follow.
     Row(Need, Vec<Record>, bool),
 }
 
-/// See the module.
+/// The keys and ranges that were read for a batch of commands.
 #[derive(Debug, Default)]
 pub(crate) struct Known {
     /// The keys that were read one by one.
     items: BTreeMap<At, Option<Value>>,
-    /// The records of the stretches as they were read, each page by its first key. Pages are sorted and do not overlap.
+    /// The records of the ranges, in pages indexed by their first key. Pages are sorted and do not overlap.
     pages: BTreeMap<At, Vec<(Bytes, Value)>>,
-    /// Where each stretch begins, and where it ends: the first key that is beyond.
+    /// The start and exclusive end of each fully read range.
     stretches: BTreeMap<At, Vec<u8>>,
-    /// How many readings this is from.
+    /// The number of reads that filled this cache.
     pub(crate) readings: usize,
     pub(crate) script_inputs: ScriptInputs,
 }
@@ -83,7 +84,7 @@ impl Known {
         single.chain(self.pages.values().flatten().map(|(key, value)| (&key[..], value)))
     }
 
-    /// Learns what was read of keys in a row, and whether there are more beyond.
+    /// Adds the result of a range read; `is_cut` means that more records follow.
     pub(crate) fn learn_row(&mut self, need: &Need, mut records: Vec<Record>, is_cut: bool) {
         let end = records.last().filter(|_| is_cut).map(|record| record.key.to_vec());
         let (db, from, to) = match need {
@@ -98,7 +99,7 @@ impl Known {
                 (*db, end.unwrap_or_else(|| prefix.clone()), to)
             }
         };
-        // From the last stretch that overlaps to the first, only what lies behind each is new.
+        // Going backwards through the overlapping ranges, add only the records between them.
         let earlier = self.stretches.range(..(db, to.clone())).rev();
         for ((_, start), end) in earlier.take_while(|((of, _), end)| *of == db && **end > from) {
             let behind = records.split_off(records.partition_point(|record| record.key[..] < end[..]));
@@ -118,7 +119,7 @@ impl Known {
         self.stretches.insert((db, from), to);
     }
 
-    /// A stretch that overlaps this one, or meets it.
+    /// Finds a cached range that overlaps or adjoins this one.
     fn touching(&self, db: u16, from: &[u8], to: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
         let before = self.stretches.range(..=(db, to.to_vec())).next_back();
         before
@@ -126,19 +127,19 @@ impl Known {
             .map(|((_, start), end)| (start.clone(), end.clone()))
     }
 
-    /// The stretch that a place is in: where all keys are known.
+    /// Finds the fully read range that contains a key.
     pub(crate) fn around(&self, db: u16, place: &[u8]) -> Option<(&[u8], &[u8])> {
         let ((of, start), end) = self.stretches.range(..=(db, place.to_vec())).next_back()?;
         (*of == db && end.as_slice() > place).then_some((start, end))
     }
 
-    /// Where the stretch begins that reaches up to `end`.
+    /// The start of the cached range that reaches up to `end`.
     pub(crate) fn stretch_to(&self, db: u16, end: &[u8]) -> Option<&[u8]> {
         let ((of, start), to) = self.stretches.range(..(db, end.to_vec())).next_back()?;
         (*of == db && to.as_slice() >= end).then_some(start)
     }
 
-    /// A key as it was read; `None` where it was not.
+    /// A key's cached state; `None` if it was not read.
     pub(crate) fn get(&self, at: &At) -> Option<Option<&Value>> {
         if let Some(found) = self.items.get(at) {
             return Some(found.as_ref());
@@ -151,7 +152,7 @@ impl Known {
         }))
     }
 
-    /// The keys that were read in a row, from one place up to another, with their values.
+    /// The keys and values from range reads, from `from` up to `to`.
     pub(crate) fn within<'a>(
         &'a self,
         db: u16,
@@ -197,7 +198,7 @@ mod tests {
         Record { key: Bytes::copy_from_slice(key.as_bytes()), value: Bytes::new(), version, revision }
     }
 
-    /// What was read in a row says of all keys in between whether they are there.
+    /// A range read determines for every key in the range whether it exists.
     #[test]
     fn stretches_grow_together() {
         let mut known = Known::default();
@@ -216,7 +217,7 @@ mod tests {
         assert_eq!(known.within(0, b"pb", b"q").count(), 2);
     }
 
-    /// A later reading adds only what lies outside the stretches that were read before.
+    /// A later read adds only what lies outside the ranges that were read before.
     #[test]
     fn the_first_reading_holds() {
         let mut known = Known::default();

@@ -1,7 +1,8 @@
-//! Turns waiting commands into transactions, one after the other.
+//! Turns queued commands into transactions, one at a time.
 //!
-//! A lane [evaluates](evaluation) units against what it has read, and [commits](commit) their changes on condition that the heads are
-//! still as it has read them. Where another lane was faster it starts over, and in the end [reserves](crate::reservation) the keys.
+//! A lane [evaluates](evaluation) units against what it has read, and [commits](commit) their changes on condition that the
+//! heads are unchanged. After a conflict with another lane it retries, and eventually [reserves](crate::reservation) the
+//! keys.
 
 mod commit;
 mod evaluation;
@@ -22,19 +23,19 @@ use std::time::Duration;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
-/// The pause after a node was overtaken by another, times the number of times.
+/// The backoff step after a conflict, multiplied by a random number up to the conflict count.
 const PAUSE: Duration = Duration::from_micros(300);
 
 /// The most changes of a batch of several units.
 const BATCH_CHANGES_MAX: usize = 4_096;
 
-/// After so many conflicts in a row a batch reserves its keys. An isolated unit does after the first.
+/// After this many consecutive conflicts a batch reserves its keys. An isolated unit does so after the first.
 const BATCH_CONFLICTS_BEFORE_RESERVING: u32 = 16;
 
-/// Of up to so many heads all are reserved; of more, those that have changed.
+/// Up to this many heads are all reserved; beyond that, only those that have changed.
 const RESERVE_ALL_HEADS_MAX: usize = 64;
 
-/// An isolated unit fails once it has had so many conflicts and has tried for so long.
+/// An isolated unit fails once it has had this many conflicts and exceeded the timeout below.
 const ISOLATED_CONFLICTS_MIN: u32 = 4;
 const ISOLATED_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -47,16 +48,16 @@ pub(crate) enum Schedule {
     Isolated,
 }
 
-/// Why a lane hands a unit back. Nothing of it has taken effect.
+/// Why a lane returns a unit unexecuted. None of it has taken effect.
 #[derive(Debug)]
 pub(crate) enum Handback {
-    /// It reads or changes much, or its scripts are slow. This was read for it already.
+    /// It reads or changes much, or its scripts are slow. Holds the reads made for it so far.
     Slow(Known),
     /// Another lane has reserved this head, which the unit changes.
     Reserved(At),
 }
 
-/// See the module.
+/// Evaluates and commits batches of writes, one at a time.
 pub(crate) struct Lane {
     host: Host,
     store: Store,
@@ -66,16 +67,16 @@ pub(crate) struct Lane {
     reservations: Reservations,
 }
 
-/// What earlier attempts at the same units have shown.
+/// The state carried between attempts at the same units.
 struct RetryState {
     begun: Instant,
     conflicts: u32,
     recomputes: u32,
-    /// The collections that are written anew, because one transaction does not hold their changes.
+    /// The collections to rewrite, because their changes exceed one transaction.
     renews: BTreeSet<At>,
 }
 
-/// What one attempt came to.
+/// The result of one attempt.
 enum AttemptOutcome {
     Committed(UncommittedBatch),
     /// A head has changed since it was read, or is reserved.
@@ -83,7 +84,7 @@ enum AttemptOutcome {
     Again,
     /// The unit at this index does not belong in a batch.
     Slow(usize, Known),
-    /// One transaction does not hold the units.
+    /// The units exceed one transaction.
     TooLarge,
 }
 
@@ -105,8 +106,8 @@ impl Lane {
         }
     }
 
-    /// Carries units out, together as far as one transaction holds what they change, and returns those that it has not.
-    /// `known` was read after all of them had come.
+    /// Executes units, batching as many as fit into one transaction, and returns those that it did not execute. `known` was
+    /// read after all of them arrived.
     pub(crate) async fn carry_out(
         &mut self,
         units: &mut VecDeque<Unit>,
@@ -147,7 +148,7 @@ impl Lane {
                         yield_now().await;
                     }
                 }
-                // One of them may be the reason, and the others are not to suffer.
+                // One unit may be the cause, and must not fail the others.
                 Ok(AttemptOutcome::TooLarge) | Err(Error::Rejected { .. }) if count > 1 => {
                     count /= 2;
                     continue;

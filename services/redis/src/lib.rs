@@ -1,11 +1,11 @@
-//! Redis' protocol on a port of its own, with its data in the cluster: what is acknowledged is on the disks of a majority, and any node
-//! serves all of it.
+//! A Redis-compatible listener whose data is in the cluster: acknowledged writes are on a quorum's disks, and any node
+//! serves all keys.
 //!
 //! ```text
 //!   connection ──▶ request ──▶ session ──▶ engine ──▶ commands (strings, lists, …) ──▶ view ──▶ store: the cluster's keys
 //! ```
-//! Commands are plain functions of a view: they see data that was read, and say what changes. The engine reads what they
-//! need, and commits what they have changed.
+//! Commands are plain functions of a view: they see the data that was read and record their changes. The engine fetches what
+//! they need and commits the changes.
 
 mod about;
 mod bitfield;
@@ -77,12 +77,12 @@ use service_host::{
 };
 use std::sync::Arc;
 
-/// Makes the service for the binary's catalog.
+/// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {
     Redis
 }
 
-/// The service.
+/// The Redis service.
 #[derive(Clone, Copy, Debug)]
 pub struct Redis;
 
@@ -102,7 +102,7 @@ impl Service for Redis {
 
     fn settings(&self) -> Settings {
         let settings = Settings::listening("127.0.0.1:6379");
-        // Callers keep connections for hours, and send values of a MiB.
+        // Clients keep connections for hours, and send values of a MiB.
         let doors = settings.doors.map(|doors| DoorSettings {
             connections_max: 10_000,
             message_bytes_max: 8 << 20,

@@ -1,4 +1,4 @@
-//! `SUBSCRIBE` and its like: the channels that a connection hears.
+//! `SUBSCRIBE` and related commands: a connection's channel subscriptions.
 
 use crate::caller::Caller;
 use crate::channels::{SHARDED, sharded};
@@ -12,22 +12,22 @@ use service_bus::{Bounds, Bus, Ear, Heard, Interest, Message, Policy, is_own, ma
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// As much may wait for a connection, in bytes, before it is closed for reading too slowly: Redis' own bound.
+/// The most bytes queued for a subscriber before it is disconnected as too slow; the same limit as in Redis.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 
-/// Messages are sent once they are so many bytes together.
+/// Buffered messages are flushed at this many bytes.
 const TOGETHER_BYTES: usize = 64 << 10;
 
-/// See the module.
+/// A connection's subscribed channels and patterns.
 #[derive(Debug)]
 pub(crate) struct Listening {
     bus: Arc<Bus>,
     ear: Ear,
-    /// Whether messages were lost, so that the connection has to end.
+    /// Whether messages were lost, so that the connection must close.
     has_gap: bool,
     channels: BTreeSet<Bytes>,
     patterns: BTreeSet<Bytes>,
-    /// Those of `SSUBSCRIBE`, which are others than those of the same names.
+    /// The channels of `SSUBSCRIBE`, which have their own namespace.
     sharded: BTreeSet<Bytes>,
 }
 
@@ -52,12 +52,12 @@ impl Listening {
         }
     }
 
-    /// How many channels and patterns it hears.
+    /// The numbers of subscribed channels and patterns.
     pub(crate) fn counts(&self) -> (usize, usize) {
         (self.channels.len() + self.sharded.len(), self.patterns.len())
     }
 
-    /// The names of a kind: patterns, sharded channels, or channels.
+    /// The set that a command changes: patterns, sharded channels, or channels.
     fn names(&mut self, name: &str) -> &mut BTreeSet<Bytes> {
         match name.as_bytes().first() {
             Some(b'p') => &mut self.patterns,
@@ -101,7 +101,7 @@ impl Listening {
         replies
     }
 
-    /// The messages that wait, up to the first that was lost.
+    /// Drains the queued messages, up to the first gap.
     fn take_messages(&mut self) -> Vec<Reply> {
         let mut messages = Vec::new();
         while let Some(heard) = self.ear.try_next() {
@@ -123,8 +123,8 @@ impl Listening {
         Reply::Push(vec![Reply::text(name), channel, Reply::count(count)])
     }
 
-    /// Writes the next message as the caller hears it, with those that wait behind it: they go out together. False where it has missed
-    /// something: then the connection ends, so that it knows.
+    /// Writes the next message and those queued behind it. Returns false if messages were lost: the connection then closes,
+    /// so that the client notices.
     pub(crate) async fn next(&self, is_modern: bool, out: &mut Vec<u8>) -> bool {
         if self.has_gap {
             return false;
@@ -156,7 +156,7 @@ fn as_heard(interest: &Interest, Message { topic, payload, .. }: &Message) -> Re
     })
 }
 
-/// `PUBLISH`, and `SPUBLISH`: how many hear it.
+/// `PUBLISH` and `SPUBLISH`: replies with the number of receivers.
 pub(crate) fn publish(caller: &Caller, is_sharded: bool, channel: &Bytes, payload: &Bytes) -> Reply {
     let topic = if is_sharded { sharded(channel) } else { channel.clone() };
     let message = Message { topic, payload: payload.clone(), ..Message::default() };
@@ -212,7 +212,7 @@ mod tests {
         assert!(listening.ear.try_next().is_none());
     }
 
-    /// A token for Redis' port is none for what the chat tells people alone.
+    /// A token for the Redis port gives no access to the chat's private topics.
     #[test]
     fn other_services_channels_are_refused() {
         let names = |name: &'static str| [Bytes::from_static(b"news"), Bytes::from_static(name.as_bytes())];

@@ -1,7 +1,8 @@
-//! Lists: what is in them stands behind numbers that go up by one, so that both ends can grow.
+//! Lists: items are stored under consecutive numbers, so that both ends can grow.
 //!
-//! A commit need not carry many items that leave at the left: the head says where the list starts, and the sweep deletes what lies
-//! before. At the right it must delete them, because nodes of earlier builds take the last stored item for the end of the list.
+//! A commit need not delete many items popped from the left: the head records where the list starts, and the sweep deletes
+//! the earlier items. On the right it must delete them, because nodes of earlier builds take the last stored item for the
+//! end of the list.
 
 use crate::head::{Kind, LIST_ITEMS as ITEMS};
 use crate::reply::Reply;
@@ -14,7 +15,7 @@ use bytes::Bytes;
 /// How many items a search reads first. Each further step reads as many as all before.
 const SEARCH_STEP_MIN: usize = 64;
 
-/// A list is written anew where that takes so many times fewer writes than deleting its right end.
+/// A list is rewritten if that takes this many times fewer writes than deleting its right end.
 const REWRITE_FACTOR: usize = 4;
 
 /// An end of a list.
@@ -57,7 +58,7 @@ fn take(view: &mut View<'_>, list: &mut Collection, end: End) -> Result<Option<B
 }
 
 fn items(view: &mut View<'_>, list: &Collection, from: usize, count: usize) -> Result<Vec<Bytes>, Stop> {
-    // Right behind the item before, so that the view sees a row that goes on and reads further ahead.
+    // Start right after the previous item, so that the view detects a sequential scan and reads further ahead.
     let before = u64::from_be_bytes(place(list, from)).wrapping_sub(1);
     view.first_values(list, ITEMS, &[&before.to_be_bytes()[..], &[0]].concat(), count)
 }
@@ -74,7 +75,7 @@ fn at_end(
     let count = count.min(left);
     match end {
         End::Left => items(view, list, skipped, count),
-        // The view reads ahead in the direction of the row, where the next pops will be.
+        // The view reads ahead in the scan's direction, where the next pops will be.
         End::Right if count <= SEARCH_STEP_MIN => {
             let found = view.last(list, ITEMS, Some(&place(list, left)), count)?;
             Ok(found.into_iter().map(|(_, item)| item).collect())
@@ -147,7 +148,7 @@ pub(crate) fn part(
     at_end(view, &list, if is_backwards { End::Right } else { End::Left }, skipped, count)
 }
 
-/// Has a list consist of these.
+/// Replaces a key with a list of these items.
 pub(crate) fn write(
     view: &mut View<'_>,
     key: &[u8],
@@ -201,7 +202,7 @@ fn take_some(view: &mut View<'_>, key: &[u8], end: End, count: usize) -> Result<
     Ok(Some(taken))
 }
 
-/// How many are wanted, which is not below zero.
+/// Parses a non-negative count.
 pub(crate) fn count_of(argument: &[u8]) -> Result<usize, Stop> {
     let count = integer(argument).ok().and_then(|count| usize::try_from(count).ok());
     count.ok_or(Stop::Refused("ERR value is out of range, must be positive".into()))
@@ -328,7 +329,7 @@ pub(crate) fn linsert(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let Some(pivot) = search(view, &list, End::Left, &arguments[2], (1, usize::MAX))?.pop() else {
         return Ok(Reply::Integer(-1));
     };
-    // The shorter side makes room.
+    // Shift the shorter side.
     let at = pivot + behind;
     if at <= list.count() / 2 {
         let moving = items(view, &list, 0, at)?;
@@ -412,7 +413,7 @@ pub(crate) fn rpoplpush(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     shift(view, &arguments[0], &arguments[1], (End::Right, End::Left))
 }
 
-/// Keys of which there are as many as is said before them, and what follows.
+/// Splits arguments that begin with `numkeys` into the keys and the rest.
 pub(crate) fn numbered(arguments: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Stop> {
     let count = integer(&arguments[0]).ok().and_then(|count| usize::try_from(count).ok());
     match count {
@@ -444,7 +445,7 @@ pub(crate) fn count_of_some(argument: &[u8]) -> Result<usize, Stop> {
     }
 }
 
-/// The first of several lists that has something, and its item: what callers wait for who ask with `BLPOP`.
+/// Pops from the first non-empty list, for `BLPOP` and `BRPOP`.
 fn pop_first(view: &mut View<'_>, keys: &[Bytes], end: End) -> Done {
     for key in keys {
         if let Some(item) = take_some(view, key, end, 1)?.and_then(|taken| taken.into_iter().next()) {

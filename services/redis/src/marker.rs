@@ -1,15 +1,15 @@
-//! Markers: what a collection leaves behind is to be removed.
+//! Garbage collection markers: they schedule the removal of a collection's leftover items.
 
 use bytes::Bytes;
 use client::{Expect, Record, Version};
 
-/// Markers' keys begin so: behind all heads.
+/// The prefix of markers' keys; it sorts after all heads.
 pub(crate) const MARKERS: &str = "x";
 
-/// Holds of a marker until the sweep claims it, which it does by writing it again.
+/// The condition that the sweep has not claimed a marker, which it does by rewriting it.
 pub(crate) const UNCLAIMED: Expect = Expect::Version(Version(1));
 
-/// The key that says from when on a collection is to be removed, in ms of cluster time, and what stands there.
+/// The key and value of a marker that schedules a collection's removal at `due_ms` of cluster time.
 pub(crate) fn marker(place: &[u8], id: u64, due_ms: u64) -> (Vec<u8>, Bytes) {
     let braces = place.iter().position(|byte| *byte == b'{').unwrap_or_default();
     let key =
@@ -17,7 +17,7 @@ pub(crate) fn marker(place: &[u8], id: u64, due_ms: u64) -> (Vec<u8>, Bytes) {
     (key, [place, &id.to_be_bytes()].concat().into())
 }
 
-/// When a marker is due, and what it is for.
+/// Decodes a marker into its due time, the head's key and the collection's id.
 pub(crate) fn marked(record: &Record) -> Option<(u64, Vec<u8>, u64)> {
     let due = std::str::from_utf8(record.key.get(1..13)?).ok()?;
     let (place, id) = record.value.split_last_chunk::<8>()?;

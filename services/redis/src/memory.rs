@@ -1,4 +1,4 @@
-//! `MEMORY`: about how many bytes a key takes in each replica.
+//! `MEMORY`: estimates the bytes that a key takes in each replica.
 
 use crate::head::{Head, Kind, LIST_ITEMS, What};
 use crate::names::NAMES;
@@ -10,7 +10,7 @@ use crate::streams::ENTRIES;
 use crate::view::View;
 use bytes::Bytes;
 
-/// About what the store needs for a record beside its key and value, in bytes.
+/// The store's approximate overhead per record, in bytes.
 const RECORD_BYTES: usize = 64;
 
 /// What an item's key has between the key of its head and its name: a separator, the collection's id and the section.

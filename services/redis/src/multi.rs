@@ -130,7 +130,7 @@ mod tests {
         assert!((0..33).all(|_| matches!(queue.push(&command), Reply::Simple(_))));
     }
 
-    /// A key that is watched again keeps its first state and takes no room; one beyond the limit makes `EXEC` fail.
+    /// A key that is watched again keeps its first state and counts once; one beyond the limit makes `EXEC` fail.
     #[test]
     fn watched_keys_are_bounded() {
         let full = || {

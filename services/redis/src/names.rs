@@ -1,19 +1,19 @@
-//! Where names stand in hashes, sets and sorted sets.
+//! The keys of the members of hashes, sets and sorted sets.
 
 use crate::stop::{Stop, refused};
 use bytes::Bytes;
 use service_recipes::draw;
 
-/// Names in hashes, sets and sorted sets stand in an order that numbers can point into: behind four bytes that are drawn from them.
+/// The section of members. Each name follows four bytes of its hash, so that a numeric cursor can address their order.
 pub(crate) const NAMES: u8 = b'm';
 
-/// No name in a collection is longer, in bytes.
+/// The maximum length of a member's name, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 2_000;
 
-/// Where a name stands in its collection.
+/// Encodes a member's name as its key within the collection.
 ///
 /// # Errors
-/// Where it is too long for that.
+/// If the name is too long.
 pub(crate) fn placed(name: &[u8]) -> Result<Vec<u8>, Stop> {
     if name.len() > NAME_BYTES_MAX {
         let length = name.len();
@@ -25,7 +25,7 @@ pub(crate) fn placed(name: &[u8]) -> Result<Vec<u8>, Stop> {
     Ok([&u32::try_from(order).unwrap_or_default().to_be_bytes()[..], name].concat())
 }
 
-/// The name that stands there.
+/// Extracts a member's name from its key.
 pub(crate) fn name_at(place: &[u8]) -> Bytes {
     Bytes::copy_from_slice(place.get(4..).unwrap_or_default())
 }

@@ -1,4 +1,4 @@
-//! What all connections of a node share.
+//! The state that all connections of a node share.
 
 use crate::clients::Clients;
 use crate::engine::Engine;
@@ -11,7 +11,7 @@ use service_host::Host;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// See the module.
+/// A node's engine, scripts, clients and bus.
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) host: Host,
@@ -19,7 +19,7 @@ pub(crate) struct Node {
     pub(crate) waiting: Waiting,
     pub(crate) scripts: Scripts,
     pub(crate) clients: Arc<Clients>,
-    /// Channels are topics of the node's live messages.
+    /// Channels are topics on the node's bus.
     pub(crate) bus: Arc<Bus>,
     pub(crate) since: Instant,
 }

@@ -1,5 +1,5 @@
-//! Commands outside of transactions. They need not take effect together, so none fails for the size of its neighbours, and those that
-//! only count their keys run in parts, between which other clients have their turn.
+//! Commands outside of transactions. They need not be atomic together, so none fails because of its neighbours' size.
+//! Commands that only count their keys run in parts, between which other clients get a turn.
 
 use crate::engine::Engine;
 use crate::reply::Reply;
@@ -32,7 +32,7 @@ impl BatchSize {
     }
 }
 
-/// Answers a command that changes nothing.
+/// Executes a read-only command.
 pub(crate) async fn read(engine: &Engine, asked: &Asked) -> Reply {
     match is_split(asked) {
         true => sum_of_parts(asked, |part| async move { engine.read(&part).await }).await,
@@ -69,7 +69,7 @@ fn is_split(asked: &Asked) -> bool {
         && matches!(asked.entry.name, "del" | "unlink" | "exists" | "touch")
 }
 
-/// Executes a command for one part of its keys after the other. The first error ends it.
+/// Executes a command on successive chunks of its keys and sums the replies. It stops at the first error.
 async fn sum_of_parts<F: Future<Output = Reply>>(asked: &Asked, execute: impl Fn(Asked) -> F) -> Reply {
     let mut sum = 0;
     for keys in asked.arguments().chunks(PART_KEYS_MAX) {

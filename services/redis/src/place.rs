@@ -1,22 +1,21 @@
-//! Where Redis' keys are among the store's.
+//! Maps Redis keys to keys of the store.
 //!
 //! ```text
 //!   user:7        3f09ac{user:7}                      the head: a string itself, or what kind of collection it is
 //!                 3f09ac{user:7} 0 id section name    what is in the collection, one key each
 //!   {user:7}cart  77d1e2{user:7}:{user:7}cart
 //! ```
-//! What stands in braces decides the shard, as it does in Redis' clusters, so that a key and all that is in it are in one. The six
-//! digits before are drawn from the key: the store's order is one that numbers can point into, which is what callers who go
-//! through all keys are given.
+//! The part in braces selects the shard, as in Redis Cluster, so a key and all its items are in one shard. The six digits
+//! before it are a hash of the key, which lets the numeric cursor of `SCAN` address the store's order.
 
 use service_recipes::draw;
 
-/// The digits before each key: so many bits of them.
+/// The size of the hash prefix of each key, in bits and in digits.
 pub(crate) const ORDER_BITS: u32 = 24;
 
 const ORDER_DIGITS: usize = 6;
 
-/// The part of a key that decides its shard.
+/// The hash tag: the part of a key that selects its shard.
 fn tag(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|byte| *byte == b'{') else { return key };
     match key[open + 1..].iter().position(|byte| *byte == b'}') {
@@ -25,7 +24,7 @@ fn tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// Adds bytes such that none of them ends a part: 0 separates a head from what is in it, `}` ends the tag.
+/// Appends bytes with the delimiters escaped: 0 separates a head from its items, and `}` ends the tag.
 fn add(place: &mut Vec<u8>, bytes: &[u8], is_tag: bool) {
     for &byte in bytes {
         match byte {
@@ -52,18 +51,18 @@ fn plain(bytes: &[u8]) -> Option<Vec<u8>> {
     Some(plain)
 }
 
-/// Where the head of a key is.
+/// The store key of a Redis key's head.
 pub(crate) fn place(key: &[u8]) -> Vec<u8> {
     let tag = tag(key);
     let order = draw(key, 0) >> (64 - ORDER_BITS);
     let mut place = Vec::with_capacity(ORDER_DIGITS + key.len() + 3);
-    // By hand: every command comes through here.
+    // Formatted by hand, because every command passes through here.
     for digit in (0..ORDER_DIGITS).rev() {
         place.push(b"0123456789abcdef"[(order >> (4 * digit)) as usize & 15]);
     }
     place.push(b'{');
     match tag.is_empty() {
-        // The store would take empty braces for no braces.
+        // The store would ignore empty braces.
         true => place.extend_from_slice(&[1, 4]),
         false => add(&mut place, tag, true),
     }
@@ -75,7 +74,7 @@ pub(crate) fn place(key: &[u8]) -> Vec<u8> {
     place
 }
 
-/// The key whose head is there; `None` for what is in a collection, and for what is no key of Redis'.
+/// Decodes the Redis key from a head's store key; `None` for a collection's item or a foreign key.
 pub(crate) fn key_at(place: &[u8]) -> Option<Vec<u8>> {
     let rest = place.get(ORDER_DIGITS..)?.strip_prefix(b"{")?;
     let end = rest.iter().position(|byte| *byte == b'}')?;
@@ -87,12 +86,12 @@ pub(crate) fn key_at(place: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// Where keys of this order begin: the first digits of their places.
+/// The key prefix for a hash value.
 pub(crate) fn from_order(order: u64) -> Vec<u8> {
     format!("{order:0ORDER_DIGITS$x}").into_bytes()
 }
 
-/// The order of what is at a place.
+/// The hash value in a store key's prefix.
 pub(crate) fn order_of(place: &[u8]) -> Option<u64> {
     u64::from_str_radix(std::str::from_utf8(place.get(..ORDER_DIGITS)?).ok()?, 16).ok()
 }
@@ -102,7 +101,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Places are as they are for ever: stored data are found by them.
+    /// The key layout never changes, because stored data depends on it.
     #[test]
     fn places_stay() {
         let text = |key: &str| String::from_utf8(place(key.as_bytes())).unwrap();
@@ -112,7 +111,7 @@ mod tests {
     }
 
     proptest! {
-        /// Any key is found again, and no key's place is within another's.
+        /// Every key round-trips, and no key's store key lies among another key's items.
         #[test]
         fn keys_come_back(
             key in proptest::collection::vec(prop_oneof![Just(0), Just(1), Just(b'{'), Just(b'}'), Just(b'a')], 0..8),

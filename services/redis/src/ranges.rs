@@ -1,4 +1,4 @@
-//! Parts of sorted sets: by places, by scores, or by names where all have one score.
+//! Ranges of sorted sets: by rank, by score, or lexicographic if all members have the same score.
 
 use crate::head::Kind;
 use crate::names::NAME_BYTES_MAX;
@@ -10,14 +10,14 @@ use crate::strings::range;
 use crate::view::{Collection, Direction, Row, View};
 use bytes::Bytes;
 
-/// An end of a range of scores, or of names.
+/// An inclusive or exclusive bound of a range of scores or names.
 #[derive(Clone, Debug, PartialEq)]
 struct Bound<T> {
     at: T,
     is_open: bool,
 }
 
-/// The name that an end stands for, or before and behind all.
+/// A lexicographic bound: a name, or before or after all names.
 #[derive(Clone, Debug, PartialEq, PartialOrd)]
 enum Name {
     First,
@@ -32,7 +32,7 @@ enum By {
     Name(Bound<Name>, Bound<Name>),
 }
 
-/// What of a sorted set is wanted.
+/// A range query on a sorted set.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Range {
     by: By,
@@ -85,7 +85,7 @@ fn by_names(from: &Bytes, to: &Bytes) -> Result<By, Stop> {
     Ok(By::Name(name_bound(from)?, name_bound(to)?))
 }
 
-/// The part of a sorted set, in the order that is wanted. What lies before it is not read where scores or names say where it begins.
+/// Reads a range of a sorted set in the requested order. A range by score or name does not read the members before it.
 pub(crate) fn ranged(view: &mut View<'_>, key: &[u8], wanted: &Range) -> Result<Vec<Scored>, Stop> {
     let Some(set) = view.open(key, Kind::Sorted)? else { return Ok(Vec::new()) };
     let Range { by, is_backwards, skipped, most } = wanted;
@@ -106,7 +106,7 @@ pub(crate) fn ranged(view: &mut View<'_>, key: &[u8], wanted: &Range) -> Result<
                     (name_edge(score, &from.at, from.is_open), name_edge(score, &to.at, !to.is_open));
                 view.range(&set, SCORES, (&from, Some(&to)), enough, direction)?
             }
-            // Redis leaves open what such a range is where scores differ.
+            // Redis leaves a lexicographic range unspecified if scores differ.
             None => {
                 let mut all = view.range(&set, SCORES, (&[], None), usize::MAX, direction)?;
                 all.retain(|(place, _)| is_between(&Name::At(scored(place).0), from, to));
@@ -117,7 +117,7 @@ pub(crate) fn ranged(view: &mut View<'_>, key: &[u8], wanted: &Range) -> Result<
     Ok(found.iter().skip(*skipped).take(*most).map(|(place, _)| scored(place)).collect())
 }
 
-/// The members from one rank to another, read from the end that is nearer.
+/// Reads the members between two ranks, from the nearer end.
 fn by_rank(
     view: &mut View<'_>,
     set: &Collection,
@@ -138,13 +138,13 @@ fn by_rank(
     Ok(part)
 }
 
-/// The place just before all members with a score, or just behind them.
+/// The key just before all members with a score, or just after them.
 fn score_edge(score: f64, is_behind: bool) -> Vec<u8> {
     // Even infinity leaves room above it.
     (u64::from_be_bytes(ordered(score)) + u64::from(is_behind)).to_be_bytes().to_vec()
 }
 
-/// The place just before a name among the members with `score`, or just behind it.
+/// The key just before a name among the members with `score`, or just after it.
 fn name_edge(score: f64, name: &Name, is_behind: bool) -> Vec<u8> {
     match name {
         Name::First => score_edge(score, false),
@@ -171,7 +171,7 @@ fn is_between(name: &Name, from: &Bound<Name>, to: &Bound<Name>) -> bool {
     is_above && if to.is_open { *name < to.at } else { *name <= to.at }
 }
 
-/// Behind the ends: what is done with the part.
+/// Parses the `WITHSCORES` and `LIMIT` options; returns whether scores were requested.
 fn options(arguments: &[Bytes], range: &mut Range, may_have_scores: bool) -> Result<bool, Stop> {
     let (mut has_scores, mut rest) = (false, arguments);
     loop {
@@ -183,7 +183,7 @@ fn options(arguments: &[Bytes], range: &mut Range, may_have_scores: bool) -> Res
             }
             [word, skipped, most, rest @ ..] if is(word, "LIMIT") => {
                 let (skipped, most) = (integer(skipped)?, integer(most)?);
-                // Nothing lies before the beginning; no limit below zero is one.
+                // A negative offset selects nothing; a negative count means no limit.
                 (range.skipped, range.most) = match usize::try_from(skipped) {
                     Ok(skipped) => (skipped, usize::try_from(most).unwrap_or(usize::MAX)),
                     Err(_) => (0, 0),
@@ -199,7 +199,7 @@ fn told(found: Vec<Scored>, has_scores: bool) -> Reply {
     if has_scores { with_scores(found) } else { Reply::bulks(found.into_iter().map(|(name, _)| name)) }
 }
 
-/// The one command for all ranges: `ZRANGE key from to [BYSCORE|BYLEX] [REV] [LIMIT skipped most] [WITHSCORES]`.
+/// Parses the arguments of `ZRANGE key from to [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`.
 fn any_range(arguments: &[Bytes], may_have_scores: bool) -> Result<(Range, bool), Stop> {
     let (from, to) = (&arguments[0], &arguments[1]);
     let (mut by, mut is_backwards, mut rest) = (None, false, Vec::new());

@@ -1,4 +1,4 @@
-//! What callers hear, in both versions of the protocol: [RESP](https://redis.io/docs/latest/develop/reference/protocol-spec/).
+//! Replies and their encoding in both versions of [RESP](https://redis.io/docs/latest/develop/reference/protocol-spec/).
 
 use bytes::Bytes;
 use std::borrow::Cow;
@@ -6,39 +6,39 @@ use std::borrow::Cow;
 /// The most that the replies to one command, one transaction or one batch of pipelined writes take together, by [`Reply::size`].
 pub(crate) const REPLY_BYTES_MAX: usize = 256 << 20;
 
-/// What each value of a reply counts beside its text, in bytes.
+/// The overhead counted for each value of a reply, in bytes.
 const VALUE_BYTES: usize = 32;
 
-/// An answer.
+/// A RESP reply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// A word.
+    /// A simple string.
     Simple(Cow<'static, str>),
-    /// A word in capitals, then for people.
+    /// An upper-case error code, followed by a message.
     Error(Cow<'static, str>),
-    /// A whole number.
+    /// An integer.
     Integer(i64),
-    /// Any bytes.
+    /// A bulk string of arbitrary bytes.
     Bulk(Bytes),
-    /// Nothing where there could have been a string.
+    /// A null bulk string.
     Nothing,
-    /// Nothing where there could have been an array.
+    /// A null array.
     NoArray,
-    /// Several answers in their order.
+    /// An array of replies.
     Array(Vec<Reply>),
-    /// Names with what they stand for; one flat array for older callers.
+    /// A map; a flat array in RESP2.
     Map(Vec<(Reply, Reply)>),
-    /// The same, but an array of pairs for older callers.
+    /// A map; an array of pairs in RESP2.
     Named(Vec<(Reply, Reply)>),
-    /// Pairs, each an array; one flat array for older callers.
+    /// An array of pairs; a flat array in RESP2.
     Pairs(Vec<(Reply, Reply)>),
-    /// Several in no order.
+    /// An unordered set.
     Set(Vec<Reply>),
-    /// A number with a point.
+    /// A floating-point number.
     Double(f64),
-    /// Text for people.
+    /// Human-readable text; a verbatim string in RESP3.
     Text(String),
-    /// What was not asked for just now.
+    /// An out-of-band push message.
     Push(Vec<Reply>),
 }
 
@@ -50,7 +50,7 @@ impl Reply {
         "ERR the command was executed, but its reply exceeds the limit of 256 MiB",
     ));
 
-    /// About how many bytes the reply takes, in memory or written out.
+    /// The reply's approximate size in bytes, in memory or encoded.
     pub(crate) fn size(&self) -> usize {
         let content = match self {
             Self::Simple(text) | Self::Error(text) => text.len(),
@@ -81,7 +81,7 @@ impl Reply {
         Self::Array(all.into_iter().map(Self::Bulk).collect())
     }
 
-    /// Adds the answer to `out`, for a caller who has asked for RESP3 where `is_modern`.
+    /// Appends the encoded reply to `out`, in RESP3 if `is_modern`.
     pub(crate) fn write(&self, is_modern: bool, out: &mut Vec<u8>) {
         match self {
             Self::Simple(text) => line(out, b'+', text),
@@ -128,7 +128,7 @@ impl Reply {
     }
 }
 
-/// One line. Text from callers comes back in errors: it may not end the line.
+/// Writes one line. Errors may quote a client's text, so line breaks are replaced.
 fn line(out: &mut Vec<u8>, kind: u8, text: &str) {
     out.push(kind);
     out.extend(text.bytes().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
@@ -136,7 +136,7 @@ fn line(out: &mut Vec<u8>, kind: u8, text: &str) {
 }
 
 fn header(out: &mut Vec<u8>, kind: u8, length: usize) {
-    // By hand: a reply has a header for each of its items.
+    // Formatted by hand, because a reply has a header for each of its items.
     let (mut digits, mut rest) = ([0; 20], length);
     let count = length.checked_ilog10().unwrap_or(0) as usize + 1;
     for digit in digits[..count].iter_mut().rev() {
@@ -165,7 +165,7 @@ fn flat(out: &mut Vec<u8>, pairs: &[(Reply, Reply)], is_modern: bool) {
     }
 }
 
-/// A number as short as it can be, with an exponent only where many zeros would stand there.
+/// Formats a number in its shortest form, with an exponent only if it is very large or small.
 pub(crate) fn shown(number: f64) -> String {
     if number.is_infinite() {
         return if number > 0.0 { "inf".to_owned() } else { "-inf".to_owned() };
@@ -193,7 +193,7 @@ mod tests {
         (write(false), write(true))
     }
 
-    /// Each kind of answer, as older callers read it and as newer ones do.
+    /// Each kind of reply is encoded correctly in RESP2 and RESP3.
     #[test]
     fn answers_are_written() {
         let pair = || vec![(Reply::text("a"), Reply::Double(1.5))];

@@ -1,41 +1,41 @@
-//! What callers send: arrays of strings, or lines as people type them.
+//! Parses clients' commands: RESP arrays of strings, or inline commands.
 //!
-//! A command is taken apart as it arrives, so that a long one costs no more than its bytes.
+//! Commands are parsed incrementally, so that the cost of a long one is linear in its size.
 
 use crate::stop::Stop;
 use bytes::{Buf, Bytes, BytesMut};
 
-/// No command has more arguments, its name among them.
+/// The most arguments of a command, including its name.
 const ARGUMENTS_MAX: usize = 1 << 20;
 
-/// No line is longer, in bytes: what people type, and the lengths before arguments.
+/// The maximum length of an inline command or a length header, in bytes.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// Redis hears no more arguments of who has not said yet who they are, and none that is longer, in bytes. Here all of them together
-/// are no longer, nor is a line: thousands of strangers may come at once.
+/// Redis' limits before authentication: the number of arguments, and the bytes of each. Here the byte limit applies to their
+/// total and to a line, because thousands of unauthenticated clients may connect at once.
 const STRANGERS_ARGUMENTS_MAX: i64 = 10;
 const STRANGERS_BYTES_MAX: usize = 16 << 10;
 
-/// So much room is made for a read, in bytes: after `AUTH`, and before.
+/// The buffer space reserved for a read, in bytes: after `AUTH`, and before.
 const READ_BYTES: usize = 16 << 10;
 const UNAUTHENTICATED_READ_BYTES: usize = 1 << 10;
 
-/// The commands of one connection, from its bytes.
+/// Parses one connection's bytes into commands.
 #[derive(Debug)]
 pub(crate) struct Reader {
-    /// What has arrived and was not taken yet.
+    /// Bytes that were received and not yet parsed.
     pub(crate) arrived: BytesMut,
     arguments: Vec<Bytes>,
     /// How many arguments of the command are still to come.
     left: usize,
     /// The length of the next one, once it is known.
     length: Option<usize>,
-    /// The bytes of the command's arguments so far, and the most that they may be.
+    /// The total bytes of the command's arguments so far, and their limit.
     bytes: usize,
     bytes_max: usize,
 }
 
-/// What cannot be read: the connection ends with it.
+/// Malformed input, which closes the connection.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Broken(pub(crate) String);
 
@@ -54,7 +54,8 @@ impl Reader {
         &mut self.arrived
     }
 
-    /// The next command, its name first; `None` where more has to arrive. Of a caller that `is_known` more is heard than of others.
+    /// Parses the next command, name first; `None` if it is incomplete. `is_known` selects the higher limits of an
+    /// authenticated client.
     pub(crate) fn next(&mut self, is_known: bool) -> Result<Option<Vec<Bytes>>, Broken> {
         let line_bytes_max = if is_known { LINE_BYTES_MAX } else { STRANGERS_BYTES_MAX };
         loop {
@@ -109,7 +110,7 @@ impl Reader {
         }
     }
 
-    /// The next line, without its end.
+    /// Takes the next line, without its terminator.
     fn line(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Broken> {
         let seen = &self.arrived[..self.arrived.len().min(bytes_max)];
         match seen.iter().position(|byte| *byte == b'\n') {
@@ -123,24 +124,24 @@ impl Reader {
         }
     }
 
-    /// A command that was typed: words, of which some are in quotes.
+    /// Parses an inline command: words, optionally quoted.
     fn typed(&mut self, bytes_max: usize) -> Result<Option<Vec<Bytes>>, Broken> {
         let Some(line) = self.line(bytes_max)? else { return Ok(None) };
         let words = words(&line).ok_or_else(|| Broken("unbalanced quotes in request".to_owned()))?;
-        // A web page can have its visitor's browser send these.
+        // A web page can make its visitor's browser send these.
         let is_page = words
             .first()
             .is_some_and(|word| word.eq_ignore_ascii_case(b"post") || word.eq_ignore_ascii_case(b"host:"));
-        if is_page { Err(Broken("this door does not speak HTTP".to_owned())) } else { Ok(Some(words)) }
+        if is_page { Err(Broken("this port does not speak HTTP".to_owned())) } else { Ok(Some(words)) }
     }
 }
 
-/// A whole number as it stands in the protocol.
+/// Parses an integer in the protocol.
 fn number(text: &[u8]) -> Option<i64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// The words of a line; `None` where a quote is not closed.
+/// Splits a line into words; `None` if a quote is not closed.
 fn words(line: &[u8]) -> Option<Vec<Bytes>> {
     let (mut words, mut rest) = (Vec::new(), line.iter().copied().peekable());
     loop {
@@ -180,19 +181,19 @@ fn words(line: &[u8]) -> Option<Vec<Bytes>> {
     }
 }
 
-/// A whole number as commands take it: written in the one way that there is.
+/// Parses an integer argument, which must be in canonical form.
 pub(crate) fn integer(text: &[u8]) -> Result<i64, Stop> {
     let number = number(text).filter(|number| number.to_string().as_bytes() == text);
     number.ok_or(Stop::Refused("ERR value is not an integer or out of range".into()))
 }
 
-/// A number with a point, or infinity.
+/// Parses a floating-point argument, which may be infinity.
 pub(crate) fn float(text: &[u8]) -> Result<f64, Stop> {
     let number = std::str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
     number.filter(|number| !number.is_nan()).ok_or(Stop::Refused("ERR value is not a valid float".into()))
 }
 
-/// Whether an argument is this word, in any letter case.
+/// Whether an argument equals a keyword, ignoring case.
 pub(crate) fn is(argument: &[u8], word: &str) -> bool {
     argument.eq_ignore_ascii_case(word.as_bytes())
 }
@@ -238,7 +239,7 @@ mod tests {
             (b"*2\r\n$600\r\n", "expected"),
             (b"get \"a\r\n", "unbalanced quotes in request"),
             (b"get \"a\"b\r\n", "unbalanced quotes in request"),
-            (b"POST / HTTP/1.1\r\n", "this door does not speak HTTP"),
+            (b"POST / HTTP/1.1\r\n", "this port does not speak HTTP"),
             (&[b'a'; LINE_BYTES_MAX], "too big inline request"),
         ] {
             let bytes =
@@ -248,7 +249,7 @@ mod tests {
         }
     }
 
-    /// A caller that has not said who it is gets no room for more than that takes, and is told so as by Redis.
+    /// An unauthenticated client may send only small commands, and gets Redis' errors for larger ones.
     #[test]
     fn strangers_say_little() {
         let heard = |bytes: &[u8], is_known| {

@@ -1,8 +1,8 @@
-//! Reservations let a lane finish slow work on keys that other lanes change all the time.
+//! Reservations let a lane finish slow work on keys that other lanes change constantly.
 //!
-//! A lane that loses against others writes a reservation beside each contended head. Commits of other lanes are conditional on its
-//! absence, so their commands wait. A reservation only decides who goes first: every commit still checks the heads that it has read,
-//! so one that expires, is not written, or is ignored by an older node costs an attempt and nothing else.
+//! A lane that keeps conflicting writes a reservation beside each contended head. Commits of other lanes are conditional on
+//! its absence, so their commands wait. A reservation only decides who goes first: every commit still checks the heads that
+//! it has read, so a reservation that expires, is not written, or is ignored by an older node costs only an attempt.
 
 use crate::known::{At, Need, Reading};
 use crate::store::Store;
@@ -16,7 +16,7 @@ use tokio::time::sleep;
 const TTL: Duration = Duration::from_millis(1_500);
 const RENEW_INTERVAL: Duration = Duration::from_millis(400);
 
-/// How often a waiting command looks whether a reservation has ended.
+/// How often a waiting command polls for the end of a reservation.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
 /// The most heads that a lane reserves. A commit that changes more ignores the reservations of others.
@@ -72,7 +72,7 @@ impl Reservations {
         }
     }
 
-    /// Renews the reservations for as long as it is polled.
+    /// Renews the reservations for as long as the future is polled.
     pub(crate) async fn keep(&self) -> Infallible {
         let renew = |transaction: Transaction, key: &[u8]| {
             transaction.when_value(key, self.holder).put_for(key, self.holder, TTL)
@@ -89,7 +89,7 @@ impl Reservations {
         self.commit(&heads, |transaction, key| transaction.when_value(key, self.holder).delete(key)).await;
     }
 
-    /// Does `add` for the reservation of each head in one transaction; whether that has taken effect.
+    /// Applies `add` to each head's reservation in one transaction; returns whether it took effect.
     async fn commit(&self, heads: &BTreeSet<At>, add: impl Fn(Transaction, &[u8]) -> Transaction) -> bool {
         if heads.is_empty() {
             return false;

@@ -1,7 +1,8 @@
 //! Random members of hashes, sets and sorted sets, without reading the whole collection.
 //!
-//! Names are stored in the order of their hashes, so a run from a random place is a random subset. A sample is drawn from several
-//! runs that together are longer than it, which evens out the gaps between hashes and keeps neighbours from always coming together.
+//! Names are stored in the order of their hashes, so a run from a random position is a random subset. A sample is drawn from
+//! several runs that together are longer than it, which evens out the gaps between hashes and keeps neighbours from always
+//! appearing together.
 
 use crate::names::{NAMES, name_at};
 use crate::stop::Stop;
@@ -10,15 +11,15 @@ use bytes::Bytes;
 use service_recipes::draw;
 use std::collections::BTreeMap;
 
-/// A collection of up to so many members is read whole.
+/// A collection of up to this many members is read whole.
 const WHOLE_MEMBERS_MAX: usize = 128;
 
-/// The most runs of one sample, for how many members there is one, and by how many members each is longer than its share.
+/// The most runs per sample, the number of sampled members per run, and the extra members that each run reads.
 const RUNS_MAX: usize = 16;
 const RUN_SHARE_MIN: usize = 8;
 const RUN_EXTRA: usize = 16;
 
-/// Random numbers that are the same each time that a command starts over, so that it asks for the same keys.
+/// Random numbers that repeat each time a command restarts, so that it requests the same keys.
 struct ReplayableRng {
     seed: [u8; 4],
     throws: u64,
@@ -41,14 +42,15 @@ impl ReplayableRng {
     }
 }
 
-/// Names with their values: `count` different ones or all there are; below zero exactly so many, which may repeat.
+/// Samples names with their values: up to `count` distinct ones, or for a negative count exactly that many, which may
+/// repeat.
 pub(crate) fn sample(view: &mut View<'_>, of: &Collection, count: i64) -> Result<Vec<(Bytes, Bytes)>, Stop> {
     let mut dice = ReplayableRng::new(view);
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     if count >= 0 {
         return distinct(view, of, wanted.min(of.count()), &mut dice);
     }
-    // Members repeat as often as if all were at hand: each rank that is drawn stands for one member of a sample.
+    // Members repeat as often as if all were loaded: each distinct rank that is drawn maps to one sampled member.
     let mut members_by_rank = BTreeMap::new();
     let draw_member = |_| {
         let next = members_by_rank.len();
@@ -77,12 +79,12 @@ fn distinct(
     Ok(pool.into_iter().take(count).map(|(place, value)| (name_at(&place), value)).collect())
 }
 
-/// At least `count` different members from random places.
+/// Reads at least `count` distinct members from random positions.
 fn runs(view: &mut View<'_>, of: &Collection, count: usize, dice: &mut ReplayableRng) -> Result<Row, Stop> {
     let starts: Vec<[u8; 8]> =
         (0..count.div_ceil(RUN_SHARE_MIN).min(RUNS_MAX)).map(|_| dice.throw().to_be_bytes()).collect();
     let length = (count + count / 2) / starts.len() + RUN_EXTRA;
-    // All runs are asked for at once.
+    // All runs are fetched at once.
     let runs: Vec<_> = starts.iter().map(|start| run(view, of, start, length)).collect();
     let mut pool = BTreeMap::new();
     for run in runs {
@@ -94,7 +96,7 @@ fn runs(view: &mut View<'_>, of: &Collection, count: usize, dice: &mut Replayabl
     Ok(pool.into_iter().collect())
 }
 
-/// `length` members from `start` on. The first follows the last.
+/// Reads `length` members from `start` on, wrapping around at the end.
 fn run(view: &mut View<'_>, of: &Collection, start: &[u8], length: usize) -> Result<Row, Stop> {
     let mut found = view.first(of, NAMES, start, length)?;
     found.extend(view.first(of, NAMES, &[], length - found.len())?);

@@ -1,7 +1,7 @@
-//! Going through a collection, or all keys, in pieces.
+//! Cursor-based iteration over a collection or all keys.
 //!
-//! A cursor is a number: what is gone through stands in the order of numbers that are drawn from names, and the cursor is the next one.
-//! So any node goes on from any cursor, and what is there from the beginning to the end is told at least once.
+//! A cursor is a number: items are stored in the order of their names' hashes, and the cursor is the next hash. So any node
+//! can continue from any cursor, and an item that exists throughout a scan is returned at least once.
 
 use crate::names::{NAMES, name_at};
 use crate::reply::Reply;
@@ -14,7 +14,7 @@ use service_bus::matches;
 /// The longest glob pattern, in bytes. A match takes time in proportion to the pattern's length times the name's.
 const PATTERN_BYTES_MAX: usize = 1_024;
 
-/// Refuses a glob pattern that is too long.
+/// Rejects a glob pattern that is too long.
 pub(crate) fn check_pattern(pattern: &[u8]) -> Result<(), Stop> {
     match pattern.len() {
         ..=PATTERN_BYTES_MAX => Ok(()),
@@ -22,14 +22,14 @@ pub(crate) fn check_pattern(pattern: &[u8]) -> Result<(), Stop> {
     }
 }
 
-/// What a caller wants of a piece.
+/// The cursor and options of a scan command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Scan {
     pub(crate) cursor: u64,
     pub(crate) pattern: Option<Bytes>,
     pub(crate) count: usize,
     pub(crate) kind: Option<Bytes>,
-    /// Whether one of the words was said that the command knows beside.
+    /// Whether one of the command's extra flags, such as `NOVALUES`, was given.
     pub(crate) has_word: bool,
 }
 
@@ -65,12 +65,12 @@ impl Scan {
         self.pattern.as_ref().is_none_or(|pattern| matches(pattern, name))
     }
 
-    /// The answer: where to go on, and what was found.
+    /// Builds the reply: the next cursor and the items found.
     pub(crate) fn told(next: u64, found: Vec<Reply>) -> Reply {
         Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(found)])
     }
 
-    /// A piece of what is in a collection.
+    /// Scans one page of a collection.
     pub(crate) fn answer(
         &self,
         view: &mut View<'_>,
@@ -84,7 +84,7 @@ impl Scan {
         let order = |place: &[u8]| place.first_chunk::<4>().map_or(0, |order| u32::from_be_bytes(*order));
         let mut next = 0;
         if found.len() > self.count {
-            // What has the same number as the last one belongs to this piece, too.
+            // Items with the same hash as the last one belong to this page, too.
             let last = order(&found[self.count - 1].0);
             let beyond = last.checked_add(1);
             let end = beyond.map(u32::to_be_bytes);

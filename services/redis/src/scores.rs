@@ -1,4 +1,4 @@
-//! How sorted sets stand in the store: each name with its score, and the same once more in the order of the scores.
+//! The storage of sorted sets: each member has a record by name with its score, and another in an index by score.
 
 use crate::hashes::take_names;
 use crate::head::Kind;
@@ -8,13 +8,13 @@ use crate::stop::{Done, Stop};
 use crate::view::{Collection, View};
 use bytes::Bytes;
 
-/// Where names stand behind their scores.
+/// The section of the score index.
 pub(crate) const SCORES: u8 = b's';
 
-/// A name with its score.
+/// A member with its score.
 pub(crate) type Scored = (Bytes, f64);
 
-/// A score such that bytes are in the order of numbers.
+/// Encodes a score so that byte order equals numeric order.
 pub(crate) fn ordered(score: f64) -> [u8; 8] {
     let bits = if score == 0.0 { 0 } else { score.to_bits() };
     let bits = if bits >> 63 == 0 { bits | 1 << 63 } else { !bits };
@@ -26,7 +26,7 @@ pub(crate) fn score_of(bytes: &[u8]) -> f64 {
     f64::from_bits(if bits >> 63 == 1 { bits & !(1 << 63) } else { !bits })
 }
 
-/// Who stands there among the scores.
+/// Decodes a key of the score index.
 pub(crate) fn scored(place: &[u8]) -> Scored {
     (Bytes::copy_from_slice(place.get(8..).unwrap_or_default()), score_of(place))
 }
@@ -55,14 +55,14 @@ pub(crate) fn put(
     Ok(())
 }
 
-/// Takes names out of a sorted set; how many there were.
+/// Removes members from a sorted set and replies with their count.
 pub(crate) fn take(view: &mut View<'_>, set: Collection, names: &[Bytes]) -> Done {
     take_names(view, set, names, |view, set, name, score| {
         view.take(set, SCORES, &[score, &name[..]].concat());
     })
 }
 
-/// Takes out members that were read with their scores, so that none has to be looked up.
+/// Removes members whose scores are already known, without looking them up.
 pub(crate) fn take_scored(view: &mut View<'_>, mut set: Collection, members: &[Scored]) -> Result<(), Stop> {
     if members.is_empty() {
         return Ok(());
@@ -79,12 +79,12 @@ pub(crate) fn take_scored(view: &mut View<'_>, mut set: Collection, members: &[S
     Ok(())
 }
 
-/// Names with scores, as they are told.
+/// Builds a reply of members with their scores.
 pub(crate) fn with_scores(all: Vec<Scored>) -> Reply {
     Reply::Pairs(all.into_iter().map(|(name, score)| (Reply::Bulk(name), Reply::Double(score))).collect())
 }
 
-/// Has a sorted set consist of these.
+/// Replaces a key with a sorted set of these members.
 pub(crate) fn write(view: &mut View<'_>, key: &[u8], all: Vec<Scored>) -> Done {
     view.remove(key)?;
     let mut set = view.begin_collection(key, Kind::Sorted);
@@ -99,7 +99,7 @@ pub(crate) fn write(view: &mut View<'_>, key: &[u8], all: Vec<Scored>) -> Done {
 mod tests {
     use super::*;
 
-    /// Scores' bytes are in the order of the numbers, and come back.
+    /// Encoded scores sort like the numbers, and round-trip.
     #[test]
     fn scores_are_in_order() {
         let scores = [f64::NEG_INFINITY, -1.5, -1e-300, 0.0, 1e-300, 2.0, 10.0, f64::INFINITY];

@@ -1,8 +1,8 @@
 //! Lua scripts: `EVAL` and `EVAL_RO`, with the globals, conversions and error texts of Redis 7.
 //!
-//! A script sees the data as any command does. When it needs something that was not read yet, its run is discarded and starts over
-//! once that was read. So a run has no effect outside of the [`View`]: messages and log lines wait there for the commit, and the time
-//! and the random numbers are the same in every run.
+//! A script sees the data as any command does. When it needs data that was not read yet, its run is discarded and restarts
+//! after the read. So a run has no effect outside of the [`View`]: messages and log lines wait there for the commit, and the
+//! time and the random numbers are the same in every run.
 //!
 //! A script must not crash the node or run without end. The [`meter`] bounds Lua code and the libraries, `sandbox.lua` and
 //! [`pattern`] bound Lua's C functions, and [`values`] bounds what leaves Lua. A script that exceeds a limit changes nothing; one that

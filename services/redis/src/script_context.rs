@@ -1,4 +1,4 @@
-//! What scripts need beside their keys, and what they cause beside writes.
+//! Scripts' inputs other than keys, and their effects other than writes.
 //!
 //! A script may run several times before one run commits. Its inputs stay the same for all of these runs; its messages and log lines
 //! wait here, and [`crate::script_host`] sends those of the run that has committed.
@@ -25,7 +25,7 @@ const LOG_LINES_MAX: usize = 1_000;
 /// Whether a client may execute a command; `None` for an unknown one.
 type PermissionCheck = fn(&[Bytes]) -> Option<bool>;
 
-/// Something that the lane must find out before a script runs again.
+/// An input that the lane must fetch before a script runs again.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ScriptQuery {
     /// At least `count` keys of a database, from the [order](crate::place) `from` on.
@@ -34,16 +34,16 @@ pub(crate) enum ScriptQuery {
     Node(Vec<Bytes>),
 }
 
-/// All keys from some order on, as the store had them.
+/// The store's keys from some hash on.
 #[derive(Debug, Default)]
 pub(crate) struct KeyListing {
-    /// The place of each key's head, and its type.
+    /// The store key of each head, and its type.
     pub(crate) keys: BTreeMap<Vec<u8>, &'static str>,
-    /// The first order that is not listed; `None` where the listing reaches the end.
+    /// The first hash that is not listed; `None` if the listing reaches the end.
     pub(crate) next: Option<u64>,
 }
 
-/// What is the same in all runs of one attempt. Clones are cheap.
+/// The inputs that are the same in all runs of one attempt. Clones are cheap.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ScriptInputs {
     /// What the first `TIME` returns, in µs of the time of day, and the host's count of pauses when that was read.
@@ -55,14 +55,14 @@ pub(crate) struct ScriptInputs {
     pub(crate) node_replies: BTreeMap<Vec<Bytes>, Arc<Reply>>,
 }
 
-/// See the module. One serves all commands of an evaluation.
+/// The inputs and buffered output of scripts, shared by all commands of an evaluation.
 #[derive(Debug, Default)]
 pub(crate) struct ScriptContext {
     pub(crate) inputs: ScriptInputs,
     pub(crate) queries: BTreeSet<ScriptQuery>,
     /// Whether the script that is running may neither write nor publish.
     pub(crate) is_read_only: bool,
-    /// When the time of that script is up; `None` between scripts.
+    /// The running script's deadline; `None` between scripts.
     pub(crate) deadline: Option<Instant>,
     pub(crate) check_permission: Option<PermissionCheck>,
     /// What `TIME` has returned last.
@@ -72,7 +72,7 @@ pub(crate) struct ScriptContext {
     log_lines: Vec<(Level, Vec<u8>)>,
 }
 
-/// The messages and log lines before a script.
+/// The amount of buffered output before a script, for rolling it back.
 #[derive(Clone, Copy)]
 pub(crate) struct OutputMark {
     messages: usize,
@@ -104,7 +104,7 @@ impl ScriptContext {
         *self.last_time_us.insert(self.last_time_us.map_or(first_us, |last_us| last_us + 1))
     }
 
-    /// Keeps a message until the commit, and returns how many receivers it has now.
+    /// Buffers a message until the commit, and returns its current number of receivers.
     pub(crate) fn publish(&mut self, topic: Bytes, payload: Bytes) -> usize {
         let receivers = self.inputs.bus.as_ref().map_or(0, |bus| bus.receiver_count(&topic));
         self.message_bytes += topic.len() + payload.len() + MESSAGE_OVERHEAD_BYTES;

@@ -26,7 +26,7 @@ const TIME_LEAD_US_MAX: u64 = 1_000_000;
 /// Answers a command about the node.
 type NodeCommands = dyn Fn(Vec<Bytes>) -> BoxFuture<'static, Reply> + Send + Sync;
 
-/// What the scripts of a node share.
+/// The state that a node's scripts share.
 #[derive(Default)]
 pub(crate) struct ScriptHost {
     node_commands: Mutex<Option<Arc<NodeCommands>>>,

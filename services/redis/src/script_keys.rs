@@ -19,10 +19,10 @@ use std::sync::Arc;
 /// The fewest keys that are listed at once. A listing that is too short is read again at twice its length.
 const LISTED_KEYS_MIN: usize = 256;
 
-/// Greater than the place of every head.
+/// Greater than the store key of every head.
 const END: &[u8] = b"g";
 
-/// The keys of a range of orders.
+/// The keys in a range of hashes.
 struct KeyPage {
     /// Each with its type.
     keys: Vec<(Vec<u8>, &'static str)>,
@@ -52,7 +52,7 @@ pub(crate) fn dbsize(view: &mut View<'_>, _: &[Bytes]) -> Done {
     Ok(Reply::count(page(view, 0, usize::MAX)?.keys.len()))
 }
 
-/// The first key from a random order on.
+/// The first key from a random hash on.
 pub(crate) fn randomkey(view: &mut View<'_>, _: &[Bytes]) -> Done {
     let drawn = u64::from(view.luck >> (32 - ORDER_BITS));
     for start in [drawn, 0] {
@@ -89,7 +89,7 @@ pub(crate) fn flushall(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     done
 }
 
-/// Goes on after an error, so that all missing data is requested at once.
+/// Continues after an error, so that all missing data is requested at once.
 fn try_all<T>(items: impl IntoIterator<Item = T>, apply: impl FnMut(T) -> Result<(), Stop>) -> Done {
     items.into_iter().map(apply).fold(Ok(()), Result::and).map(|()| Reply::OK)
 }
@@ -110,12 +110,12 @@ fn matching(
     Ok(found)
 }
 
-/// About `count` keys from the order `from` on.
+/// Reads about `count` keys from the hash `from` on.
 fn page(view: &mut View<'_>, from: u64, count: usize) -> Result<KeyPage, Stop> {
     let (listing, start) = (listing(view, from, count)?, from_order(from));
     let (mut listed, mut last_order, mut next) = (BTreeMap::new(), None, listing.next);
     for (place, kind) in listing.keys.range(start.clone()..) {
-        // A cursor cannot point between keys of one order.
+        // A cursor cannot point between keys with the same hash.
         if listed.len() >= count && order_of(place) != last_order {
             next = order_of(place);
             break;
@@ -134,7 +134,7 @@ fn page(view: &mut View<'_>, from: u64, count: usize) -> Result<KeyPage, Stop> {
     Ok(KeyPage { keys: keys.collect(), next })
 }
 
-/// A listing that has `count` keys from the order `from` on, or all of them.
+/// A listing that has `count` keys from the hash `from` on, or all of them.
 fn listing(view: &mut View<'_>, from: u64, count: usize) -> Result<Arc<KeyListing>, Stop> {
     let db = view.db;
     let mut listings = view.script.inputs.listings.range((db, 0)..=(db, from));

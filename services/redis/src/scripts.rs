@@ -1,4 +1,4 @@
-//! The script cache and `SCRIPT`. Scripts are keys of the cluster, so every node knows what one has loaded.
+//! The script cache and `SCRIPT`. Scripts are stored as keys in the cluster, so a script loaded at one node is known to all.
 //!
 //! A node uses its copy of a script for [`LEASE`] after it last saw the key. `SCRIPT FLUSH` removes the keys and waits that long.
 
@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
-/// A script's key in database 0 is this and its SHA-1.
+/// The prefix of a script's key in database 0, followed by its SHA-1.
 const PREFIX: &str = "lua/";
 
 const LEASE: Duration = Duration::from_millis(200);
@@ -35,7 +35,7 @@ const HELP: [&str; 5] = [
     "LOAD <script>: compiles a script and stores it for all nodes.",
 ];
 
-/// See the module.
+/// A node's cache of the cluster's scripts.
 #[derive(Debug, Default)]
 pub(crate) struct Scripts(Mutex<ScriptCopies>);
 
@@ -60,7 +60,7 @@ impl Scripts {
         Ok(true)
     }
 
-    /// Answers `SCRIPT` with a subcommand.
+    /// Executes a subcommand of `SCRIPT`.
     pub(crate) async fn answer(&self, engine: &Engine, subcommand: &[u8], arguments: &[Bytes]) -> Reply {
         let (name, store) =
             (String::from_utf8_lossy(&subcommand[..subcommand.len().min(128)]), &engine.store);

@@ -1,4 +1,4 @@
-//! One connection: what it has said of itself, and what becomes of its commands.
+//! One connection's session: dispatches its commands, and handles pipelines, transactions and subscriptions.
 
 use crate::about;
 use crate::caller::Caller;
@@ -31,49 +31,50 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// So many commands that came in a row are carried out together.
+/// The most pipelined commands in one batch.
 const TOGETHER_MAX: usize = 128;
 
-/// How many are carried out together before the size of their replies is known.
+/// The size of the first batch, before the size of replies is known.
 const FIRST_BATCH_COMMANDS: usize = 16;
 
-/// Replies are sent before the next command runs once they are so many bytes, or so old. The second notices a client that has
-/// left a pipeline of slow commands behind.
+/// Replies are flushed before the next command once they reach this size or this age. The age limit detects a client that
+/// has disconnected during a pipeline of slow commands.
 pub(crate) const FLUSH_BYTES: usize = 256 << 10;
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// `CLIENT LIST` shows so many bytes of a command's name.
+/// `CLIENT LIST` shows at most this many bytes of a command's name.
 const SHOWN_NAME_BYTES_MAX: usize = 64;
 
-/// See the module.
+/// One connection's transaction, pipeline and subscription state.
 pub(crate) struct Session {
     pub(crate) caller: Caller,
     /// `Some` between `MULTI` and `EXEC`.
     queued: Option<CommandQueue>,
     watched: WatchedKeys,
-    /// How many pipelined commands are carried out together next: fewer while replies are large.
+    /// The size of the next batch of pipelined commands; smaller while replies are large.
     batch_commands: usize,
-    /// The channels that it hears, once it has asked for one.
+    /// The connection's subscriptions, created on first use.
     pub(crate) listening: Option<Listening>,
-    /// Set when the client leaves while its commands run. Those that are not committed by then are dropped.
+    /// Set when the client disconnects while its commands run. Those that are not committed by then are dropped.
     pub(crate) has_departed: Arc<AtomicBool>,
 }
 
-/// Commands of a transaction that take effect together, with their places in it, if what is watched is as it was.
+/// Commands of a transaction that apply atomically if the watched keys are unchanged, each with its index in the
+/// transaction.
 struct Row {
     watched: Vec<(At, Expect)>,
     asked: Vec<(usize, Asked)>,
-    /// `None` where the transaction takes several steps: a client that leaves must not have only some of them done.
+    /// `None` if the transaction takes several steps: a disconnect must not leave it partly executed.
     has_departed: Option<Arc<AtomicBool>>,
 }
 
-/// How a connection goes on.
+/// What the connection does next.
 pub(crate) enum Step {
     /// All commands are answered.
     Done,
     /// The replies so far have to be sent before more commands run.
     Flush,
-    /// This one waits until there is something, at most for so many ms; 0 is for ever.
+    /// This command blocks until it has data, at most for this many ms; 0 waits forever.
     Waits(Asked, u64),
     Ends,
 }
@@ -95,7 +96,7 @@ impl Session {
         &self.caller.node.engine
     }
 
-    /// Waits for messages and adds them to `out`. False where some were lost.
+    /// Waits for messages and appends them to `out`. Returns false if some were lost.
     pub(crate) async fn next_messages(&self, out: &mut Vec<u8>) -> bool {
         match &self.listening {
             Some(listening) => listening.next(self.caller.is_modern, out).await,
@@ -103,7 +104,7 @@ impl Session {
         }
     }
 
-    /// Answers commands in their order, until none is left or one has to wait.
+    /// Executes commands in order, until none is left or one must block.
     pub(crate) async fn answer(&mut self, commands: &mut VecDeque<Vec<Bytes>>, out: &mut Vec<u8>) -> Step {
         let (begun, count) = (Instant::now(), commands.len());
         if let Some(last) = commands.back() {
@@ -173,7 +174,7 @@ impl Session {
         Step::Done
     }
 
-    /// Executes `first` with the commands of its kind that follow it.
+    /// Executes `first` in a batch with the following commands that have the same effect.
     async fn execute_batch(&mut self, first: Asked, commands: &mut VecDeque<Vec<Bytes>>, out: &mut Vec<u8>) {
         let (mut batch, before) = (self.in_a_row(first, commands), out.len());
         let (name, host) = (batch[0].entry.name, &self.caller.node.host);
@@ -205,7 +206,7 @@ impl Session {
         }
     }
 
-    /// Puts a script in the place of its sum, and remembers one that is told.
+    /// Replaces a script's SHA-1 with its source, and stores a script that the command supplies.
     async fn with_script(&mut self, mut command: Vec<Bytes>) -> Result<Vec<Bytes>, Reply> {
         match self.caller.node.scripts.resolve(&self.engine().store, &mut command).await {
             // `EXEC` looks for an unknown script again: the transaction may load it.
@@ -218,7 +219,8 @@ impl Session {
         }
     }
 
-    /// Answers what is about channels, and refuses what older callers may not ask while they hear some.
+    /// Handles subscription commands, and rejects those that a subscribed RESP2 client may not send. Returns whether it
+    /// replied.
     async fn listens(&mut self, command: &[Bytes], out: &mut Vec<u8>) -> bool {
         let name = String::from_utf8_lossy(&command[0]).to_lowercase();
         if is_subscription(&name) && self.queued.is_none() && about::takes_count(&name, command.len()) {
@@ -248,7 +250,7 @@ impl Session {
         true
     }
 
-    /// Executes `SUBSCRIBE` or one of its like, which has a reply for each name.
+    /// Executes `SUBSCRIBE` or a related command, which has a reply for each name.
     async fn change_subscriptions(&mut self, command: &str, names: &[Bytes]) -> Vec<Reply> {
         if let Some(refusal) = channels::refusal(command, names) {
             return vec![refusal];
@@ -260,7 +262,7 @@ impl Session {
         replies
     }
 
-    /// A command that works on data; others are given back, and those that are wrong refused.
+    /// Validates a data command. The error holds any other command unchanged, or the reply to an invalid one.
     fn asked(&self, command: Vec<Bytes>) -> Result<Asked, Result<Vec<Bytes>, Reply>> {
         let Some(entry) = find(&command[0]) else { return Err(Ok(command)) };
         match refusal(entry, &command) {
@@ -269,14 +271,14 @@ impl Session {
         }
     }
 
-    /// A command with those that came right behind it and are of its kind.
+    /// Batches a command with the directly following ones that have the same effect.
     fn in_a_row(&self, first: Asked, commands: &mut VecDeque<Vec<Bytes>>) -> Vec<Asked> {
         let (db, effect) = (self.caller.db, first.entry.effect);
         let mut size = BatchSize::default();
         size.add(&first.words);
         let mut row = vec![first];
         while row.len() < self.batch_commands && commands.front().is_some_and(|next| size.add(next)) {
-            // What is wrong is refused in its turn, and a script remembered.
+            // An invalid command or a script ends the batch, and is handled in its turn.
             let next = commands.front().and_then(|next| {
                 let entry = find(&next[0])?;
                 (entry.effect == effect && !entry.name.starts_with("eval") && refusal(entry, next).is_none())
@@ -391,7 +393,7 @@ impl Session {
         Reply::Array(told.into_iter().map(|(_, reply)| reply).collect())
     }
 
-    /// Carries out a transaction's commands on data, at one moment; false where a key has changed that was watched.
+    /// Executes a transaction's data commands atomically; false if a watched key has changed.
     async fn carry_out(&self, row: &mut Row, told: &mut Vec<(usize, Reply)>) -> bool {
         let (places, asked): (Vec<usize>, Vec<Asked>) = std::mem::take(&mut row.asked).into_iter().unzip();
         let watched = std::mem::take(&mut row.watched);
@@ -427,7 +429,7 @@ impl Session {
         Ok(Reply::OK)
     }
 
-    /// Answers what is about the connection, the node, or all keys.
+    /// Executes a command about the connection, the node, or all keys.
     async fn about(&mut self, command: Vec<Bytes>) -> Reply {
         match self.try_about(&command).await {
             Ok(reply) => reply,
@@ -465,7 +467,7 @@ impl Session {
                 self.caller.node.bus.propagated().await;
                 Ok(Reply::Simple("RESET".into()))
             }
-            // Only in a transaction, which has one place for the replies.
+            // Reached only in a transaction, which has one slot for the replies.
             (name, _) if is_subscription(name) && about::takes_count(name, command.len()) => {
                 let replies = self.change_subscriptions(name, arguments).await;
                 Ok(<[Reply; 1]>::try_from(replies).map_or_else(Reply::Array, |[reply]| reply))
@@ -491,7 +493,7 @@ impl Session {
                 for db in self.engine().store.all(&self.caller.node.host) {
                     match walk::remove_all(&db).await {
                         Ok(()) => {}
-                        // Nobody has used it yet.
+                        // The database has not been used yet.
                         Err(Error::Rejected { code: client::Code::UnknownSpace, .. }) => {}
                         Err(error) => return Ok(failed(&error)),
                     }
@@ -503,7 +505,7 @@ impl Session {
     }
 }
 
-/// What is wrong with a command as it stands.
+/// The error reply for a wrong number of arguments or a key that is too long.
 fn refusal(entry: &Entry, command: &[Bytes]) -> Option<Reply> {
     if !takes(entry.arity, command.len()) {
         return Some(about::wrong_count(&command[0]));
@@ -514,7 +516,7 @@ fn refusal(entry: &Entry, command: &[Bytes]) -> Option<Reply> {
     }
 }
 
-/// How long a command waits where there is nothing yet, in ms, 0 for ever; `None` where it does not.
+/// A command's blocking timeout in ms, 0 for none; `None` if it does not block.
 fn patience(asked: &Asked) -> Result<Option<u64>, Stop> {
     let arguments = asked.arguments();
     let seconds = match asked.entry.name {
@@ -526,7 +528,7 @@ fn patience(asked: &Asked) -> Result<Option<u64>, Stop> {
     match seconds {
         Some(seconds) if seconds < 0.0 => refused("ERR timeout is negative"),
         Some(seconds) if seconds.is_finite() && seconds < 1e15 => {
-            // Less than a ms is not for ever.
+            // Round up, because 0 means no timeout.
             let ms = (seconds * 1_000.0).ceil();
             Ok(Some(ms as u64))
         }

@@ -1,4 +1,4 @@
-//! Sets of names.
+//! Set commands.
 
 use crate::hashes::{count_to_draw, take_names};
 use crate::head::Kind;
@@ -18,7 +18,7 @@ pub(crate) fn all(view: &mut View<'_>, key: &[u8]) -> Result<BTreeSet<Bytes>, St
     Ok(view.first(&set, NAMES, &[], usize::MAX)?.into_iter().map(|(place, _)| name_at(&place)).collect())
 }
 
-/// Adds names to a set; how many are new.
+/// Adds members to a set; returns how many are new.
 fn add(view: &mut View<'_>, key: &[u8], names: &[Bytes]) -> Result<usize, Stop> {
     let places = names.iter().map(|name| placed(name)).collect::<Result<BTreeSet<_>, _>>()?;
     let mut set = view.open_or_begin(key, Kind::Set)?;
@@ -37,7 +37,7 @@ fn add(view: &mut View<'_>, key: &[u8], names: &[Bytes]) -> Result<usize, Stop> 
     Ok(new)
 }
 
-/// Has a set consist of these names.
+/// Replaces a key with a set of these members.
 fn write(view: &mut View<'_>, key: &[u8], names: &[Bytes]) -> Done {
     view.remove(key)?;
     let mut set = view.begin_collection(key, Kind::Set);
@@ -140,7 +140,7 @@ pub(crate) fn srandmember(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     Ok(if count.is_some() { Reply::bulks(drawn) } else { Reply::maybe(drawn.into_iter().next()) })
 }
 
-/// What is made of several sets.
+/// How several sets are combined.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Of {
     Inter,
@@ -192,7 +192,7 @@ pub(crate) fn sdiffstore(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     stored(view, arguments, Of::Diff)
 }
 
-/// The `LIMIT` behind keys that are only counted; 0 for none.
+/// Parses the `LIMIT` option of `SINTERCARD` and `ZINTERCARD`; an argument of 0 means no limit.
 pub(crate) fn limit(options: &[Bytes]) -> Result<usize, Stop> {
     match options {
         [] => Ok(usize::MAX),

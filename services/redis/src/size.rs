@@ -18,14 +18,14 @@ const BYTES_MAX: usize = 16 << 20;
 /// The most bytes under one hash tag: a shard's part of a transaction is one log entry.
 pub(crate) const TAG_BYTES_MAX: usize = 1_500_000;
 
-/// About what a change and a condition take in a log entry beside key and value, in bytes.
+/// The approximate overhead of a change and of a condition in a log entry, in bytes.
 const CHANGE_BYTES: usize = 6;
 const CONDITION_BYTES: usize = 16;
 
-/// A new collection with more records is written ahead of the commit, in pieces of so many.
+/// A new collection with more records is written ahead of the commit, in chunks of this size.
 pub(crate) const PIECE_CHANGES_MAX: usize = 1_000;
 
-/// Where a commit is too large as a whole, collections with more changed bytes than this are written anew.
+/// If a commit is too large as a whole, collections with more changed bytes than this are rewritten.
 const RENEWED_BYTES_MIN: usize = 32 << 10;
 
 const TOO_LARGE_TEXT: &str = "ERR too large for one atomic step, nothing was written: the limits are 100000 keys, \
@@ -34,7 +34,7 @@ const TOO_LARGE_TEXT: &str = "ERR too large for one atomic step, nothing was wri
 /// The reply to each command of a unit that exceeds the limits.
 pub(crate) const TOO_LARGE: Reply = Reply::Error(Cow::Borrowed(TOO_LARGE_TEXT));
 
-/// Refuses a command with too many keys before it reads or changes one.
+/// Rejects a command with too many keys before it reads or changes one.
 pub(crate) fn check_keys(count: usize) -> Result<(), Stop> {
     if count > KEYS_MAX { refused(TOO_LARGE_TEXT) } else { Ok(()) }
 }
@@ -46,7 +46,7 @@ pub(crate) enum CommitPlan {
     Commit {
         ahead: BTreeSet<At>,
     },
-    /// They may fit if the collections with these heads are written anew.
+    /// They may fit if the collections with these heads are rewritten.
     Renew(BTreeSet<At>),
     TooLarge,
 }
@@ -83,7 +83,7 @@ impl CommitPlan {
     }
 }
 
-/// What a commit carries.
+/// The size of a commit, by hash tag and by collection.
 #[derive(Default)]
 struct CommitSize<'a> {
     changes: usize,
@@ -152,7 +152,7 @@ fn is_below(base: &At, at: &At) -> bool {
     base.0 == at.0 && at.1.starts_with(&base.1)
 }
 
-/// What decides the shard of a key of the store: from its first `{` to before the next `}`.
+/// The hash tag of a store key: from its first `{` to before the next `}`.
 fn tag(key: &[u8]) -> &[u8] {
     let rest = &key[key.iter().position(|byte| *byte == b'{').unwrap_or_default()..];
     &rest[..rest.iter().position(|byte| *byte == b'}').unwrap_or(rest.len())]

@@ -1,4 +1,4 @@
-//! `SORT`: what is in a list or a set in an order, also one that stands in other keys.
+//! `SORT`: sorts the items of a list or set, optionally by the values of other keys.
 
 use crate::head::{Head, Kind, What};
 use crate::lists;
@@ -10,7 +10,7 @@ use crate::stop::{Done, Stop, WRONG_KIND, refused, syntax};
 use crate::view::View;
 use bytes::Bytes;
 
-/// The items in the collection's own order or its reverse: at most so many, after so many others.
+/// Reads items in the collection's own order or its reverse, by offset and count.
 fn items(
     view: &mut View<'_>,
     key: &Bytes,
@@ -38,7 +38,7 @@ fn items(
     }
 }
 
-/// What stands at the key that a pattern makes of an item: `weight_*`, or `object_*->field`.
+/// Reads the value at the key that a pattern forms from an item: `weight_*`, or `object_*->field`.
 fn looked_up(view: &mut View<'_>, pattern: &[u8], item: &Bytes) -> Result<Option<Bytes>, Stop> {
     if pattern == b"#" {
         return Ok(Some(item.clone()));
@@ -105,9 +105,9 @@ fn sort_with(view: &mut View<'_>, arguments: &[Bytes], allows_store: bool) -> Do
             _ => return syntax(),
         }
     }
-    // A pattern without a star says that the order does not matter.
+    // A pattern without a star disables sorting.
     let mut is_sorted = by.is_none_or(|pattern| pattern.contains(&b'*'));
-    // A set has no order of its own, so Redis sorts it all the same for a script and for `STORE`.
+    // A set has no order of its own, so Redis sorts it anyway for a script and for `STORE`.
     if !is_sorted
         && (view.script.is_running() || into.is_some())
         && matches!(view.open(&arguments[0], Kind::Set), Ok(Some(_)))

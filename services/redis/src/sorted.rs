@@ -1,4 +1,4 @@
-//! Sorted sets: names with scores, and the same once more in the order of the scores.
+//! Sorted set commands.
 
 use crate::hashes::random_members;
 use crate::head::Kind;
@@ -54,7 +54,7 @@ pub(crate) fn zadd(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
         },
         false => view.open_or_begin(&arguments[0], Kind::Sorted)?,
     };
-    // All that has to be read is asked for at once.
+    // Collect first, so that all missing records are fetched at once.
     let read: Vec<_> = pairs.iter().map(|(_, name)| score(view, &set, name)).collect();
     read.into_iter().try_for_each(|score| score.map(drop))?;
     let (mut new, mut changed, mut last) = (0, 0, None);
@@ -136,7 +136,7 @@ fn rank(view: &mut View<'_>, arguments: &[Bytes], is_backwards: bool) -> Done {
     })
 }
 
-/// How many members stand before `place`. It counts towards both ends, until it reaches the nearer one.
+/// Counts the members before `place`. It reads towards both ends until it reaches the nearer one.
 fn count_before(view: &mut View<'_>, set: &Collection, place: &[u8]) -> Result<usize, Stop> {
     let mut most = 64;
     loop {
@@ -251,7 +251,7 @@ pub(crate) fn zscan(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     })
 }
 
-/// How scores of one name in several sets become one.
+/// How a member's scores in several sets are aggregated.
 #[derive(Clone, Copy)]
 enum Sum {
     Added,
@@ -259,7 +259,7 @@ enum Sum {
     Max,
 }
 
-/// The members of a set or a sorted set; those of a set count as 1.
+/// The members of a set or a sorted set; those of a set have the score 1.
 fn members(view: &mut View<'_>, key: &[u8]) -> Result<Vec<Scored>, Stop> {
     match view.open(key, Kind::Sorted) {
         Err(Stop::Refused(_)) => Ok(sets::all(view, key)?.into_iter().map(|name| (name, 1.0)).collect()),
@@ -299,7 +299,7 @@ fn combined(view: &mut View<'_>, arguments: &[Bytes], of: Of) -> Result<(Vec<Sco
     }
     let sets: Vec<_> = keys.iter().map(|key| members(view, key)).collect();
     let sets = sets.into_iter().collect::<Result<Vec<_>, _>>()?;
-    // Infinities of both signs, and nothing of infinity, make zero.
+    // The sum of opposite infinities, and zero times infinity, count as zero.
     let number = |score: f64| if score.is_nan() { 0.0 } else { score };
     let mut all = BTreeMap::<Bytes, (f64, usize)>::new();
     for (at, (set, weight)) in sets.into_iter().zip(weights).enumerate() {

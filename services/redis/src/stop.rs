@@ -1,23 +1,23 @@
-//! Why a command does not come to its end.
+//! The ways in which a command ends without a result.
 
 use crate::reply::Reply;
 use std::borrow::Cow;
 
-/// See the module.
+/// Why a command did not complete.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Stop {
-    /// Something has to be read first: what, is in the [view](crate::view::View).
+    /// Data must be read first; the [view](crate::view::View) records which.
     Missing,
-    /// The caller is told so.
+    /// The client receives this error.
     Refused(Cow<'static, str>),
 }
 
-/// What a command comes to.
+/// The result of a command.
 pub(crate) type Done = Result<Reply, Stop>;
 
 pub(crate) const WRONG_KIND: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
-/// The arguments make no sense.
+/// The error for invalid arguments.
 pub(crate) fn syntax<T>() -> Result<T, Stop> {
     refused("ERR syntax error")
 }

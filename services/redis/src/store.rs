@@ -1,4 +1,4 @@
-//! The cluster's keys as this door uses them: a space for each database.
+//! The Redis service's access to the cluster's keys, with a space for each database.
 
 use crate::known::{At, Known, Need, Reading};
 use crate::reply::Reply;
@@ -11,23 +11,23 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// No key goes by itself after a longer time, in ms; those that are to last longer are taken out by the [sweep](crate::sweep).
+/// The longest TTL given to the store, in ms; the [sweep](crate::sweep) removes keys that expire later.
 const TTL_MS_MAX: u64 = 300 * 24 * 3_600 * 1_000;
 
-/// The most reads of one command that are under way at a time. All services of a node share the client's places.
+/// The most reads of one command in flight. All services of a node share the client's request slots.
 const CONCURRENT_READS_MAX: usize = 1_024;
 
-/// The bytes of a page where more than [`PAGE_RECORDS`] records are needed.
+/// The page size in bytes if more than [`PAGE_RECORDS`] records are needed.
 const LARGE_PAGE_BYTES: u32 = 1 << 20;
 
-/// See the module. Clones are cheap and the same.
+/// A client for each database. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
     databases: Arc<[(String, Client)]>,
 }
 
 impl Store {
-    /// So many databases in spaces that are named after the service.
+    /// Opens this many databases, in spaces named after the service.
     pub(crate) fn new(host: &Host, databases: u16) -> Self {
         let space = |db: u16| match db {
             0 => host.name().to_owned(),
@@ -37,7 +37,7 @@ impl Store {
         Self { databases: (0..databases).map(database).collect() }
     }
 
-    /// The databases for who only looks after them: they are not there before somebody uses them.
+    /// Clients for maintenance, which do not create the space of an unused database.
     pub(crate) fn all(&self, host: &Host) -> Vec<Client> {
         self.databases.iter().map(|(name, _)| host.client().space(name)).collect()
     }
@@ -51,7 +51,7 @@ impl Store {
         &self.databases[usize::from(db)].1
     }
 
-    /// Reads all that is needed, at the same time.
+    /// Fetches all requested reads concurrently into the cache.
     ///
     /// # Errors
     /// Those of the client.
@@ -60,7 +60,7 @@ impl Store {
         Ok(())
     }
 
-    /// The readings that [`read`](Self::read) learns.
+    /// Fetches the results that [`read`](Self::read) caches.
     ///
     /// # Errors
     /// Those of the client.
@@ -76,8 +76,8 @@ impl Store {
         Ok(readings)
     }
 
-    /// A row of up to [`PAGE_RECORDS`] is read as one page, which shows one moment, and may end early where values are large: most
-    /// of such a row is read ahead on a guess, and a command that needs more asks again.
+    /// A range of up to [`PAGE_RECORDS`] is read as one consistent page, which may end early if values are large: most of
+    /// such a range is speculative read-ahead, and a command that needs more reads again.
     async fn fetch_one(&self, need: Need) -> Result<Reading, Error> {
         let limit = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let mut records = Vec::new();
@@ -115,7 +115,7 @@ impl Store {
         Ok(Reading::Row(need, records, is_cut))
     }
 
-    /// The heads that are no longer as they were read.
+    /// The heads that have changed since they were read.
     ///
     /// # Errors
     /// Those of the client.
@@ -132,7 +132,7 @@ impl Store {
         Ok(changed.collect())
     }
 
-    /// Reads heads at one moment. The store holds them for that if they change all the time.
+    /// Reads heads atomically. The store locks them for that if they change constantly.
     ///
     /// # Errors
     /// Those of the client.
@@ -149,7 +149,7 @@ impl Store {
         Ok(known)
     }
 
-    /// Adds a change to a transaction whose keys are in the database `db`, which is that of the change afterwards.
+    /// Adds a change to a transaction. `db` tracks the transaction's current database, and becomes that of the change.
     pub(crate) fn put(
         &self,
         transaction: Transaction,
@@ -169,7 +169,7 @@ impl Store {
         }
     }
 
-    /// Has a transaction go on in another database.
+    /// Switches a transaction to another database.
     pub(crate) fn turn(&self, transaction: Transaction, db: &mut u16, to: u16) -> Transaction {
         if *db == to {
             return transaction;
@@ -188,7 +188,7 @@ fn append(records: &mut Vec<Record>, mut page: Vec<Record>) {
     }
 }
 
-/// What a caller hears where the cluster could not do it.
+/// The error reply for a failed request to the cluster.
 pub(crate) fn failed(error: &Error) -> Reply {
     Reply::Error(error_text(error))
 }

@@ -1,4 +1,4 @@
-//! Streams: entries that are only ever added at the end, each under an id that says when.
+//! Stream commands: append-only entries, each with a time-based id.
 
 use crate::head::Kind;
 use crate::lists::count_of;
@@ -9,12 +9,12 @@ use crate::view::{Collection, Direction, Row, View};
 use bytes::{Buf, Bytes};
 use std::fmt;
 
-/// Where entries stand in their stream.
+/// The section of a stream's entries.
 pub(crate) const ENTRIES: u8 = b'e';
 
 const BAD_ID: &str = "ERR Invalid stream ID specified as stream command argument";
 
-/// An entry's id: the time in ms, and a number among those of one ms.
+/// An entry's id: the time in ms, and a sequence number within that ms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Id(pub(crate) u64, pub(crate) u64);
 
@@ -36,7 +36,7 @@ impl Id {
         Self((bits >> 64) as u64, bits as u64)
     }
 
-    /// The next one; there is none after the last.
+    /// The next id; `None` after the highest.
     pub(crate) fn next(self) -> Option<Self> {
         match self.1.checked_add(1) {
             Some(number) => Some(Self(self.0, number)),
@@ -51,7 +51,7 @@ impl Id {
         }
     }
 
-    /// An id as callers write it; where only the time is said, with that number.
+    /// Parses an id; `number` is the sequence number if the id has only a time.
     pub(crate) fn read(argument: &[u8], number: u64) -> Result<Self, Stop> {
         let part = |text: &str| text.parse::<u64>().or_else(|_| refused(BAD_ID));
         let Ok(text) = std::str::from_utf8(argument) else { return refused(BAD_ID) };
@@ -66,7 +66,7 @@ impl Id {
     }
 }
 
-/// The end of a range: `-`, `+`, an id, or `(` and an id that does not belong to it.
+/// Parses a range's bound: `-`, `+`, an id, or `(` and an excluded id.
 pub(crate) fn bound(argument: &[u8], is_first: bool) -> Result<Id, Stop> {
     let open = |id: Option<Id>| match id {
         Some(id) => Ok(id),
@@ -99,7 +99,7 @@ impl Collection {
         &mut self.many.more[2]
     }
 
-    /// The highest id that was removed by its name.
+    /// The highest id that was deleted explicitly.
     pub(crate) fn removed_id(&self) -> Id {
         Id(self.many.more[3], self.many.more[4])
     }
@@ -114,7 +114,7 @@ fn written(fields: &[Bytes]) -> Bytes {
     bytes.into()
 }
 
-/// An entry as it is told: its id, and its fields with their values.
+/// Builds an entry's reply: its id, and its fields with their values.
 pub(crate) fn entry(place: &[u8], mut bytes: Bytes) -> Reply {
     let mut fields = Vec::new();
     while bytes.len() >= 4 {
@@ -124,13 +124,13 @@ pub(crate) fn entry(place: &[u8], mut bytes: Bytes) -> Reply {
     Reply::Array(vec![Id::at(place).reply(), Reply::bulks(fields)])
 }
 
-/// How a stream is kept short.
+/// The options for trimming a stream.
 #[derive(Clone, Copy, Debug)]
 struct Trim {
     to: To,
-    /// Whether a few more may stay: then some are removed at once, and none the next times.
+    /// Whether trimming is approximate (`~`): entries are then removed in whole blocks.
     is_about: bool,
-    /// No more are removed than so many.
+    /// The most entries to remove.
     most: usize,
 }
 
@@ -140,13 +140,13 @@ enum To {
     From(Id),
 }
 
-/// So many more may stay than were asked for.
+/// The block size of approximate trimming, in entries.
 const ABOUT: usize = 100;
 
 /// The most entries that `~` removes without `LIMIT`, as in Redis.
 const ABOUT_LIMIT_DEFAULT: usize = 100 * ABOUT;
 
-/// `MAXLEN 100`, `MINID ~ 5-0 LIMIT 10`, and what follows.
+/// Parses options such as `MAXLEN 100` or `MINID ~ 5-0 LIMIT 10`, and returns the remaining arguments.
 fn trim(arguments: &[Bytes]) -> Result<(Option<Trim>, &[Bytes]), Stop> {
     let (is_length, rest) = match arguments {
         [word, rest @ ..] if is(word, "MAXLEN") => (true, rest),
@@ -183,7 +183,7 @@ fn trim(arguments: &[Bytes]) -> Result<(Option<Trim>, &[Bytes]), Stop> {
 
 fn trimmed(view: &mut View<'_>, stream: &mut Collection, trim: Trim) -> Result<usize, Stop> {
     let length = stream.count();
-    // All of them may always go.
+    // Removing all entries needs no rounding.
     let rounded = |count: usize| if trim.is_about && count < length { count / ABOUT * ABOUT } else { count };
     let old = match trim.to {
         To::Length(kept) => {
@@ -286,7 +286,7 @@ pub(crate) fn xdel(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     Ok(Reply::count(count))
 }
 
-/// Entries from one id to another, at most `count`, with their places.
+/// Reads at most `count` entries in a range of ids, with their keys.
 pub(crate) fn entries(
     view: &mut View<'_>,
     stream: &Collection,
@@ -295,13 +295,13 @@ pub(crate) fn entries(
     direction: Direction,
 ) -> Result<Row, Stop> {
     let end = to.min(stream.last_id()).next().map(Id::place);
-    // Right behind the id before, so that the view sees a row that goes on and reads further ahead.
+    // Start right after the previous id, so that the view detects a sequential scan and reads further ahead.
     let start = from.before().map(|before| [&before.place()[..], &[0]].concat()).unwrap_or_default();
     let names = (&start[..], end.as_ref().map(|end| &end[..]));
     view.range(stream, ENTRIES, names, count.min(stream.count()), direction)
 }
 
-/// The count behind a range.
+/// Parses the `COUNT` option of a range.
 fn count(options: &[Bytes]) -> Result<usize, Stop> {
     match options {
         [] => Ok(usize::MAX),
@@ -334,14 +334,14 @@ pub(crate) fn xrevrange(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     Ok(told(entries(view, &stream, (from, to), count, Direction::Descending)?))
 }
 
-/// What `XREAD` and `XREADGROUP` ask for.
+/// The arguments of `XREAD` and `XREADGROUP`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Read {
     /// The group and the consumer.
     pub(crate) group: Option<(Bytes, Bytes)>,
     pub(crate) count: Option<usize>,
     pub(crate) needs_no_answer: bool,
-    /// How long to wait where there is nothing, in ms; 0 for ever.
+    /// How long to block if there are no entries, in ms; 0 waits forever.
     pub(crate) block_ms: Option<u64>,
     pub(crate) streams: Vec<(Bytes, Bytes)>,
 }
@@ -393,7 +393,7 @@ pub(crate) fn xread(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let mut told = Vec::new();
     for ((key, after), stream) in read.streams.iter().zip(streams) {
         let stream = stream?;
-        // Only what comes from now on: there is nothing yet.
+        // `$` selects only future entries.
         if &**after == b"$" {
             continue;
         }
@@ -408,7 +408,7 @@ pub(crate) fn xread(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     Ok(if told.is_empty() { Reply::NoArray } else { Reply::Named(told) })
 }
 
-/// The arguments of an `XREAD` that waits, with the ids that `$` stands for now.
+/// The arguments of a blocking `XREAD`, with each `$` replaced by the stream's last id.
 pub(crate) fn from_now(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let read = Read::of(arguments)?;
     let keys = read.streams.len();

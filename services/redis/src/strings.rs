@@ -1,4 +1,4 @@
-//! Strings, and the numbers in them.
+//! String, counter and bit commands.
 
 use crate::deadline;
 use crate::head::{Head, What};
@@ -9,7 +9,7 @@ use crate::stop::{Done, Stop, refused, syntax};
 use crate::view::View;
 use bytes::Bytes;
 
-/// No string is longer, in bytes: with its head it is one value of the store.
+/// The maximum length of a string, in bytes: with its head it is one value of the store.
 pub(crate) const TEXT_BYTES_MAX: usize = (1 << 20) - 16;
 
 fn within(length: usize) -> Result<usize, Stop> {
@@ -21,7 +21,7 @@ fn within(length: usize) -> Result<usize, Stop> {
     }
 }
 
-/// The time that an option such as `EX 10` says, in ms of cluster time; `None` where the option is no such one.
+/// Parses an option such as `EX 10` into a deadline in ms of cluster time; `None` for any other option.
 pub(crate) fn time(
     view: &mut View<'_>,
     option: &[u8],
@@ -48,7 +48,7 @@ pub(crate) fn get(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     Ok(Reply::maybe(view.text(&arguments[0])?.map(|(text, _)| text)))
 }
 
-/// Whether `SET` with these arguments needs nothing of what was there before.
+/// Whether `SET` with these arguments is independent of the previous value.
 pub(crate) fn is_blind(arguments: &[Bytes]) -> bool {
     arguments.len() == 2
 }
@@ -192,7 +192,7 @@ pub(crate) fn msetnx(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     Ok(Reply::Integer(1))
 }
 
-/// Changes a string, and leaves the time that it has.
+/// Updates a string and keeps its expiry.
 fn change<T>(
     view: &mut View<'_>,
     key: &[u8],
@@ -219,7 +219,7 @@ pub(crate) fn strlen(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     Ok(Reply::count(view.text(&arguments[0])?.map_or(0, |(text, _)| text.len())))
 }
 
-/// Where a range of places lies that may be counted from the end; `None` where it is empty.
+/// Resolves an inclusive range whose indexes may count from the end; `None` if it is empty.
 pub(crate) fn range(from: i64, to: i64, length: usize) -> Option<(usize, usize)> {
     let length = i64::try_from(length).unwrap_or(i64::MAX);
     let place = |at: i64| if at < 0 { at.saturating_add(length) } else { at };
@@ -283,7 +283,7 @@ pub(crate) fn decrby(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     }
 }
 
-/// The sum of a number that was written and another; of 16 digits, so that 0.1 and 0.2 are 0.3.
+/// Adds to a stored number, rounding to 16 digits so that 0.1 plus 0.2 is 0.3.
 pub(crate) fn sum(before: Option<&Bytes>, by: &[u8], what: &'static str) -> Result<String, Stop> {
     let by = float(by)?;
     let before = before.map_or(Ok(0.0), |before| float(before)).or_else(|_| refused(what))?;
@@ -335,7 +335,7 @@ pub(crate) fn setbit(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     Ok(Reply::Integer(before.into()))
 }
 
-/// The bits that a range of bytes or bits covers: from one up to before another.
+/// The half-open range of bits that a range of bytes or bits covers.
 fn bits(text: &[u8], range_of: &[Bytes]) -> Result<Option<(usize, usize)>, Stop> {
     let all = 8 * text.len();
     let (from, to, by_bits) = match range_of {
@@ -387,7 +387,7 @@ pub(crate) fn bitpos(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     let Some((from, to)) = bits(&text, &arguments[2..])? else { return Ok(Reply::Integer(-1)) };
     match (from..to).find(|bit| is_set(&text, *bit) == wanted) {
         Some(bit) => Ok(Reply::count(bit)),
-        // Behind a string there are zeros, unless an end was said.
+        // A string counts as padded with zeros, unless the range has an explicit end.
         None if !wanted && arguments.len() < 4 => Ok(Reply::count(to)),
         None => Ok(Reply::Integer(-1)),
     }

@@ -1,15 +1,15 @@
-//! What collections leave behind: it is removed by and by, by one node at a time.
+//! Garbage collection of collections' leftover items. One node at a time runs it in the background.
 //!
-//! Removing a key takes its head away, and nobody finds what was in it any more. A marker says that it is to be removed, and from when on.
-//! A string that takes a collection's place leaves no marker, so that it need not look at what stood there: once in a while
-//! all keys are gone through for such leftovers.
+//! Removing a key deletes its head, which makes its items unreachable. A marker records that they must be removed, and when.
+//! A string that replaces a collection leaves no marker, so that it need not read the previous value; a periodic scan of all
+//! keys finds such leftovers.
 //!
-//! Many items that are popped from the left of a list stay in the store at first, with a marker. A push may use their places again,
-//! so the sweep deletes each on condition that it is unchanged since before it read the head.
+//! When many items are popped from the left of a list, they stay in the store at first, with a marker. A push may reuse
+//! their keys, so the sweep deletes each on condition that it is unchanged since before the sweep read the head.
 //!
-//! The sweep may sleep anywhere and wake with old information, and so may a writer. So it removes items only once their
-//! collection can never stand at its key again. It deletes an expired head first, on condition that the head is unchanged, which
-//! makes a late `PERSIST` or `EXPIRE` fail. And it claims a marker first, which makes the late commit of a
+//! The sweep may be paused anywhere and resume with stale information, and so may a writer. So it removes items only once
+//! their collection can never become visible again. It deletes an expired head first, on condition that the head is
+//! unchanged, which makes a late `PERSIST` or `EXPIRE` fail. And it claims a marker first, which makes the late commit of a
 //! [written-ahead](crate::lane) collection fail.
 
 use crate::head::{Head, Kind, What};
@@ -25,25 +25,25 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-/// How often markers are looked for, and leftovers without one.
+/// The intervals of the check for markers, and of the full scan for leftovers without one.
 const PACE: Duration = Duration::from_secs(5);
 const ROUND: Duration = Duration::from_secs(3_600);
 
-/// The pause between two pages of a round.
+/// The delay between two pages of a full scan.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What may belong to a transaction under way is left alone, in ms.
+/// Data younger than this, in ms, may belong to a transaction in flight and is left alone.
 const YOUNG_MS: u64 = 7_200_000;
 
-/// So many keys are removed at once.
+/// The most keys deleted in one transaction.
 const AT_ONCE: usize = 500;
 
-/// So many markers are claimed at once.
+/// The most markers claimed in one transaction.
 const CLAIMED_MARKERS_MAX: usize = 64;
 
-/// The sweep of so many databases. It starts anew after a pause.
+/// The task that sweeps this many databases. It restarts after a pause.
 pub(crate) fn task(databases: u16) -> Task {
-    // Outside the task, so that its restarts do not put the round off for ever.
+    // Outside the task, so that restarts do not postpone the full scan forever.
     let last_round = Arc::new(Mutex::new(Instant::now()));
     Task::on_one_node("sweep", move |host| {
         let last_round = last_round.clone();
@@ -54,11 +54,11 @@ pub(crate) fn task(databases: u16) -> Task {
 async fn sweep(host: Host, databases: u16, last_round: &mut Instant) -> Result<(), Failure> {
     let databases = Store::new(&host, databases).all(&host);
     loop {
-        // Read before the markers, so that a round removes nothing whose marker was not claimed.
+        // Read before the markers, so that a full scan removes nothing whose marker was not claimed.
         let round_time = if last_round.elapsed() > ROUND { Some(host.time().await?) } else { None };
         for keys in &databases {
             let is_complete = match follow_markers(keys).await {
-                // Nobody has used this database yet.
+                // The database has not been used yet.
                 Err(Error::Rejected { code: Code::UnknownSpace, .. }) => continue,
                 done => done?,
             };
@@ -73,7 +73,7 @@ async fn sweep(host: Host, databases: u16, last_round: &mut Instant) -> Result<(
     }
 }
 
-/// Handles the markers that are due. False where one changed meanwhile, and some are left for the next time.
+/// Processes the markers that are due. Returns false if one changed meanwhile, leaving some for the next pass.
 async fn follow_markers(keys: &Client) -> Result<bool, Error> {
     let mut markers = keys.scan(Range::prefix(MARKERS));
     while let Some(page) = markers.next_page().await? {
@@ -107,7 +107,7 @@ fn unchanged(record: &Record) -> Expect {
     Expect::Exactly { version: record.version, revision: record.revision }
 }
 
-/// Removes a collection's items; only those that were popped, if it stands at its key and has not expired.
+/// Removes a collection's items, or only the popped ones if it is still live at its key.
 async fn remove_if_dead(keys: &Client, place: &[u8], id: u64, time: ClusterTime) -> Result<(), Error> {
     let is_own = |head: &Head| matches!(&head.what, What::Many(many) if many.id == id);
     while let Some(value) = keys.get(place).await?
@@ -154,7 +154,7 @@ async fn remove_popped(keys: &Client, place: &[u8], id: u64, mut until: Vec<u8>)
         let removal = records.iter().fold(keys.transaction(), |removal, record| {
             removal.when(&record.key, unchanged(record)).delete(&record.key)
         });
-        // Where a push was faster, the next page shows what is left.
+        // After a conflict with a push, the next page shows what is left.
         removal.commit().await?;
     }
 }
@@ -176,7 +176,7 @@ async fn gone(keys: &Client, names: &[Bytes]) -> Result<(), Error> {
     removal.commit().await.map(drop)
 }
 
-/// Looks for what no marker tells of.
+/// Scans all keys for leftovers that have no marker.
 async fn go_round(keys: &Client, time: ClusterTime) -> Result<(), Error> {
     let mut from = Vec::new();
     loop {
@@ -194,7 +194,7 @@ async fn go_round(keys: &Client, time: ClusterTime) -> Result<(), Error> {
                 let head = Head::read(&record.value)
                     .filter(|head| head.until != 0 && time.has_passed(head.until.saturating_add(YOUNG_MS)));
                 if let (Some(_), Some(_)) = (head, key_at(&record.key)) {
-                    // One that was to last longer than keys do by themselves.
+                    // A key whose expiry was beyond the store's longest TTL.
                     let removal =
                         keys.transaction().when(&record.key, unchanged(&record)).delete(&record.key);
                     removal.commit().await?;
@@ -208,7 +208,7 @@ async fn go_round(keys: &Client, time: ClusterTime) -> Result<(), Error> {
             if time.has_passed(((u64::MAX - id) >> 20) + YOUNG_MS) {
                 remove_if_dead(keys, place, id, time).await?;
             }
-            // Of one collection a look at its first item is enough.
+            // Checking a collection's first item is enough.
             from = end_of(&[place, &[0], &id.to_be_bytes()].concat());
             next = next.map(|next| next.max(from.clone()));
         }

@@ -1,4 +1,4 @@
-//! Every command that works on data: its name, its arguments, and what carries it out.
+//! The table of data commands: their names, arities, keys and handlers.
 
 use crate::stop::Done;
 use crate::view::View;
@@ -7,7 +7,7 @@ use crate::{
 };
 use bytes::Bytes;
 
-/// What carries a command out, given its arguments without its name.
+/// Executes a command, given its arguments without its name.
 pub(crate) type Run = fn(&mut View<'_>, &[Bytes]) -> Done;
 
 /// What a command does to the data.
@@ -15,18 +15,18 @@ pub(crate) type Run = fn(&mut View<'_>, &[Bytes]) -> Done;
 pub(crate) enum Effect {
     Reads,
     Writes,
-    /// It writes, and waits where there is nothing yet.
+    /// It writes, and blocks while there is no data.
     Waits,
 }
 
-/// A command.
+/// A command's name, signature and handler.
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) name: &'static str,
-    /// How many arguments it has with its name; below zero, at least so many.
+    /// The number of words including the name; if negative, the minimum number.
     pub(crate) arity: i32,
     pub(crate) effect: Effect,
-    /// Which arguments are keys, counted with the name: the first, the last (below zero from the end), and how far apart.
+    /// The positions of the keys, where the name is 0: the first, the last (negative counts from the end), and the step.
     pub(crate) keys: (i32, i32, i32),
     pub(crate) run: Run,
 }
@@ -39,12 +39,12 @@ const ONE: (i32, i32, i32) = (1, 1, 1);
 const TWO: (i32, i32, i32) = (1, 2, 1);
 const ALL: (i32, i32, i32) = (1, -1, 1);
 const BUT_LAST: (i32, i32, i32) = (1, -2, 1);
-/// Where the keys are depends on the arguments.
+/// The keys' positions depend on the arguments.
 const OPEN: (i32, i32, i32) = (0, 0, 0);
 
 use Effect::{Reads, Waits, Writes};
 
-/// In the order of their names.
+/// Sorted by name.
 pub(crate) static COMMANDS: &[Entry] = &[
     entry("append", 3, Writes, ONE, strings::append),
     entry("bitcount", -2, Reads, ONE, strings::bitcount),
@@ -205,21 +205,21 @@ pub(crate) static COMMANDS: &[Entry] = &[
     entry("zunionstore", -4, Writes, ONE, sorted::zunionstore),
 ];
 
-/// The command of that name, in any letter case.
+/// Looks up a command by name, ignoring case.
 pub(crate) fn find(name: &[u8]) -> Option<&'static Entry> {
     let found =
         COMMANDS.binary_search_by(|entry| entry.name.bytes().cmp(name.iter().map(u8::to_ascii_lowercase)));
     found.ok().map(|at| &COMMANDS[at])
 }
 
-/// Whether a command takes so many arguments, its name among them.
+/// Whether an arity accepts this many words, including the name.
 pub(crate) fn takes(arity: i32, count: usize) -> bool {
     let count = i32::try_from(count).unwrap_or(i32::MAX);
     if arity < 0 { count >= -arity } else { count == arity }
 }
 
 impl Entry {
-    /// Its keys among the arguments, its name not among them.
+    /// Selects the keys from a command's arguments, which exclude its name.
     pub(crate) fn keys_of<'a>(&self, arguments: &'a [Bytes]) -> Vec<&'a Bytes> {
         let (first, last, step) = self.keys;
         if step > 0 {
@@ -228,7 +228,7 @@ impl Entry {
             let places = (i64::from(first)..=last).step_by(step.unsigned_abs() as usize);
             return places.filter_map(|at| arguments.get(usize::try_from(at - 1).ok()?)).collect();
         }
-        // Their number stands before them, but for what reads streams.
+        // The number of keys precedes them, except in stream reads.
         let numbered = |from: usize| {
             let count =
                 arguments.get(from).and_then(|count| std::str::from_utf8(count).ok()?.parse::<usize>().ok());

@@ -1,4 +1,4 @@
-//! A caller's commands on their way through the engine.
+//! A unit: one caller's commands that the engine executes atomically.
 
 use crate::dispatch;
 use crate::known::At;
@@ -14,12 +14,12 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// What a caller wants.
+/// A validated command and its database.
 #[derive(Clone, Debug)]
 pub(crate) struct Asked {
     pub(crate) db: u16,
     pub(crate) entry: &'static Entry,
-    /// The command as it came, its name first.
+    /// The command as received, name first.
     pub(crate) words: Vec<Bytes>,
 }
 
@@ -27,33 +27,33 @@ pub(crate) struct Asked {
 #[derive(Clone)]
 pub(crate) struct Commands {
     pub(crate) asked: Vec<Asked>,
-    /// Heads that must be as they were: else nothing is done.
+    /// Heads that must be unchanged; otherwise nothing is executed.
     pub(crate) watched: Vec<(At, Expect)>,
     pub(crate) script_time_left: Duration,
 }
 
-/// Commands, and the way back to their caller.
+/// Commands that execute atomically, with the channel for their replies.
 pub(crate) struct Unit {
     pub(crate) commands: Commands,
     /// The replies, and the end of their [commit wait](crate::deadline::commit_wait) if they have one.
     pub(crate) tell: oneshot::Sender<(Told, Option<Instant>)>,
     /// Set when the client closes its connection, see [`crate::departure`].
     pub(crate) has_departed: Option<Arc<AtomicBool>>,
-    /// Its caller, where a database is audited. Units of different principals never share a transaction.
+    /// Its caller, if a database is audited. Units of different principals never share a transaction.
     pub(crate) principal: Option<Principal>,
 }
 
-/// An answer to each command; `None` where something that was watched has changed.
+/// A reply to each command; `None` if a watched key has changed.
 pub(crate) type Told = Option<Vec<Reply>>;
 
 impl Unit {
-    /// Whether the caller no longer waits: its client has left, or its task was dropped after a pause.
+    /// Whether the caller no longer waits: its client has disconnected, or its task was dropped after a pause.
     pub(crate) fn is_abandoned(&self) -> bool {
         self.tell.is_closed() || self.has_departed.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed))
     }
 
     pub(crate) fn reply(self, told: Told, not_before: Option<Instant>) {
-        // Who has gone does not need an answer.
+        // The caller may have stopped waiting.
         drop(self.tell.send((told, not_before)));
     }
 
@@ -64,7 +64,7 @@ impl Unit {
     }
 }
 
-/// Carries a command out; `None` where something has to be read first.
+/// Executes a command; `None` if data must be read first.
 pub(crate) fn carry_out(view: &mut View<'_>, asked: &Asked) -> Option<Reply> {
     view.begin(asked.db);
     view.commands = dispatch::call;
@@ -88,12 +88,12 @@ pub(crate) fn carry_out(view: &mut View<'_>, asked: &Asked) -> Option<Reply> {
 }
 
 impl Asked {
-    /// What follows the command's name.
+    /// The words after the command's name.
     pub(crate) fn arguments(&self) -> &[Bytes] {
         &self.words[1..]
     }
 
-    /// Whether it can be answered without changing anything.
+    /// Whether the command is read-only.
     pub(crate) fn reads(&self) -> bool {
         self.entry.effect == Effect::Reads
     }

@@ -1,10 +1,10 @@
-//! The data as commands see them: what was read, and over it what was changed since.
+//! The data as commands see it: the cached reads, overlaid with uncommitted changes.
 //!
-//! Commands are plain functions of a view. One that comes upon something that was not read notes that down and stops; once it was
-//! read, the command is carried out again, from its beginning. So a command cannot see half of another. Nothing here waits, except
-//! in a [blocking](View::blocking) view, where only the command that a script has called starts over and not the script.
+//! Commands are plain functions of a view. A command that needs unread data records the read and stops; after the read, it
+//! runs again from the beginning. So a command never sees another's partial effects. Nothing here waits, except in a
+//! [blocking](View::blocking) view, where only the command that a script has called restarts, not the script.
 //!
-//! Whatever changes a collection writes its head anew. That a head is as it was read says the same of all that is in the collection.
+//! Every change to a collection rewrites its head. So an unchanged head implies unchanged items.
 
 mod rows;
 
@@ -24,35 +24,35 @@ use std::ops::Deref;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Who wants something of a collection will want more of it: so many keys are read at least.
+/// The minimum number of keys in a range read, because commands usually need neighbouring items too.
 const READ_MIN: usize = 64;
 
-/// After so many blocking reads, a script that looks up a key or an item also gets those behind it.
+/// After this many blocking reads, a script's lookup of a key or an item also reads the following ones.
 const READS_BEFORE_READ_AHEAD: usize = 8;
 
-/// From so many items on, a commit leaves their removal to the [sweep](crate::sweep) where it can.
+/// From this many items on, a commit leaves their removal to the [sweep](crate::sweep) if it can.
 pub(crate) const SWEPT_ITEMS_MIN: usize = 512;
 
-/// The markers of a list that is popped again and again are due at multiples of this, in ms, so that they are one key.
+/// The markers of a repeatedly popped list are due at multiples of this, in ms, so that they share one key.
 const POPPED_MARKER_STEP_MS: u64 = 1_000;
 
-/// What a collection leaves behind is looked for so long after it was to be gone, in ms.
+/// How long after a collection's expiry its marker is due, in ms.
 const GRACE_MS: u64 = 5_000;
 
-/// A key of the store that changes.
+/// An uncommitted write to a key of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Change {
-    /// `None` where it goes.
+    /// `None` for a deletion.
     pub(crate) value: Option<Bytes>,
-    /// From then on it is gone, in ms of cluster time; 0 for never.
+    /// The expiry in ms of cluster time; 0 for never.
     pub(crate) until: u64,
 }
 
-/// A collection that a command has at hand. What the command makes of it holds once it is [saved](View::save).
+/// A collection that a command has opened. Changes to its metadata take effect once it is [saved](View::save).
 #[derive(Clone, Debug)]
 pub(crate) struct Collection {
     at: At,
-    /// What is in it is below this.
+    /// The key prefix of its items.
     base: Vec<u8>,
     pub(crate) until: u64,
     pub(crate) many: Many,
@@ -72,10 +72,10 @@ impl Collection {
     }
 }
 
-/// Reads from the store and blocks meanwhile; `None` where that failed.
+/// A blocking read from the store; `None` if it failed.
 pub(crate) type BlockingRead = dyn Fn(BTreeSet<Need>) -> Option<Vec<Reading>> + Sync;
 
-/// What a view knows of the store, and how it can learn more.
+/// A view's read cache, and for a blocking view the means to extend it.
 enum Source<'a> {
     Fixed(&'a Known),
     Blocking { known: &'a mut Known, read: &'a BlockingRead, reads: usize },
@@ -92,10 +92,10 @@ impl Deref for Source<'_> {
     }
 }
 
-/// See the module.
+/// Cached reads overlaid with the changes of the commands executed so far.
 pub(crate) struct View<'a> {
     known: Source<'a>,
-    /// The database that the command is for.
+    /// The current command's database.
     pub(crate) db: u16,
     pub(crate) time: ClusterTime,
     /// Whether a change holds a duration that starts at `time`, so that a `time` that lags would shorten it.
@@ -108,26 +108,27 @@ pub(crate) struct View<'a> {
     /// The bytes of all changes so far, those that were overwritten or rolled back included.
     pub(crate) written_bytes: usize,
     changes: BTreeMap<At, Change>,
-    /// What commands have changed, in their order and as it was before, and where the current command starts in that.
+    /// The undo log: each changed key with its previous change, in order. `command_start` is the current command's first
+    /// index in it.
     undo: Vec<(At, Option<Change>)>,
     command_start: usize,
     gaps: EmptyRanges,
-    /// About how many records `needs` ask for in rows.
+    /// About how many records the range reads in `needs` request.
     needed_rows: usize,
-    /// The bases of collections that began in this view: all that is in them is known.
+    /// The prefixes of collections created in this view, whose items are all known.
     begun: BTreeSet<At>,
-    /// The heads that answers and changes rest on.
+    /// The heads that the replies and changes depend on.
     pub(crate) heads: BTreeSet<At>,
     pub(crate) needs: BTreeSet<Need>,
-    /// Carries out a command by its name, for those that consist of others.
+    /// Executes a command by name, for scripts.
     pub(crate) commands: fn(&mut View<'_>, &[Bytes]) -> Done,
-    /// What commands draw by that need one of many: the same for as long as they are carried out again.
+    /// The seed for commands' random choices; the same each time they run again.
     pub(crate) luck: u32,
-    /// The collections that are written anew where they are changed: then it does not matter how much of them changes at once.
+    /// The collections that are rewritten when they change, so that the size of the change does not matter.
     pub(crate) renews: BTreeSet<At>,
 }
 
-/// What a view came to.
+/// The changes, dependencies and missing reads that a view has accumulated.
 pub(crate) struct Viewed {
     pub(crate) changes: BTreeMap<At, Change>,
     pub(crate) begun: BTreeSet<At>,
@@ -139,7 +140,7 @@ pub(crate) struct Viewed {
     pub(crate) undo: Vec<(At, Option<Change>)>,
 }
 
-/// How much the commands of a view have asked of the store so far.
+/// How much the commands of a view have requested from the store so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Workload {
     /// The records that are still to be read.
@@ -194,15 +195,16 @@ impl<'a> View<'a> {
         Workload { reads, changes: self.undo.len(), written_bytes: self.written_bytes }
     }
 
-    /// A command begins, in that database.
+    /// Starts a command in a database.
     pub(crate) fn begin(&mut self, db: u16) {
         self.db = db;
         self.command_start = self.undo.len();
     }
 
-    /// Carries out a command that this one consists of: its name, then its arguments. One that fails has done nothing.
+    /// Executes a nested command, given as its name and arguments. One that fails has no effect.
     pub(crate) fn call(&mut self, words: &[Bytes]) -> Done {
-        // What an earlier command lacks must still be asked for when the view ends: that command has to run again.
+        // An earlier command's missing reads must still be pending when the view ends, because that command has to run
+        // again.
         let (mark, luck, may_read) = (self.undo.len(), self.luck, self.needs.is_empty());
         loop {
             let result = (self.commands)(self, words).inspect_err(|_| self.roll_back_to(mark));
@@ -213,7 +215,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Reads what is needed, if this view can block; whether it has.
+    /// Fetches the missing reads if this view can block; returns whether it did.
     fn read_needs(&mut self) -> bool {
         let Source::Blocking { known, read, reads } = &mut self.known else { return false };
         if self.needs.is_empty() {
@@ -228,7 +230,7 @@ impl<'a> View<'a> {
         true
     }
 
-    /// The command has done nothing.
+    /// Undoes the current command's changes.
     pub(crate) fn roll_back(&mut self) {
         self.roll_back_to(self.command_start);
     }
@@ -252,7 +254,7 @@ impl<'a> View<'a> {
         self.undo.push((at, before));
     }
 
-    /// Whether a head is still as somebody has seen it. Where it is not known yet, that is to be read first.
+    /// Whether a watched head is unchanged. If it has not been read yet, this requests it.
     pub(crate) fn is_still(&mut self, at: &At, expect: Expect) -> bool {
         self.heads.insert(at.clone());
         match self.known.get(at) {
@@ -291,7 +293,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether this is the first key that a command lacks, in a script that has lacked one key after the other.
+    /// Whether this is a command's first cache miss, in a script that has missed many keys in sequence.
     fn is_miss_in_loop(&self, at: &At) -> bool {
         matches!(self.known, Source::Blocking { reads: READS_BEFORE_READ_AHEAD.., .. })
             && self.needs.is_empty()
@@ -299,7 +301,7 @@ impl<'a> View<'a> {
             && self.known.get(at).is_none()
     }
 
-    /// Asks for the heads that follow one in the listings of `KEYS` and `SCAN`: the script probably goes through them.
+    /// Requests the heads that follow one in the listings of `KEYS` and `SCAN`: the script probably iterates over them.
     fn read_listed_ahead(&mut self, (db, place): &At) {
         let listings = self.script.inputs.listings.range((*db, 0)..=(*db, u64::MAX));
         for (_, listing) in listings.filter(|(_, listing)| listing.keys.contains_key(place)) {
@@ -308,12 +310,12 @@ impl<'a> View<'a> {
         }
     }
 
-    /// What a key is; `None` where there is none.
+    /// A key's head; `None` if the key does not exist.
     pub(crate) fn head(&mut self, key: &[u8]) -> Result<Option<Head>, Stop> {
         self.head_at(&(self.db, place(key)))
     }
 
-    /// The places of the heads that were read or changed, from one place up to another.
+    /// The store keys of the heads in a range that were read or changed.
     pub(crate) fn touched_heads(&self, from: &[u8], to: &[u8]) -> BTreeSet<Vec<u8>> {
         let range = (self.db, from.to_vec())..(self.db, to.to_vec());
         let changed = self.changes.range(range.clone()).map(|(at, _)| at);
@@ -322,7 +324,7 @@ impl<'a> View<'a> {
         heads.map(|(_, place)| place.clone()).collect()
     }
 
-    /// A string, and until when it is there.
+    /// A string and its expiry.
     pub(crate) fn text(&mut self, key: &[u8]) -> Result<Option<(Bytes, u64)>, Stop> {
         match self.head(key)? {
             None => Ok(None),
@@ -331,13 +333,13 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Makes a key a string, whatever it was. A collection that stood there is found by the [sweep](crate::sweep).
+    /// Sets a key to a string, replacing any value. The [sweep](crate::sweep) finds a replaced collection.
     pub(crate) fn put_text(&mut self, key: &[u8], text: impl Into<Bytes>, until: u64) {
         let head = Head { until, what: What::Text(text.into()) };
         self.change((self.db, place(key)), Some(head.write()), until);
     }
 
-    /// The collection at a key.
+    /// Opens the collection at a key.
     pub(crate) fn open(&mut self, key: &[u8], kind: Kind) -> Result<Option<Collection>, Stop> {
         let at = (self.db, place(key));
         match self.head_at(&at)? {
@@ -349,7 +351,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The collection at a key, which is to change; an empty one where there is none.
+    /// Opens the collection at a key for writing, or creates an empty one.
     pub(crate) fn open_or_begin(&mut self, key: &[u8], kind: Kind) -> Result<Collection, Stop> {
         match self.open(key, kind)? {
             Some(found) => self.renewed(found),
@@ -357,12 +359,12 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The collection at a key, which is to change.
+    /// Opens the collection at a key for writing.
     pub(crate) fn open_to_change(&mut self, key: &[u8], kind: Kind) -> Result<Option<Collection>, Stop> {
         self.open(key, kind)?.map(|found| self.renewed(found)).transpose()
     }
 
-    /// An empty collection that is to stand at a key, whatever does now.
+    /// Creates an empty collection that will replace a key's value.
     pub(crate) fn begin_collection(&mut self, key: &[u8], kind: Kind) -> Collection {
         let id = self.new_id();
         let more = match kind {
@@ -375,7 +377,7 @@ impl<'a> View<'a> {
         begun
     }
 
-    /// Later ones come first, and what an earlier one has left cannot be taken for theirs.
+    /// Newer ids sort first, and an older collection's leftovers cannot be mistaken for a new one's items.
     fn new_id(&self) -> u64 {
         u64::MAX - ((self.time.latest_ms() << 20) | u64::from(rand::random::<u32>() >> 12))
     }
@@ -393,7 +395,7 @@ impl<'a> View<'a> {
         for (name, value) in all {
             self.change((anew.at.0, [&anew.base[..], &name].concat()), Some(value), 0);
         }
-        // A command that finds nothing to change does not save, and the old items are given up already.
+        // A command that changes nothing does not save, and the old items are already marked for removal.
         self.save(&anew);
         Ok(anew)
     }
@@ -412,7 +414,8 @@ impl<'a> View<'a> {
         anew
     }
 
-    /// Empties a collection that is not a stream in one step, if `count` items are all of it and many; whether it has.
+    /// Empties a collection other than a stream in one step, if `count` is all of its items and large; returns whether it
+    /// did.
     pub(crate) fn take_all(&mut self, of: &mut Collection, count: usize) -> bool {
         let pays = count == of.count() && count >= SWEPT_ITEMS_MIN && !self.is_begun(of);
         if pays {
@@ -422,7 +425,7 @@ impl<'a> View<'a> {
         pays
     }
 
-    /// Leaves it to the sweep to remove the first `count` items of a list, if they are many; whether it has.
+    /// Leaves the removal of a list's first `count` items to the sweep, if they are many; returns whether it did.
     pub(crate) fn leave_popped(&mut self, list: &Collection, count: usize) -> bool {
         let pays = count >= SWEPT_ITEMS_MIN && !self.is_begun(list);
         if pays {
@@ -431,13 +434,13 @@ impl<'a> View<'a> {
         pays
     }
 
-    /// Has what a collection consists of be removed, from `due` on.
+    /// Writes a marker that schedules the removal of a collection's items from `due` on.
     fn leave(&mut self, left: &Collection, due: u64) {
         let (marker, value) = marker(&left.at.1, left.many.id, due);
         self.change((left.at.0, marker), Some(value), 0);
     }
 
-    /// Has what was made of a collection hold. An empty one is gone, but for streams.
+    /// Writes a collection's head. An empty collection is deleted, unless it is a stream.
     pub(crate) fn save(&mut self, saved: &Collection) {
         let is_gone = saved.many.count == 0 && saved.many.kind != Kind::Stream;
         let head = Head { until: saved.until, what: What::Many(saved.many.clone()) };
@@ -445,7 +448,7 @@ impl<'a> View<'a> {
         self.change(saved.at.clone(), value, saved.until);
     }
 
-    /// Removes a key; whether it was there.
+    /// Removes a key; returns whether it existed.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Result<bool, Stop> {
         let at = (self.db, place(key));
         let Some(head) = self.head_at(&at)? else { return Ok(false) };
@@ -456,7 +459,7 @@ impl<'a> View<'a> {
         Ok(true)
     }
 
-    /// Has another key hold the same as this one, in a database that may be another, whatever stood there.
+    /// Copies a key's value to another key, possibly in another database, replacing any value there.
     pub(crate) fn copy(&mut self, key: &[u8], head: Head, (db, to): (u16, &[u8])) -> Result<(), Stop> {
         let Head { until, what } = head;
         let own = std::mem::replace(&mut self.db, db);
@@ -485,7 +488,7 @@ impl<'a> View<'a> {
         copied
     }
 
-    /// Has a key be gone from `until` on; 0 for never.
+    /// Sets a key's expiry; 0 for never.
     pub(crate) fn set_until(&mut self, key: &[u8], head: Head, until: u64) {
         let at = (self.db, place(key));
         if let (What::Many(many), 1..) = (&head.what, until) {
@@ -494,7 +497,7 @@ impl<'a> View<'a> {
         self.change(at, Some(Head { until, ..head }.write()), until);
     }
 
-    /// One thing in a collection.
+    /// Reads one item of a collection.
     pub(crate) fn item(&mut self, of: &Collection, section: u8, name: &[u8]) -> Result<Option<Bytes>, Stop> {
         let at = of.key(section, name);
         if self.is_begun(of) {
@@ -508,7 +511,7 @@ impl<'a> View<'a> {
         self.stored(&at)
     }
 
-    /// Asks for all of these items at once, so that a loop over them does not stop at each.
+    /// Requests all of these items at once, so that a loop over them does not stop at each.
     pub(crate) fn prefetch(
         &mut self,
         of: &Collection,

@@ -1,8 +1,8 @@
 //! Wakes blocked clients (`BLPOP`, `XREAD BLOCK`) and other services' readers when their key changes.
 //!
 //! A node has one watch for each database, however many keys have waiters, and none while nothing waits. It covers the whole
-//! database, and each change is looked up among the waited keys. That makes every write dearer, so the watch narrows where it
-//! can: to a single key always, and to a few keys, with a stream each, where other keys change often.
+//! database, and each change is looked up among the awaited keys. That makes every write more expensive, so the watch
+//! narrows where it can: always to a single key, and to a few keys, with a stream each, if other keys change often.
 //!
 //! No wake-up is lost if a waiter registers, then reads, then waits: a running watch delivers every later change, and a watch
 //! that starts or skips changes wakes all waiters.
@@ -29,13 +29,13 @@ const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
 const NARROW_KEYS_MAX: usize = 8;
 const UNWANTED_MESSAGES_MIN: usize = 10;
 
-/// Keys that somebody waits for.
+/// The keys that have waiters, in all databases.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     databases: Vec<Arc<SharedWatch>>,
 }
 
-/// A key that somebody waits for.
+/// A key that has waiters.
 #[derive(Debug)]
 pub(crate) struct Key {
     place: Vec<u8>,
@@ -74,7 +74,7 @@ impl Waiting {
         Self { databases: store.spaces().map(database).collect() }
     }
 
-    /// The key, as all who wait for it share it.
+    /// Registers a waiter for a key, and returns the state that all its waiters share.
     pub(crate) fn key(&self, (db, place): At) -> Arc<Key> {
         self.databases[usize::from(db)].register(place)
     }
@@ -85,7 +85,7 @@ impl Key {
         self.changes.subscribe()
     }
 
-    /// Waits for those who came before.
+    /// Waits for the earlier waiters, in FIFO order.
     pub(crate) async fn turn(&self) -> OwnedMutexGuard<()> {
         self.turn.clone().lock_owned().await
     }
@@ -145,7 +145,7 @@ impl SharedWatch {
         while let Some(wakeup) = feeds.next().await {
             self.registry.lock().wake(&wakeup);
         }
-        // The service stops.
+        // The service is stopping.
         std::future::pending().await
     }
 

@@ -1,4 +1,4 @@
-//! Commands that go through all keys of a database.
+//! Commands that iterate over all keys of a database.
 
 use crate::head::{Head, What};
 use crate::keys::kind_of;
@@ -12,13 +12,13 @@ use bytes::Bytes;
 use client::{Client, Code, Error, PAGE_RECORDS, Range};
 use tokio::task::coop::consume_budget;
 
-/// Heads begin with digits: what comes later is no key of Redis'.
+/// Heads begin with hexadecimal digits; store keys from this byte on are not Redis keys.
 const BEYOND: u8 = b'g';
 
-/// By how many records a first page is longer than the keys that are expected of it.
+/// How many records the first page reads beyond the expected number of keys.
 const EXTRA_RECORDS: u32 = 32;
 
-/// Goes through keys in their order, without what is in collections.
+/// Iterates over keys in store order, skipping collections' items.
 struct Walk<'a> {
     keys: &'a Client,
     from: Vec<u8>,
@@ -32,13 +32,13 @@ impl<'a> Walk<'a> {
         Self { keys, from, page_records: PAGE_RECORDS, is_over: false }
     }
 
-    /// Reads little more at first than `count` keys.
+    /// Limits the first page to little more than `count` keys.
     fn expecting(self, count: usize) -> Self {
         let records = u32::try_from(count).unwrap_or(u32::MAX).saturating_add(EXTRA_RECORDS);
         Self { page_records: records.min(PAGE_RECORDS), ..self }
     }
 
-    /// The next keys, some or none; `None` at the end.
+    /// The next page of keys, possibly empty; `None` at the end.
     async fn next(&mut self) -> Result<Option<Vec<(Vec<u8>, Head, Vec<u8>)>>, Error> {
         if self.is_over {
             return Ok(None);
@@ -55,7 +55,7 @@ impl<'a> Walk<'a> {
                 self.is_over = true;
                 break;
             }
-            // The next page begins behind what is in the last collection of this one.
+            // The next page begins after the items of this page's last collection.
             self.from = match record.key.iter().position(|byte| *byte == 0) {
                 Some(end) => end_of(&[&record.key[..end], &[0]].concat()),
                 None => [&record.key[..], &[0]].concat(),
@@ -104,7 +104,7 @@ pub(crate) async fn count(client: &Client) -> Result<usize, Error> {
     Ok(count)
 }
 
-/// A key that is drawn: the first one behind some place.
+/// A random key: the first one after a random hash.
 pub(crate) async fn any(client: &Client) -> Result<Reply, Error> {
     let drawn = rand::random::<u64>() >> (64 - ORDER_BITS);
     for from in [from_order(drawn), Vec::new()] {
@@ -118,7 +118,7 @@ pub(crate) async fn any(client: &Client) -> Result<Reply, Error> {
     Ok(Reply::Nothing)
 }
 
-/// A piece of all keys: those of so many orders.
+/// One page of `SCAN`. It never ends between keys with the same hash.
 pub(crate) async fn scan(client: &Client, scan: &Scan) -> Result<Reply, Error> {
     if scan.cursor >> ORDER_BITS != 0 {
         return Ok(Scan::told(0, Vec::new()));
@@ -144,7 +144,7 @@ pub(crate) async fn scan(client: &Client, scan: &Scan) -> Result<Reply, Error> {
     Ok(Scan::told(0, found))
 }
 
-/// The keys from an order on: `count` of them, and the others of the last one's order.
+/// Lists `count` keys from a hash on, plus any others with the last one's hash.
 pub(crate) async fn list(client: &Client, from: u64, count: usize) -> Result<KeyListing, Error> {
     let (mut walk, mut listing, mut last) =
         (Walk::from(client, from_order(from)), KeyListing::default(), None);
@@ -166,7 +166,7 @@ pub(crate) async fn list(client: &Client, from: u64, count: usize) -> Result<Key
     }
 }
 
-/// Removes all keys, with what is in them: at one moment where they are few.
+/// Removes all keys with their items; atomically if they are few.
 pub(crate) async fn remove_all(client: &Client) -> Result<(), Error> {
     loop {
         let Some(page) = client.scan(Range::default()).next_page().await? else { return Ok(()) };

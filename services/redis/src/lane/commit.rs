@@ -1,11 +1,11 @@
-//! Commits what units have changed, as one transaction.
+//! Commits the changes of a batch of units as one transaction.
 //!
-//! No command takes effect twice. Each transaction also counts up a key of the lane's own, from the number that it was at: once that key
-//! has gone on in another way, a transaction that was not answered cannot take effect any more.
+//! No command takes effect twice. Each transaction also increments the version of the lane's own key, conditional on the
+//! previous version. Once another write has advanced that key, an unanswered transaction can no longer take effect.
 //!
-//! A transaction is conditional on the heads that it has read, but the store cannot check the time that it has used. So the lane
-//! computes a batch again if the process was paused, or a deadline in the batch has passed, before the commit. A batch that starts
-//! a duration first takes a fresh reading of the clock, which also finds a pause that the machine's clocks have not shown.
+//! A transaction is conditional on the heads that it has read, but the store cannot check the time that it has used. So the
+//! lane recomputes a batch if the process was paused, or a deadline in the batch has passed, before the commit. A batch that
+//! starts a duration first reads the clock afresh, which also detects a pause that the machine's clocks have not shown.
 
 use super::PAUSE;
 use super::evaluation::UncommittedBatch;
@@ -22,18 +22,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// A lane that has rested for so long begins anew with another key of its own, which goes after a longer time.
+/// A lane that was idle for this long switches to a new key. The key's TTL, below, is longer.
 const REST: Duration = Duration::from_secs(600);
 const STAMP_TIME: Duration = Duration::from_secs(3_600);
 
-/// How long is asked what became of a transaction that was not answered.
+/// How long the lane tries to resolve the outcome of an unanswered transaction.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What the lane's key holds after a transaction, and after it was kept from taking effect.
+/// The values of the lane's key after a transaction was applied, and after it was voided.
 const DONE: &str = "done";
 const VOID: &str = "void";
 
-/// The transactions of one lane.
+/// Commits the transactions of one lane.
 pub(super) struct Committer {
     host: Host,
     store: Store,
@@ -43,14 +43,14 @@ pub(super) struct Committer {
     last: Instant,
 }
 
-/// What became of a transaction.
+/// The outcome of a commit.
 pub(super) enum CommitOutcome {
     Applied,
-    /// Something was not as it was read, or is reserved.
+    /// A head has changed since it was read, or is reserved.
     Conflict,
     /// It was not sent, because the time that it used is out of date.
     Outdated,
-    /// It was not sent, because the client of one of its units has left.
+    /// It was not sent, because the client of one of its units has disconnected.
     Abandoned,
 }
 
@@ -60,7 +60,8 @@ impl Committer {
         Self { host, store, stamp, version: 0, last: Instant::now() }
     }
 
-    /// Commits what `units` came to, after the items of the new collections `ahead`. If it `yields`, a reserved head is a conflict.
+    /// Commits the changes of `units`, after writing the items of the new collections `ahead`. If it `yields`, a reserved
+    /// head is a conflict.
     pub(super) async fn commit(
         &mut self,
         tried: &UncommittedBatch,
@@ -142,8 +143,8 @@ impl Committer {
         Ok(if held { CommitOutcome::Applied } else { CommitOutcome::Conflict })
     }
 
-    /// Writes what is in collections that nobody can see yet. Returns the first marker of each database, on which the commit must
-    /// depend: the sweep claims markers in the order of their keys, and before it removes any item.
+    /// Writes the items of collections that are not visible yet. Returns the first marker of each database, on which the
+    /// commit must depend: the sweep claims markers in the order of their keys, and before it removes any item.
     async fn write_ahead(
         &self,
         ahead: &[(&At, &Change)],
@@ -156,7 +157,7 @@ impl Committer {
         for (of, base) in begun {
             let (place, id) = base.split_at(base.len() - 9);
             let id = id.last_chunk::<8>().map_or(0, |id| u64::from_be_bytes(*id));
-            // Should it never be seen.
+            // Lets the sweep remove the collection if it never becomes visible.
             let (key, value) = marker(place, id, time.latest_ms() + HOUR_MS);
             if first_markers.get(of).is_none_or(|first| key < *first) {
                 first_markers.insert(*of, key.clone());
@@ -190,7 +191,7 @@ impl Committer {
         Ok(first_markers)
     }
 
-    /// Whether the transaction has taken effect that was not answered; where it has not, it cannot any more.
+    /// Resolves whether an unanswered transaction took effect. If it did not, it no longer can.
     async fn has_happened(&mut self) -> Result<bool, Error> {
         let until = Instant::now() + PATIENCE;
         loop {
@@ -211,7 +212,7 @@ impl Committer {
         }
     }
 
-    /// What the lane's key says of the last transaction. Where it says nothing, it goes on in another way.
+    /// Reads the last transaction's outcome from the lane's key. If it has none yet, voids the transaction.
     async fn look_or_void(&self) -> Result<Option<bool>, Error> {
         let keys = self.store.database(0);
         let found = keys.get(&self.stamp).await?;
@@ -220,7 +221,7 @@ impl Committer {
         }
         match keys.compare_and_set(&self.stamp, Version(self.version), VOID).await {
             Ok(_) => Ok(Some(false)),
-            // One of the two was faster: the key says which.
+            // The transaction or an earlier attempt to void it won the race; the next read shows which.
             Err(Error::VersionMismatch { .. }) => Ok(None),
             Err(error) => Err(error),
         }

@@ -1,4 +1,4 @@
-//! Executes units in memory, again and again until all that they need was read.
+//! Executes units in memory, repeating until all the data that they need has been read.
 
 use super::Schedule;
 use crate::deadline::commit_wait;
@@ -22,12 +22,12 @@ use tokio::time::Instant;
 /// How often a batch is computed again because its time is out of date. A TTL can be shorter than any computation.
 const RECOMPUTES_MAX: u32 = 3;
 
-/// A unit leaves its batch if it needs more records in one go, makes more changes, or still lacks something after so many rounds.
+/// A unit leaves its batch if it needs more records at once, makes more changes, or still lacks data after this many rounds.
 const BATCHED_READS_MAX: usize = 4_096;
 const BATCHED_CHANGES_MAX: usize = 2_048;
 const BATCHED_ROUNDS_MAX: usize = 64;
 
-/// The evaluations of one lane.
+/// Evaluates the units of one lane.
 pub(super) struct Evaluator {
     host: Host,
     store: Store,
@@ -35,7 +35,7 @@ pub(super) struct Evaluator {
     schedule: Schedule,
 }
 
-/// What units came to, as far as it does not hold yet.
+/// The replies and changes of evaluated units, before their commit.
 pub(super) struct UncommittedBatch {
     pub(super) told: Vec<Told>,
     pub(super) viewed: Viewed,
@@ -59,7 +59,7 @@ struct EvaluationContext {
     round: usize,
 }
 
-/// What one evaluation came to.
+/// The result of one evaluation.
 struct EvaluationResult {
     told: Vec<Told>,
     viewed: Viewed,
@@ -74,7 +74,7 @@ impl Evaluator {
         Self { scripts: ScriptHost::of(&host), host, store, schedule }
     }
 
-    /// Carries units out in memory, after all that they need was read; or names a unit that must leave the batch.
+    /// Executes units in memory, fetching all that they need; or identifies a unit that must leave the batch.
     pub(super) async fn try_out(
         &self,
         units: &mut [Unit],
@@ -107,7 +107,7 @@ impl Evaluator {
             };
             let needs = std::mem::take(&mut viewed.needs);
             let queries = std::mem::take(&mut viewed.script.queries);
-            // Too many keys are refused without reading them.
+            // Too many keys are rejected without reading them.
             if (needs.is_empty() && queries.is_empty()) || viewed.heads.len() > KEYS_MAX {
                 return Ok(Ok(UncommittedBatch {
                     told,
@@ -125,7 +125,7 @@ impl Evaluator {
         }
     }
 
-    /// [`evaluate`] for one unit, on a blocking thread. Meanwhile this reads what the unit's scripts ask for.
+    /// [`evaluate`] for one unit, on a blocking thread. Meanwhile this serves the reads of the unit's scripts.
     async fn evaluate_off_runtime(
         &self,
         unit: &mut Commands,
@@ -195,11 +195,11 @@ fn is_large(before: Workload, after: Workload, round: usize) -> bool {
         || after.written_bytes - before.written_bytes > TAG_BYTES_MAX
 }
 
-/// Answers a unit's commands; `None` where something that it watches has changed.
+/// Executes a unit's commands; `None` if a watched key has changed.
 fn told(view: &mut View<'_>, unit: &Commands) -> Told {
     let mut is_same = true;
     for (at, expect) in &unit.watched {
-        // All that has to be read is asked for at once.
+        // Do not short-circuit, so that all missing keys are fetched at once.
         is_same &= view.is_still(at, *expect);
     }
     if !is_same {
@@ -225,7 +225,7 @@ impl UncommittedBatch {
             .min()
     }
 
-    /// Whether this is too old to be committed `now`, after so many `recomputes`.
+    /// Whether the batch is too old to commit `now`, given the number of `recomputes`.
     pub(super) fn must_be_recomputed(
         &self,
         now: ClusterTime,
@@ -238,7 +238,7 @@ impl UncommittedBatch {
             return Ok(was_paused || has_expired);
         }
         if was_paused && has_expired {
-            let last = "this node is paused again and again for longer than the TTL".to_owned();
+            let last = "this node is repeatedly paused for longer than the TTL".to_owned();
             return Err(Error::Unavailable { attempts: recomputes, last });
         }
         Ok(false)

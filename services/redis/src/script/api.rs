@@ -16,7 +16,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use tracing::Level;
 
-/// The version of Redis that flotilla answers like: clients decide by it what they may ask.
+/// The Redis version that flotilla reports; clients choose their commands by it.
 pub(crate) const REDIS_VERSION: &str = "7.0.15";
 
 /// The most bytes that a script's commands write, those that it overwrites again included. They are held outside of Lua's memory.

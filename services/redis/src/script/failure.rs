@@ -9,10 +9,10 @@ use std::cell::Cell;
 use std::fmt;
 use std::rc::Rc;
 
-/// An error message is cut after so many bytes.
+/// An error message is truncated after this many bytes.
 const ERROR_BYTES_MAX: usize = 4_096;
 
-/// So many frames above an error are searched for the script's own code.
+/// This many frames above an error are searched for the script's own code.
 const FRAMES_SEARCHED_MAX: usize = 16;
 
 const OUT_OF_MEMORY: &str = "not enough memory";
@@ -23,7 +23,7 @@ pub(super) struct ErrorReply(String);
 
 /// An error that has ended a script.
 pub(super) struct ScriptFailure {
-    /// With its code.
+    /// The message, including its error code.
     text: String,
     line: Option<usize>,
 }

@@ -48,9 +48,9 @@ const DEFAULTS: Settings = Settings {
 
 #[derive(Clone, Copy)]
 enum AllowedValues {
-    /// So many of [`SWITCH_NAMES`], or a boolean.
+    /// One of this many leading [`SWITCH_NAMES`], or a boolean.
     Switch(usize),
-    /// From the first to the second.
+    /// An inclusive range.
     Integer(usize, usize),
 }
 

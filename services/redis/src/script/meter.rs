@@ -13,10 +13,10 @@ use tokio::time::Instant;
 /// The most steps of one run: instructions, calls, comparisons of the pattern matcher, and values of the reply.
 const STEPS_MAX: usize = 30_000_000;
 
-/// The hook runs after so many instructions. Few, because one instruction can copy or compare megabytes.
+/// The hook runs after this many instructions. The number is small because one instruction can copy or compare megabytes.
 const HOOK_INSTRUCTIONS: u32 = 200;
 
-/// Waiting for the store counts so many times less than running. It must count, or a script could read new keys for ever.
+/// Time spent waiting for the store is divided by this. It must count, or a script could read new keys forever.
 const WAIT_DISCOUNT: u32 = 5;
 
 /// Why a run ends early.
@@ -32,7 +32,7 @@ impl Abort {
     pub(super) const OUT_OF_MEMORY: Self = Self::Limit("ERR not enough memory for this script");
 }
 
-/// See the module.
+/// The step count, deadline and abort reason of one run.
 #[derive(Debug)]
 pub(super) struct Meter {
     deadline: Cell<Instant>,
@@ -82,7 +82,7 @@ impl Meter {
         self.deadline.get()
     }
 
-    /// Gives back most of the time that the run has waited for the store.
+    /// Refunds most of the time that the run has waited for the store.
     pub(super) fn credit_wait(&self, wait: Duration) {
         self.deadline.set(self.deadline() + (wait - wait / WAIT_DISCOUNT));
     }

@@ -7,7 +7,7 @@ use super::number::truncated;
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 use std::rc::Rc;
 
-/// A table within so many others is packed as `nil`, which ends a cycle.
+/// A table nested this deeply is packed as `nil`, which breaks cycles.
 const PACKED_DEPTH_MAX: usize = 16;
 
 const NIL: u8 = 0xc0;
@@ -22,7 +22,7 @@ struct Unpacker<'a> {
     rest: &'a [u8],
 }
 
-/// What a type byte and its fixed part stand for.
+/// A decoded type byte with its fixed part.
 enum Item {
     Scalar(Value),
     Array(u64),
@@ -195,7 +195,7 @@ impl<'a> Unpacker<'a> {
         }
     }
 
-    /// The count comes from the input, so no room is reserved for it.
+    /// The count comes from the input, so no capacity is reserved for it.
     fn open(&self, is_map: bool, items: u64, depth: usize) -> mlua::Result<OpenTable> {
         if depth >= DEPTH_MAX {
             return Err(self.call.error(format!("Input is nested deeper than {DEPTH_MAX} levels.")));

@@ -15,7 +15,7 @@ pub(super) const RESULTS_MAX: usize = 7_900;
 /// The longest string that a library builds outside of Lua's memory.
 const OUTPUT_BYTES_MAX: usize = 64 << 20;
 
-/// What a value costs that is encoded or decoded, in steps of the meter, and how many of its bytes cost one more.
+/// The meter's steps for encoding or decoding a value, and how many of its bytes cost one more.
 const VALUE_STEPS: usize = 4;
 const BYTES_PER_STEP: usize = 32;
 
@@ -32,7 +32,7 @@ pub(super) struct OutputBuffer<'a> {
     bytes: Vec<u8>,
 }
 
-/// Makes `body` a Lua function.
+/// Wraps `body` as a Lua function.
 pub(super) fn function<R: IntoLuaMulti>(
     lua: &Lua,
     meter: &Rc<Meter>,
@@ -42,7 +42,7 @@ pub(super) fn function<R: IntoLuaMulti>(
     lua.create_function(move |lua, arguments| body(&NativeCall { lua, meter: &meter, arguments }))
 }
 
-/// The value of a number; a string is none.
+/// The value of a number; strings are not coerced.
 pub(super) fn number_of(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(number) => Some(*number as f64),
@@ -60,7 +60,7 @@ pub(super) fn type_name(value: &Value) -> &'static str {
     }
 }
 
-/// The line at which the function `level` calls up the stack stands, if it is the script's own code.
+/// The current line of the function `level` frames up the stack, if that is the script's own code.
 pub(super) fn script_line(lua: &Lua, level: usize) -> Option<usize> {
     lua.inspect_stack(level, |frame| {
         frame.current_line().filter(|_| frame.source().short_src.as_deref() == Some("user_script"))

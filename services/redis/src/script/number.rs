@@ -23,7 +23,7 @@ pub(super) fn format_general(number: f64, digits: usize) -> String {
     }
 }
 
-/// How many bytes `strtod` takes from the start of `text`; 0 where no number stands there.
+/// How many bytes `strtod` consumes from the start of `text`; 0 if there is no number.
 pub(super) fn number_length(text: &[u8]) -> usize {
     let sign = usize::from(matches!(text.first(), Some(b'+' | b'-')));
     let rest = &text[sign..];

@@ -13,10 +13,10 @@ const DEPTH_MAX: usize = 200;
 /// Lua's own limit.
 const CAPTURES_MAX: usize = 32;
 
-/// The meter is charged once so many steps have added up.
+/// The meter is charged once this many steps have accumulated.
 const CHARGE_STEPS: usize = 4_096;
 
-/// So many bytes that C scans or compares in bulk count as one step.
+/// This many bytes that C scans or compares in bulk count as one step.
 const BYTES_PER_STEP: usize = 32;
 
 /// Why a dry run ends without a result.
@@ -84,7 +84,7 @@ fn dry_run(
     (text, pattern): (Value, Value),
     run: impl FnOnce(&mut Matcher<'_>, &[u8]) -> Result<(), MatchError>,
 ) -> mlua::Result<()> {
-    // C refuses arguments of other types.
+    // C rejects arguments of other types.
     let (Some(text), Some(pattern)) = (lua.coerce_string(text)?, lua.coerce_string(pattern)?) else {
         return Ok(());
     };
@@ -318,7 +318,7 @@ impl<'a> Matcher<'a> {
     }
 }
 
-/// Whether `set`, with its brackets, has the byte.
+/// Whether `set`, given with its brackets, contains the byte.
 fn is_in_set(set: &[u8], byte: u8) -> bool {
     let is_negated = set[1] == b'^';
     let (mut at, end) = (1 + usize::from(is_negated), set.len() - 1);
@@ -336,7 +336,7 @@ fn is_in_set(set: &[u8], byte: u8) -> bool {
     is_negated
 }
 
-/// Whether `%letter` has the byte, in the C locale.
+/// Whether the class `%letter` contains the byte, in the C locale.
 fn is_in_class(letter: u8, byte: u8) -> bool {
     let is_member = match letter.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),

@@ -39,7 +39,7 @@ struct Format<'a> {
     rest: &'a [u8],
     is_big_endian: bool,
     alignment: usize,
-    /// `struct.size` passes over letters and digits that it does not know.
+    /// `struct.size` skips unknown letters and digits.
     skips_unknown: bool,
 }
 

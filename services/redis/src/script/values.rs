@@ -16,7 +16,7 @@ const STRING_BYTES_MAX: usize = 64 << 20;
 /// What one value of a reply costs, in steps of the meter.
 const VALUE_STEPS: usize = 24;
 
-/// A number that is a command's argument has so many digits, which lose nothing.
+/// The significant digits of a number passed as a command's argument; enough to lose no precision.
 const ARGUMENT_DIGITS: usize = 17;
 
 /// What `redis.setresp` has chosen.

@@ -1,7 +1,7 @@
-//! Reads a collection's items in a row, from either end, at a cost that follows the items returned.
+//! Reads ranges of a collection's items, from either end, at a cost proportional to the items returned.
 //!
-//! A command that stops for missing items starts over. So each read that continues a row is at least as long as what is known of the
-//! row already, and a loop of single pops starts over a logarithmic number of times.
+//! A command that stops for missing items restarts. So each read that continues a range is at least as long as the part
+//! already cached, and a loop of single pops restarts a logarithmic number of times.
 
 use super::{Collection, READ_MIN, View};
 use crate::known::{At, Need, end_of};
@@ -10,7 +10,8 @@ use bytes::Bytes;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-/// The first read of a row of unknown length, in records, and by what factor the known part grows with each further read.
+/// The first read of a range of unknown length, in records, and the factor by which the cached part grows with each further
+/// read.
 const OPEN_READ_MIN: usize = 256;
 const OPEN_READ_GROWTH: usize = 4;
 
@@ -23,15 +24,15 @@ const GAP_CHANGES_MIN: usize = 64;
 /// Items with their names.
 pub(crate) type Row = Vec<(Vec<u8>, Bytes)>;
 
-/// In which order a row is read.
+/// The order in which a range is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Direction {
     Ascending,
     Descending,
 }
 
-/// For each section and direction, a range of keys from one up to before another in which the view has no item. Without it, each of
-/// many pops would skip the deletions of all pops before.
+/// For each section and direction, a half-open range of keys in which the view has no item. Without it, each of many pops
+/// would skip the deletions of all earlier pops.
 #[derive(Debug, Default)]
 pub(super) struct EmptyRanges(BTreeMap<(At, Direction), (Vec<u8>, Vec<u8>)>);
 
@@ -52,16 +53,16 @@ impl EmptyRanges {
     }
 }
 
-/// Which items of a collection are wanted.
+/// A range query on a collection's items.
 struct RowQuery {
-    /// What their keys start with. Names are what follows.
+    /// The prefix of their keys; the rest of a key is the item's name.
     prefix: Vec<u8>,
-    /// The first key, and the first that is beyond.
+    /// The inclusive start; `end` is exclusive.
     start: Vec<u8>,
     end: Vec<u8>,
     count: usize,
     direction: Direction,
-    /// Whether the row may end long before `count` items and before the end of the section.
+    /// Whether the range may end long before `count` items and before the end of the section.
     is_open: bool,
 }
 
@@ -71,7 +72,7 @@ impl RowQuery {
         Self { start: [&prefix, from].concat(), end, prefix, count, direction, is_open: false }
     }
 
-    /// How many records to read where `missing` are, and `known` were read in the same row before.
+    /// How many records to read if `missing` are lacking and `known` of the same range are cached.
     fn read_count(&self, missing: usize, known: usize) -> usize {
         let guess = (known * (OPEN_READ_GROWTH - 1)).max(OPEN_READ_MIN);
         let needed = if self.is_open { missing.min(guess) } else { missing };
@@ -80,7 +81,7 @@ impl RowQuery {
 }
 
 impl View<'_> {
-    /// The first things of a section from a name on, at most `count`.
+    /// Reads at most `count` items of a section, from a name on.
     pub(crate) fn first(
         &mut self,
         of: &Collection,
@@ -92,7 +93,7 @@ impl View<'_> {
         self.row(of, &query, named)
     }
 
-    /// The same without their names.
+    /// Reads at most `count` values of a section, from a name on.
     pub(crate) fn first_values(
         &mut self,
         of: &Collection,
@@ -104,7 +105,7 @@ impl View<'_> {
         self.row(of, &query, |_, value| value.clone())
     }
 
-    /// The last things of a section before a name, or of all, the very last first, at most `count`.
+    /// Reads at most `count` items of a section in descending order, from before a name or from the end.
     pub(crate) fn last(
         &mut self,
         of: &Collection,
@@ -116,7 +117,7 @@ impl View<'_> {
         self.row(of, &query, named)
     }
 
-    /// At most `count` things from one name up to before another, where it is not known how many there are.
+    /// Reads at most `count` items in a half-open range of names whose size is unknown.
     pub(crate) fn range(
         &mut self,
         of: &Collection,
@@ -130,7 +131,7 @@ impl View<'_> {
         self.row(of, &query, named)
     }
 
-    /// All that is in a collection. Each name starts with its section.
+    /// Reads all items of a collection. Each name starts with its section.
     pub(crate) fn contents(&mut self, of: &Collection) -> Result<Row, Stop> {
         let query =
             RowQuery::new(of.base.clone(), (&of.many.start(), None), usize::MAX, Direction::Ascending);
@@ -148,7 +149,7 @@ impl View<'_> {
             return Ok(Vec::new());
         }
         let db = of.at.0;
-        // The stretch of known keys at the end from which the row is read, within the section.
+        // The cached range at the end where the read starts, within the section.
         let (from, to) = match direction {
             _ if self.is_begun(of) => (start.clone(), end.clone()),
             Direction::Ascending => {
@@ -182,7 +183,7 @@ impl View<'_> {
         Err(Stop::Missing)
     }
 
-    /// The items from one key up to another, all of which are known, as they were read and changed.
+    /// The items of a fully cached range of keys, with the view's changes applied.
     fn known_items<T>(
         &mut self,
         of: &Collection,
@@ -191,7 +192,7 @@ impl View<'_> {
         make: impl Fn(&[u8], &Bytes) -> T,
     ) -> Vec<T> {
         let (db, direction) = (of.at.0, query.direction);
-        // A row over all sections has no gap: `note_put` would not find it.
+        // A range over all sections has no gap: `note_put` would not find it.
         let has_gap = self.changes.len() >= GAP_CHANGES_MIN && query.prefix.len() > of.base.len();
         let section = has_gap.then(|| ((db, query.prefix.clone()), direction));
         let gap = section.as_ref().and_then(|section| self.gaps.0.get(section));
@@ -231,7 +232,7 @@ fn named(name: &[u8], value: &Bytes) -> (Vec<u8>, Bytes) {
     (name.to_vec(), value.clone())
 }
 
-/// Lays changes over stored items. In both, each key compares to the next as `order`.
+/// Overlays changes on stored items. In both, each key compares to the next as `order`.
 fn merge<'a>(
     stored: impl Iterator<Item = (&'a [u8], &'a Bytes)>,
     changes: impl Iterator<Item = (&'a [u8], Option<&'a Bytes>)>,

@@ -11,7 +11,7 @@ enum Token {
     Punctuation(u8),
     Scalar(Value),
     End,
-    /// What is wrong.
+    /// Invalid input, with the reason.
     Invalid(&'static str),
 }
 

@@ -1,4 +1,4 @@
-//! `cjson.encode`. Open tables are on a stack of its own, because a thousand levels might not fit the thread's.
+//! `cjson.encode`. It keeps open tables on an explicit stack, because a thousand levels might overflow the thread's.
 
 use super::{OFF, ON, Settings};
 use crate::script::native::{DEPTH_MAX, NativeCall, OutputBuffer, number_of, type_name};
@@ -14,7 +14,7 @@ struct Encoder<'a> {
 
 /// An array or object that is being written.
 struct OpenTable {
-    /// The array itself, or a sequence of the object's keys and values by turns.
+    /// The array itself, or a sequence of the object's alternating keys and values.
     items: Table,
     is_object: bool,
     length: u64,
