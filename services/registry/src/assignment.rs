@@ -56,7 +56,7 @@ fn needs_runner(CheckDefinition { check, .. }: &CheckDefinition) -> bool {
     check.ttl_ms.is_none() || check.gone_after_ms.is_some()
 }
 
-/// Whose a check is: the node that draws the highest number for it, so that only a lost node's checks change hands.
+/// The node that runs a check, chosen by rendezvous hashing so that only a lost node's checks move.
 fn owner(id: &CheckId, checkers: &BTreeSet<NodeId>) -> Option<NodeId> {
     let key = [id.service.as_deref().unwrap_or_default(), &id.target, &id.name].join("/");
     checkers.iter().copied().max_by_key(|node| draw(key.as_bytes(), node.0))
@@ -85,7 +85,7 @@ mod tests {
         assert_eq!(owner(&place(1), &BTreeSet::new()), None);
     }
 
-    /// A registration makes a node look at one check, however many there are.
+    /// A registration makes a node examine one check, however many there are.
     #[test]
     fn a_registration_costs_the_same_with_ten_times_as_many() {
         for count in [50, 500] {

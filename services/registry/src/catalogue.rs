@@ -1,4 +1,4 @@
-//! The registry in a node's memory, for those who ask it all the time: behind by as long as news takes.
+//! An in-memory cache of the registry for frequent readers. It lags by the watch's latency.
 
 use crate::check::Finding;
 use crate::check_id::{CheckId, Subject};
@@ -29,25 +29,25 @@ impl Default for Catalogue {
 }
 
 impl Catalogue {
-    /// Keeps it up to date, by a client of the registry's space, until something is wrong with that.
+    /// Keeps the cache up to date through a client of the registry's space; returns only on error.
     pub async fn follow(&self, client: &Client) -> Error {
         self.mirror.follow(client, "").await
     }
 
-    /// Whether anything is known: before that there seems to be nobody.
+    /// Whether the first listing has completed; until then the cache is empty.
     pub fn is_known(&self) -> bool {
         self.mirror.is_known()
     }
 
-    /// Tells of every change: the number that it holds rises.
+    /// A counter that increases with every change.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.mirror.changes()
     }
 
-    /// All that serve `service`.
+    /// All instances of `service`.
     ///
     /// # Errors
-    /// [`Error::Rejected`] where nothing can have that name.
+    /// [`Error::Rejected`] if the name is invalid.
     pub fn programs(&self, service: &str) -> Result<Vec<Program>, Error> {
         let mut gathering = Gathering::default();
         service_prefixes(service)?.iter().for_each(|prefix| self.add(prefix, &mut gathering));
@@ -59,7 +59,7 @@ impl Catalogue {
         self.index.lock().spellings(&self.mirror, name)
     }
 
-    /// The machines that somebody has told of.
+    /// The registered machines.
     pub fn machines(&self) -> BTreeMap<String, Machine> {
         let mut gathering = Gathering::default();
         for section in [MACHINES, CHECKS, REPORTS] {
@@ -68,8 +68,8 @@ impl Catalogue {
         gathering.finish().machines
     }
 
-    /// What is known of those programs and machines that `is_meant` finds by their names and those of their checks: on a long
-    /// list that is far less work than to take all.
+    /// The instances and machines that `is_meant` selects by their names and their checks' names. On a large registry this
+    /// is far cheaper than a full snapshot.
     pub fn some(&self, is_meant: impl Fn(&str, Option<&str>) -> bool) -> Snapshot {
         let mut places = BTreeSet::new();
         self.mirror.each(PREFIX, |key, _| {
@@ -127,7 +127,7 @@ impl Catalogue {
         self.mirror.each(prefix, |key, item| gathering.add(key, &item.value, item.revision));
     }
 
-    /// All that is known.
+    /// The whole cached registry.
     pub fn snapshot(&self) -> Snapshot {
         let mut gathering = Gathering::default();
         self.add("", &mut gathering);

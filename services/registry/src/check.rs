@@ -1,4 +1,4 @@
-//! Whether a program is well: what is asked to find out, and what came of it.
+//! Health checks: their definitions and results.
 
 use client::Error;
 use schemars::JsonSchema;
@@ -8,28 +8,28 @@ use service_recipes::bad_request;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// No check is made more often, in ms.
+/// The minimum check interval, in ms.
 const INTERVAL_MS_MIN: u64 = 1_000;
 
-/// What is said of a check is no longer, in bytes.
+/// The maximum size of a check's output, in bytes.
 const OUTPUT_BYTES_MAX: usize = 4 << 10;
 
 /// The field of a check's `more` that holds its [`CheckOptions`](crate::CheckOptions).
 pub(crate) const OPTIONS_FIELD: &str = "options";
 
-/// Why a check is critical whose last report holds no longer.
+/// The output of a TTL check whose last report has expired.
 pub(crate) const SILENT: &str = "TTL expired";
 
-/// How well something is; the worst that is known of it counts.
+/// A health status. With several checks, the worst counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
-    /// All is well.
+    /// Healthy.
     #[default]
     Passing,
-    /// It works, and somebody should look after it.
+    /// Working, but needs attention.
     Warning,
-    /// It is not to be used.
+    /// Must not receive traffic.
     Critical,
 }
 
@@ -43,38 +43,38 @@ impl fmt::Display for Status {
     }
 }
 
-/// What is asked: one of `http`, `tcp` and `ttl_ms`.
+/// A health check: exactly one of `http`, `tcp` and `ttl_ms`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Check {
-    /// A URL: well where it answers 2xx, in need of care with 429, else not to be used.
+    /// A URL to request: 2xx is passing, 429 is a warning, anything else is critical.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
-    /// The method for `http`; GET unless told otherwise.
+    /// The method for `http`; default GET.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub method: Option<String>,
     /// Further headers for `http`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, Vec<String>>,
-    /// `host:port`: well where it takes a connection.
+    /// `host:port`: passing if it accepts a connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tcp: Option<String>,
-    /// Nothing is asked: somebody reports, and that holds for so many ms.
+    /// Makes this a TTL check: a client reports the status, which is valid for this many ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
-    /// How often is asked, in ms.
+    /// The check interval, in ms.
     #[serde(default = "interval_ms_default")]
     pub interval_ms: u64,
-    /// How long an answer may take, in ms.
+    /// The timeout of a probe, in ms.
     #[serde(default = "timeout_ms_default")]
     pub timeout_ms: u64,
-    /// The program is taken out once this was critical for so many ms on end; never, where it is not said.
+    /// Deregisters the instance after the check has been critical for this many ms without a break; by default never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gone_after_ms: Option<u64>,
 }
 
 impl Default for Check {
-    /// Nothing is asked yet.
+    /// A check without a kind; set one of `http`, `tcp` and `ttl_ms`.
     fn default() -> Self {
         Self {
             http: None,
@@ -97,27 +97,27 @@ fn timeout_ms_default() -> u64 {
     5_000
 }
 
-/// What came of a check.
+/// The result of a check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Finding {
-    /// How well it is.
+    /// The health status.
     pub status: Status,
-    /// Why, for people.
+    /// A human-readable explanation.
     #[serde(default)]
     pub output: String,
 }
 
-/// A check and what is known of it.
+/// A check with its latest result.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[schemars(rename = "CheckStatus")]
 pub struct Checked {
-    /// What is asked.
+    /// The check's definition.
     #[serde(flatten)]
     pub check: Check,
-    /// What came of it last.
+    /// Its latest result.
     #[serde(flatten)]
     pub finding: Finding,
-    /// What a door remembers beside it. Only the [options](crate::CheckOptions) among these are serialized.
+    /// Extra fields that an API stores with it. Only the [options](crate::CheckOptions) among these are serialized.
     #[serde(flatten, serialize_with = "serialize_options")]
     #[schemars(with = "crate::CheckOptions")]
     pub more: Map<String, Value>,
@@ -132,9 +132,9 @@ fn serialize_options<S: Serializer>(more: &Map<String, Value>, serializer: S) ->
 pub(crate) struct Stored {
     pub(crate) check: Check,
     pub(crate) finding: Finding,
-    /// The program's lease, with which this goes; 0 where it has none.
+    /// The instance's lease, with which this key expires; 0 if it has none.
     pub(crate) tie: u64,
-    /// The lease for as long as which the last report holds; 0 where there was none.
+    /// The lease that keeps the last report valid; 0 if there was none.
     #[serde(default)]
     pub(crate) report: u64,
     #[serde(default, skip_serializing_if = "Map::is_empty")]
@@ -171,7 +171,7 @@ impl Stored {
 }
 
 impl Check {
-    /// Refuses what cannot be asked.
+    /// Validates the definition.
     ///
     /// # Errors
     /// [`Code::BadRequest`](client::Code), with the field and its value.
@@ -205,7 +205,7 @@ impl Check {
 }
 
 impl Finding {
-    /// The status with a reason, which is cut where it is too long.
+    /// A result with `output` truncated to the size limit.
     pub fn new(status: Status, output: impl Into<String>) -> Self {
         let mut output = output.into();
         output.truncate(output.floor_char_boundary(OUTPUT_BYTES_MAX));
@@ -217,7 +217,7 @@ impl Finding {
 mod tests {
     use super::*;
 
-    /// A check asks one thing, and what cannot be asked is said by name.
+    /// A check has exactly one kind, and errors name the invalid field.
     #[test]
     fn checks_are_validated() {
         let read = |text: &str| serde_json::from_str::<Check>(text).map_err(|error| error.to_string());

@@ -5,17 +5,17 @@ use crate::keys::{
 };
 use client::Error;
 
-/// What is checked.
+/// The instance or machine that a check applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject<'a> {
-    /// A program in the registry, by its service and its name there.
+    /// An instance, by service and instance name.
     Program(&'a str, &'a str),
     /// A machine.
     Machine(&'a str),
 }
 
 impl Subject<'_> {
-    /// Refuses names that no key can hold.
+    /// Rejects names that are invalid in a key.
     pub(crate) fn validate(self) -> Result<(), Error> {
         match self {
             Self::Program(service, instance) => {

@@ -1,6 +1,6 @@
 //! Runs one check on its owner: probes, stores changed results, and removes an instance that stays critical.
 //!
-//! The catalogue only says when to look at the cluster. Every write is conditional on a [`CheckState`] and on the lease that
+//! The catalogue only triggers reads from the cluster. Every write is conditional on a [`CheckState`] and on the lease that
 //! this node held before the probe, so that neither a stale catalogue nor a pause leads to a wrong write.
 
 use crate::catalogue::Catalogue;
@@ -128,7 +128,7 @@ impl CheckRunner {
         let is_removed = registry.remove_critical(&state, fence).await?;
         if is_removed {
             let CheckId { service, target: instance, name: check } = &self.id;
-            tracing::info!(service, instance, check, "program is critical for too long: taken out");
+            tracing::info!(service, instance, check, "deregistered an instance whose check stayed critical");
         }
         Ok(is_removed)
     }

@@ -1,7 +1,8 @@
-//! A check as the cluster has it, and writes that take effect only while it is unchanged.
+//! A check as read from the cluster, and writes that take effect only while it is unchanged.
 //!
-//! A [`Catalogue`](crate::Catalogue) may be arbitrarily far behind, and a node may pause between a read and a write. Whatever
-//! removes something because of a check therefore reads a [`CheckState`] and [guards](CheckState::guard) its write with it.
+//! A [`Catalogue`](crate::Catalogue) may be arbitrarily far behind, and a node may pause between a read and a write. Code
+//! that removes something because of a check therefore reads a [`CheckState`] and [guards](CheckState::guard) its write with
+//! it.
 
 use crate::check::{Check, CriticalSince, Finding, Status, Stored};
 use crate::check_id::CheckId;
@@ -19,7 +20,7 @@ pub struct CheckState {
     pub(crate) stored: Option<(Stored, Revision)>,
     /// Whether the last report of a TTL check is valid.
     is_reported: bool,
-    /// The keys that were read, as they were.
+    /// Conditions that the keys which were read are unchanged.
     conditions: Vec<(String, Expect)>,
 }
 
@@ -30,12 +31,12 @@ impl CheckState {
         Some(stored.current_finding(self.is_reported))
     }
 
-    /// What is probed; `None` if the check does not exist.
+    /// The check's definition; `None` if the check does not exist.
     pub fn check(&self) -> Option<&Check> {
         self.stored.as_ref().map(|(stored, _)| &stored.check)
     }
 
-    /// What an endpoint stores beside the checked instance, as [`Program::more`](crate::Program::more).
+    /// The extra fields of the checked instance, as [`Program::more`](crate::Program::more).
     pub fn instance_fields(&self) -> Option<&Map<String, serde_json::Value>> {
         self.instance.as_ref().map(|(entry, _)| &entry.more)
     }
@@ -145,7 +146,7 @@ async fn commit(state: &CheckState, write: Transaction, fence: LeaseId) -> Resul
     }
 }
 
-/// `None` also for a key that holds something else, which listings omit too.
+/// Also `None` for a malformed value, which listings omit too.
 fn parsed<T: serde::de::DeserializeOwned>(found: Option<Value>) -> Option<(T, Revision)> {
     let found = found?;
     Some((serde_json::from_slice(&found.bytes).ok()?, found.revision))

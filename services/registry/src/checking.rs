@@ -1,11 +1,11 @@
-//! Checks that the cluster makes: each is one node's, and another's once that node is gone.
+//! Runs the cluster's health checks. Each check is assigned to one node, and is reassigned when that node fails.
 //!
 //! ```text
-//!   nodes that make checks, each on a lease ──┐
-//!   checks in the registry ───────────────────┴─▶ whose is it? ──▶ ask again and again ──▶ tell what has changed
+//!   nodes that run checks, each on a lease ──┐
+//!   checks in the registry ───────────────────┴─▶ assign to a node ──▶ probe periodically ──▶ store changes
 //! ```
-//! All nodes choose alike from the same list. While they have heard different things of it, two may ask, or none for a moment;
-//! both find the same.
+//! All nodes compute the same assignment from the same list. While their views of it differ, a check may briefly run on two
+//! nodes, with the same result, or on none.
 
 use crate::SPACE;
 use crate::assignment::Assignment;
@@ -22,11 +22,11 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
-/// For how long a node that is not heard from is still taken to make its checks, and how often it says that it does.
+/// The TTL of a checker's lease, and its renewal interval.
 const LIFETIME: Duration = Duration::from_secs(6);
 const HEARTBEAT: Duration = Duration::from_secs(2);
 
-/// Changes come in crowds: so long they are gathered before it is looked again whose checks are whose.
+/// Changes come in bursts; this delay batches them before the assignment is updated.
 const GATHERING_TIME: Duration = Duration::from_millis(50);
 
 /// The delay before this node tries again to become a checker.
@@ -41,9 +41,9 @@ impl Drop for RunnerHandle {
     }
 }
 
-/// Makes this node's checks.
+/// Runs the checks that are assigned to this node.
 pub(crate) async fn make_checks(host: Host, catalogue: Arc<Catalogue>) -> Result<(), Failure> {
-    // A cluster without programs needs no space for them.
+    // A cluster without instances needs no registry space.
     let client = host.client().space(SPACE);
     let (leases, lease) = watch::channel(None);
     let context =
@@ -69,7 +69,7 @@ async fn run_assigned(host: &Host, context: &RunnerContext) -> Result<(), Failur
     }
 }
 
-/// Has the others know that this node makes checks, and publishes the lease by which it does.
+/// Keeps this node registered as a checker, and publishes the lease of that registration.
 async fn be_there(client: &Client, node: NodeId, leases: &watch::Sender<Option<LeaseId>>) -> Error {
     let key = format!("{CHECKERS}{}", node.0);
     loop {
@@ -83,7 +83,7 @@ async fn be_there(client: &Client, node: NodeId, leases: &watch::Sender<Option<L
 }
 
 async fn say_so(client: &Client, key: &str, leases: &watch::Sender<Option<LeaseId>>) -> Result<(), Error> {
-    // Before there is the space, a lease would be for nothing.
+    // Read first, so that no lease is granted before the space exists.
     let before = client.get(key).await?;
     let mut lease = client.lease_near(key, LIFETIME).await?;
     // Without the condition, a write from before a pause could attach the key to a lease that no task renews.

@@ -1,4 +1,4 @@
-//! The checks of programs and machines in the registry: how they come, what is found, and how they go.
+//! Writes that add, report and remove the checks of instances and machines.
 
 use crate::SPACE;
 use crate::check::{Check, Finding, Status, Stored};
@@ -15,7 +15,7 @@ use service_host::found_space;
 use service_recipes::{bad_request, or_empty, to_json};
 use tokio::time::sleep;
 
-/// No program has more checks.
+/// The maximum number of checks per instance.
 const CHECKS_MAX: usize = 64;
 
 /// One transaction removes at most this many keys.
@@ -27,11 +27,11 @@ const REMOVAL_KEYS_MAX: usize = 512;
 pub struct CheckSpec {
     /// Its name among the instance's checks.
     pub name: String,
-    /// What is probed.
+    /// Its definition.
     pub check: Check,
     /// Its result until the first probe or report.
     pub finding: Finding,
-    /// Its [options](CheckOptions::to_fields), and what an endpoint stores beside it.
+    /// Its [options](CheckOptions::to_fields) and extra fields.
     pub more: Map<String, serde_json::Value>,
 }
 
@@ -41,7 +41,7 @@ impl CheckSpec {
         Self { name, check, finding, more }
     }
 
-    /// Refuses a check that `subject` cannot have, without a write.
+    /// Validates the check for `subject`, without a write.
     ///
     /// # Errors
     /// [`Error::Rejected`], with the field and its value.
@@ -70,11 +70,11 @@ fn too_many_checks() -> Error {
 }
 
 impl Registry {
-    /// Has something be checked from now on, and by that name no other way. Until the first check, it is as `finding` says; an
-    /// equal check that exists keeps its result. False where the program is not registered.
+    /// Adds the check `name`, replacing any check of that name. Its result is `finding` until the first probe; an identical
+    /// existing check keeps its result. False if the instance is not registered.
     ///
     /// # Errors
-    /// [`Error::Rejected`] for a check that cannot be made; as [`Client::put`] else.
+    /// [`Error::Rejected`] for an invalid check; otherwise as [`Client::put`].
     pub async fn check(
         &self,
         subject: Subject<'_>,
@@ -187,7 +187,7 @@ impl Registry {
         }
     }
 
-    /// Says how well something is, by the name of a check. False where there is none of that name.
+    /// Reports the result of the check `name`. False if it does not exist.
     ///
     /// # Errors
     /// As [`Client::put`].
@@ -212,7 +212,7 @@ impl Registry {
         }
     }
 
-    /// The lease for as long as which a report holds: `before`, where that is alive still. `None` where it holds until the next.
+    /// The lease that keeps a report valid: `before`, renewed, if it is still alive. `None` if the report does not expire.
     async fn report_lease(
         &self,
         key: &str,
@@ -233,7 +233,7 @@ impl Registry {
         self.grant_lease(key, ttl_ms).await.map(Some)
     }
 
-    /// Has something be checked no more. False where there is no check of that name.
+    /// Removes the check `name`. False if it does not exist.
     ///
     /// # Errors
     /// As [`Client::delete`].
@@ -259,7 +259,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Has the checks of a program go with the lease that it has come to have.
+    /// Attaches an instance's checks to its current lease.
     pub(crate) async fn tie_checks(&self, subject: Subject<'_>) -> Result<(), Error> {
         let [checks, _] = subject.check_prefixes();
         let records = self.records(&checks).await?;
@@ -282,7 +282,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Remembers a machine, or what has changed of it.
+    /// Creates or updates a machine.
     ///
     /// # Errors
     /// As [`Client::put`].
@@ -302,7 +302,7 @@ impl Registry {
         Ok(found.and_then(|found| serde_json::from_slice(&found.bytes).ok()))
     }
 
-    /// Forgets a machine and its own checks.
+    /// Removes a machine and its own checks.
     ///
     /// # Errors
     /// As [`Client::delete`].
@@ -320,7 +320,7 @@ fn machine(name: &str) -> Result<String, Error> {
 }
 
 impl Stored {
-    /// Writes a check and that its report holds.
+    /// Adds the writes of a check's key and its report key.
     fn put(&self, write: Transaction, key: &str, report: &str) -> Transaction {
         let write = self.put_tied(write, key.as_bytes());
         match self.report {

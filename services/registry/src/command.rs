@@ -49,7 +49,7 @@ async fn list(client: Client, words: Vec<String>) -> Result<String, Failure> {
     Ok(text)
 }
 
-/// Names that come by Consul's API may hold control characters.
+/// Names registered through Consul's API may contain control characters.
 fn escape_controls(text: &str) -> String {
     let escape = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
     text.chars().map(escape).collect()

@@ -1,4 +1,4 @@
-//! One program that serves something: what it says of itself, and how that stands in a key.
+//! A service instance: its registration and its stored form.
 
 use crate::keys::instance_names;
 use crate::machine::without_brackets;
@@ -9,48 +9,48 @@ use serde_json::{Map, Value};
 use service_recipes::bad_request;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// For how long a program that is not heard from counts as there, unless it says otherwise, in ms.
+/// The default TTL of a registration, in ms.
 const TTL_MS_DEFAULT: u64 = 30_000;
 
-/// What a program says of itself.
+/// The details that an instance registers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Registration {
-    /// Where it is reached: an IP address or a name.
+    /// The instance's IP address or host name.
     pub address: String,
-    /// The port there.
+    /// The instance's port.
     pub port: u16,
-    /// Words to choose it by, as `v2` or `primary`.
+    /// Tags to filter by, such as `v2` or `primary`.
     #[serde(default)]
     pub tags: BTreeSet<String>,
-    /// Whatever else others may want to know.
+    /// Arbitrary metadata.
     #[serde(default)]
     pub meta: BTreeMap<String, String>,
-    /// For how long it counts as there after each time that it was heard, in ms; 0 where it stays until it is taken out.
+    /// How long the registration lasts after each heartbeat, in ms; 0 if it lasts until it is deregistered.
     #[serde(default = "ttl_ms_default")]
     pub ttl_ms: u64,
 }
 
-/// A program that serves something.
+/// A registered instance of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Instance {
-    /// What it serves.
+    /// The service's name.
     pub service: String,
-    /// Its own name among those that serve the same.
+    /// The instance's name, unique within the service.
     pub instance: String,
-    /// What it says of itself.
+    /// Its registered details.
     #[serde(flatten)]
     pub registration: Registration,
-    /// The lease by which it is registered; 0 where it stays until it is taken out.
+    /// The registration's lease; 0 if it lasts until it is deregistered.
     pub lease: u64,
 }
 
-/// What a key holds.
+/// The value of an instance's key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) registration: Registration,
     pub(crate) lease: u64,
-    /// What a door remembers beside it, for callers who speak another protocol.
+    /// Extra fields that an API for another protocol stores with the instance.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub(crate) more: Map<String, Value>,
     /// See [`Registry::with_owner`](crate::Registry::with_owner).
@@ -66,7 +66,7 @@ impl Entry {
 }
 
 impl Registration {
-    /// Refuses what nobody could use, or what would not be one word where people or other programs read it.
+    /// Rejects port 0, and addresses and tags that are not a single word.
     ///
     /// # Errors
     /// [`Code::BadRequest`], with the field and its value.
@@ -88,12 +88,12 @@ impl Registration {
         }
     }
 
-    /// The same with an IPv6 address out of its brackets.
+    /// Strips the brackets from an IPv6 address.
     pub(crate) fn normalized(self) -> Self {
         Self { address: without_brackets(&self.address).to_owned(), ..self }
     }
 
-    /// Where it is reached, as `10.0.0.7:80` or `[::1]:80`.
+    /// The address and port, as in `10.0.0.7:80` or `[::1]:80`.
     pub fn endpoint(&self) -> String {
         match self.address.contains(':') {
             true => format!("[{}]:{}", without_brackets(&self.address), self.port),
@@ -110,7 +110,7 @@ fn is_word(text: &str) -> bool {
     !text.is_empty() && !text.contains(|letter: char| letter.is_control() || letter.is_whitespace())
 }
 
-/// Refuses control characters in a name that comes by the registry's own API.
+/// Rejects control characters in a name given to the registry's own API.
 pub(crate) fn check_printable(what: &str, name: &str) -> Result<(), Error> {
     match name.contains(char::is_control) {
         true => Err(bad_request(format!("the name of the {what} must have no control characters: {name:?}"))),
@@ -119,12 +119,12 @@ pub(crate) fn check_printable(what: &str, name: &str) -> Result<(), Error> {
 }
 
 impl Instance {
-    /// The instance that a key tells of; `None` where somebody has written something else there.
+    /// Decodes an instance from its record; `None` if the value is malformed.
     pub(crate) fn of(record: &Record) -> Option<Self> {
         Some(Self::named(&record.key, serde_json::from_slice(&record.value).ok()?)?.0)
     }
 
-    /// The instance whose key this is, and what doors remember beside it.
+    /// The instance with this key, and its extra fields.
     pub(crate) fn named(key: &[u8], entry: Entry) -> Option<(Self, Map<String, Value>)> {
         let (service, instance) = instance_names(key)?;
         let Entry { registration, lease, more, .. } = entry;
@@ -147,7 +147,7 @@ mod tests {
         }
     }
 
-    /// What is left out has its default, and what nobody knows is refused by name.
+    /// Omitted fields get their defaults, and unknown fields are rejected by name.
     #[test]
     fn registrations_are_read() {
         let plain: Registration = serde_json::from_str(r#"{"address":"10.0.0.7","port":80}"#).unwrap();

@@ -3,7 +3,7 @@
 //! ```text
 //!   services/{web}/7   checks/{web}/7/alive   reports/{web}/7/alive   machines/{/}/n1   checks/{/}/n1/disk   checkers/3
 //! ```
-//! The braces keep a service's keys in one shard, so that a listing of them is of one moment.
+//! The braces keep a service's keys in one shard, so that a listing of them is a consistent snapshot.
 
 use client::Error;
 use service_recipes::bad_request;
@@ -19,7 +19,7 @@ pub(crate) const CHECKERS: &str = "checkers/";
 
 pub(crate) const MACHINES: &str = "machines/";
 
-/// Stands for the service in a machine's keys. No escaped name equals it.
+/// Replaces the service name in a machine's keys. No escaped name equals it.
 pub(crate) const OF_MACHINE: &str = "/";
 
 /// The longest name after escaping, in bytes. A check's key holds three names, and must also fit the store's key limit.
@@ -31,7 +31,7 @@ const ESCAPE: char = '\u{1f}';
 /// Each reserved character, and the letter that follows [`ESCAPE`] in its place.
 const RESERVED: [(char, char); 4] = [('/', 's'), ('{', 'l'), ('}', 'r'), (ESCAPE, 'e')];
 
-/// A name as it stands in a key.
+/// Escapes a name for use in a key.
 pub(crate) fn escape(name: &str) -> String {
     let mut escaped = String::with_capacity(name.len());
     for letter in name.chars() {
@@ -96,7 +96,7 @@ pub(crate) fn instance_names(key: &[u8]) -> Option<(String, String)> {
 mod tests {
     use super::*;
 
-    /// Every name of up to four characters from the critical ones comes back from its key, which therefore is its own.
+    /// Every name of up to four special characters round-trips through its key, so keys are unique.
     #[test]
     fn any_name_survives_its_key() {
         let alphabet = ['/', '{', '}', ESCAPE, 's', 'e', 'ü'];

@@ -1,7 +1,7 @@
-//! Which programs serve what, and where. A registration is a key that goes with a lease: whoever is not heard from in time is
-//! taken out by the cluster itself, and no agent beside the program can die instead of it.
+//! The service registry: which instances provide a service, and where. A registration is a key attached to a lease, so the
+//! cluster itself removes an instance when its heartbeats stop. There is no local agent that could fail in its place.
 //!
-//! Any node serves all of it, and none remembers anything: `/v1/registry`, `flotilla registry`, and the console's page.
+//! Nodes keep no state of their own, and each serves all of it: `/v1/registry`, `flotilla registry` and the console's page.
 
 mod assignment;
 mod catalogue;
@@ -48,11 +48,11 @@ pub fn service() -> impl Service {
     Discovery
 }
 
-/// The service.
+/// The registry service.
 #[derive(Clone, Copy, Debug)]
 pub struct Discovery;
 
-/// The space in which registrations are, which is also the service's name.
+/// The space that stores registrations, which is also the service's name.
 pub const SPACE: &str = "registry";
 
 impl Service for Discovery {
@@ -74,7 +74,7 @@ impl Service for Discovery {
 
     fn parts(&self, _host: &Host) -> Parts {
         let catalogue = Arc::new(Catalogue::default());
-        // A cluster without programs needs no space for them.
+        // A cluster without instances needs no registry space.
         let follow = with_state(&catalogue, async |catalogue, host| {
             Err(catalogue.follow(&host.client().space(SPACE)).await.into())
         });
@@ -93,7 +93,7 @@ async fn page(host: Host, _request: PageRequest) -> Result<Markup, Failure> {
         @if found.is_empty() {
             p.soft { "No program is registered. " code { "PUT /v1/registry/{service}/{instance}" } " registers one." }
         } @else {
-            (table("Programs that serve something", &["service", "instance", "address", "tags", "health"], html! {
+            (table("Registered instances", &["service", "instance", "address", "tags", "health"], html! {
                 @for Program { instance: Instance { service, instance, registration, .. }, health, checks, .. } in &found {
                     tr {
                         td { (service) }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 /// The service and the name of an instance, or no service and the name of a machine.
 pub(crate) type Target = (Option<String>, String);
 
-/// What a name is the name of.
+/// The kind of item that an indexed name identifies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum NameKind {
     Instance,
@@ -42,7 +42,7 @@ impl NameIndex {
             && (*kind, name) == (from.0, &from.1)
         {
             spellings.insert(service.clone());
-            // The least name after this one.
+            // The smallest name after this one.
             from.2.0 = Some(format!("{service}\0"));
         }
         spellings

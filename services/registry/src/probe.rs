@@ -1,4 +1,4 @@
-//! One look at whether something is well: by HTTP, or by whether it takes a connection.
+//! Runs one HTTP or TCP health probe.
 //!
 //! Every probe opens a new connection. A server may close an idle one just as the next request arrives, which says nothing about
 //! its health; and an old connection may still work while the server accepts no new ones.
@@ -23,27 +23,27 @@ use tokio_rustls::TlsConnector;
 /// A probe's timeout is counted in steps of at most this length.
 const TIMEOUT_STEP: Duration = Duration::from_millis(250);
 
-/// A step that ends later than this after its time shows that the process did not run.
+/// A step that overruns by more than this shows that the process was stalled.
 const TIMER_DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// At most this many steps of one probe are not counted, so that a probe on an overloaded node ends too.
 const STALLS_MAX: u32 = 20;
 
-/// Makes checks. Clones are cheap and the same.
+/// Runs health probes. Clones are cheap and share one HTTP client.
 #[derive(Clone, Debug)]
 pub struct Prober(reqwest::Client);
 
 impl Prober {
-    /// One that asks without proxies.
+    /// Creates a prober that uses no proxies.
     ///
     /// # Errors
-    /// Where the system lets no client be made.
+    /// If the HTTP client cannot be created.
     pub fn new() -> Result<Self, Failure> {
         Ok(Self(client_builder().build()?))
     }
 
-    /// What is found now; `None` where others report. Time in which this process does not run does not count towards the
-    /// check's timeout.
+    /// Probes once; `None` for a TTL check. Time in which this process does not run does not count towards the check's
+    /// timeout.
     pub async fn ask(&self, check: &Check) -> Option<Finding> {
         self.probe(check, &CheckOptions::default()).await
     }

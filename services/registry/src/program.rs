@@ -1,4 +1,4 @@
-//! The registry's keys put together: each program with its checks, and how well it is.
+//! Assembles the registry's keys into instances with their checks and health.
 
 use crate::check::{Checked, Status, Stored};
 use crate::check_id::CheckId;
@@ -11,19 +11,19 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-/// A program that serves something, and how well it is.
+/// A registered instance with its health.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[schemars(rename = "InstanceStatus")]
 pub struct Program {
-    /// Who, and where.
+    /// Its names and registration.
     #[serde(flatten)]
     pub instance: Instance,
-    /// The worst of what its checks and those of its [machine](Self::machine) found; well, where there are none.
+    /// The worst status of its checks and those of its [machine](Self::machine); passing if there are none.
     pub health: Status,
     /// Its checks, by their names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub checks: BTreeMap<String, Checked>,
-    /// What a door remembers beside it.
+    /// Extra fields that an API stores with it.
     #[serde(skip)]
     pub more: Map<String, Value>,
     /// The shard's revision at its last change.
@@ -32,46 +32,46 @@ pub struct Program {
 }
 
 impl Program {
-    /// The name of the machine that it runs on: the one that its endpoint named, or else the [one at its
+    /// The name of the machine that it runs on: the one in its extra fields, or else the [one at its
     /// address](crate::machine_at).
     pub fn machine(&self) -> String {
         machine_of(&self.instance.registration.address, &self.more)
     }
 }
 
-/// A machine that somebody has told of.
+/// A registered machine.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Machine {
-    /// What was told.
+    /// Its stored fields.
     pub more: Map<String, Value>,
     /// Its own checks, by their names.
     pub checks: BTreeMap<String, Checked>,
 }
 
-/// All that the registry knows.
+/// The contents of the registry.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Snapshot {
     /// By service and name.
     pub programs: Vec<Program>,
-    /// By their names; also those of which only checks are known.
+    /// By name, including machines that have only checks.
     pub machines: BTreeMap<String, Machine>,
-    /// The nodes that make checks.
+    /// The nodes that run checks.
     pub checkers: BTreeSet<NodeId>,
 }
 
-/// What a key of the registry's says.
+/// The decoded value of a registry key.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Item {
     Program(Entry),
     Check(Stored),
-    /// The last report holds.
+    /// The last report is still valid.
     Reported,
     Machine(Map<String, Value>),
     Checker(NodeId),
 }
 
 impl Item {
-    /// `None` for keys that are not the registry's, and where somebody has written something else.
+    /// `None` for foreign keys and malformed values.
     pub(crate) fn of(record: &Record) -> Option<Self> {
         let key = std::str::from_utf8(&record.key).ok()?;
         let item = if key.starts_with(PREFIX) {
@@ -91,7 +91,7 @@ impl Item {
     }
 }
 
-/// Puts keys together, in whatever order they come.
+/// Builds a snapshot from keys in any order.
 #[derive(Default)]
 pub(crate) struct Gathering {
     programs: BTreeMap<(String, String), Program>,
@@ -175,8 +175,7 @@ mod tests {
         gathering.finish()
     }
 
-    /// A program is as well as its worst check, and who reports must do so in time; what remains of one that has gone is not
-    /// shown.
+    /// An instance's health is that of its worst check, TTL reports expire, and leftovers of a removed instance are hidden.
     #[test]
     fn the_worst_counts() {
         let program = json!({"registration": {"address": "a", "port": 1}, "lease": 0});

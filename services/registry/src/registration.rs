@@ -14,16 +14,15 @@ use serde_json::Map;
 use service_host::found_space;
 use std::time::Duration;
 
-/// What an endpoint stores beside an instance.
+/// The extra fields that an API stores with an instance.
 type Fields = Map<String, serde_json::Value>;
 
 impl Registry {
-    /// Has a program count as there for its time to live, with what it says of itself. Where it has said the same before, that
-    /// is a heartbeat, and nobody who watches hears of it.
+    /// Registers an instance for its TTL. Repeating an identical registration is a heartbeat, which watchers do not see.
     ///
     /// # Errors
-    /// [`Error::Rejected`] for a name or a time that cannot be, and if the instance has [another
-    /// owner](crate::is_owner_conflict); as [`Client::put`](client::Client::put) else.
+    /// [`Error::Rejected`] for an invalid name or TTL, and if the instance has [another owner](crate::is_owner_conflict);
+    /// otherwise as [`Client::put`](client::Client::put).
     pub async fn register(
         &self,
         service: &str,
@@ -36,8 +35,8 @@ impl Registry {
         self.register_beside(service, instance, registration, Map::new()).await
     }
 
-    /// The same for a door that speaks another protocol, and remembers `more` beside it. The program may serve at no port, and
-    /// its names and tags may be any text.
+    /// Registers an instance with the extra fields `more`, for an API of another protocol. The port may be 0, and names and
+    /// tags may be any text.
     ///
     /// # Errors
     /// As [`register`](Self::register).
@@ -135,7 +134,7 @@ impl Registry {
         put_record(write, key.as_bytes(), entry, entry.lease)
     }
 
-    /// A lease that lasts from now on as long as is wanted; `None` where no end is.
+    /// Renews or grants a lease with the registration's TTL; `None` if it has no TTL.
     async fn lease(
         &self,
         key: &str,
@@ -157,8 +156,8 @@ impl Registry {
         self.grant_lease(key, registration.ttl_ms).await.map(Some)
     }
 
-    /// Has a program count as there for its whole time again, which is returned; `None` where it is not registered. One that
-    /// stays until it is taken out has no time: that is zero.
+    /// Renews the registration and returns its TTL, which is zero if it never expires; `None` if the instance is not
+    /// registered.
     ///
     /// # Errors
     /// As [`register`](Self::register).
@@ -176,11 +175,11 @@ impl Registry {
         }
     }
 
-    /// Takes a program out at once, with its checks; false where it was not there.
+    /// Removes an instance and its checks; false if it did not exist.
     ///
     /// # Errors
-    /// [`Error::Rejected`] if the instance has [another owner](crate::is_owner_conflict); as
-    /// [`Client::delete`](client::Client::delete) else.
+    /// [`Error::Rejected`] if the instance has [another owner](crate::is_owner_conflict); otherwise as
+    /// [`Client::delete`](client::Client::delete).
     pub async fn deregister(&self, service: &str, instance: &str) -> Result<bool, Error> {
         self.deregister_if(service, instance, |_| true).await
     }

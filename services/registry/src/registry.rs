@@ -10,7 +10,7 @@ use service_recipes::{bad_request, or_empty, scan_prefix};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The pause after a write of which it is not known whether it took effect.
+/// The delay after a write with an unknown outcome.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// While a lease request is unanswered, another follows after each delay, up to this many in all.
@@ -28,7 +28,7 @@ pub fn is_owner_conflict(error: &Error) -> bool {
     matches!(error, Error::Rejected { code: Code::VersionMismatch { .. }, .. })
 }
 
-/// The way to registrations. Clones are cheap.
+/// A client of the registry. Clones are cheap.
 #[derive(Clone, Debug)]
 pub struct Registry {
     pub(crate) client: Client,
@@ -36,7 +36,7 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// By a client of the space in which they are: `registry`.
+    /// Creates a handle from a client of the `registry` space.
     pub fn new(client: Client) -> Self {
         Self { client, owner: None }
     }
@@ -74,8 +74,8 @@ impl Registry {
         or_empty(self.client.get(key).await)
     }
 
-    /// A new lease near `key`. The request goes to any node, possibly a paused one, and an instance's time runs out meanwhile:
-    /// it is therefore hedged. Leases that are granted in vain expire.
+    /// Grants a lease near `key`. The request is hedged, because it may go to a paused node while the instance's TTL runs
+    /// out. Unused leases expire.
     pub(crate) async fn grant_lease(&self, key: &str, ttl_ms: u64) -> Result<LeaseId, Error> {
         let requests = (0..GRANT_REQUESTS_MAX).map(|earlier| {
             Box::pin(async move {
@@ -88,7 +88,7 @@ impl Registry {
         Ok(select_all(requests).await.0?.id())
     }
 
-    /// One program.
+    /// Reads one instance.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -100,7 +100,7 @@ impl Registry {
         }))
     }
 
-    /// All that serve `service`, by their names.
+    /// The instances of `service`, by name.
     ///
     /// # Errors
     /// As [`Client::scan`].
@@ -109,7 +109,7 @@ impl Registry {
         self.under(instances).await
     }
 
-    /// All programs, by their services and names.
+    /// All instances, by service and name.
     ///
     /// # Errors
     /// As [`Client::scan`].
@@ -117,7 +117,7 @@ impl Registry {
         self.under(PREFIX.to_owned()).await
     }
 
-    /// All that serve `service`, and how well they are.
+    /// The instances of `service` with their health.
     ///
     /// # Errors
     /// As [`Client::scan`].
@@ -166,7 +166,7 @@ impl Registry {
         Ok(())
     }
 
-    /// One program, and how well it is. The cost does not depend on how many others serve the same.
+    /// One instance with its health. The cost does not depend on the service's number of instances.
     ///
     /// # Errors
     /// As [`Client::scan`].
@@ -182,7 +182,7 @@ impl Registry {
         Ok(gathering.finish().programs.pop())
     }
 
-    /// All that is known.
+    /// Reads the whole registry.
     ///
     /// # Errors
     /// As [`Client::scan`].
@@ -203,7 +203,7 @@ impl Registry {
         Ok(records.len())
     }
 
-    /// Hears of everything that changes in `service` from now on.
+    /// Watches the instances of `service` from now on.
     ///
     /// # Errors
     /// As [`Client::watch`].
@@ -221,7 +221,7 @@ impl Registry {
     }
 }
 
-/// What a record tells of; where it is no registration, that is said in the log, and others are listed.
+/// Decodes an instance; logs and skips a malformed record.
 fn known(record: &Record) -> Option<Instance> {
     let instance = Instance::of(record);
     if instance.is_none() {

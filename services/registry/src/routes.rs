@@ -22,10 +22,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// No registration is longer, in bytes.
+/// The maximum size of a request body, in bytes.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
-/// The pause before the cluster is asked again while this node has not heard of what it says.
+/// The delay before the cluster is read again while this node's cache lags behind it.
 const PAUSE: Duration = Duration::from_millis(50);
 
 const CHECK: &str = "/{service}/{instance}/checks/{check}";
@@ -121,7 +121,7 @@ async fn instances(
     Ok(Sse::new(lists(registry, catalogue, service, query)).keep_alive(KeepAlive::default()).into_response())
 }
 
-/// The list, and again whenever it has changed.
+/// Streams the instance list, and again after each change.
 fn lists(
     registry: Registry,
     catalogue: Arc<Catalogue>,
@@ -142,7 +142,7 @@ fn lists(
                     told = Some(list);
                     return Ok(Some((event, (changes, told))));
                 }
-                // What this node has heard may be older than what was read: only a difference is worth another look.
+                // The cache may be older than the read; read again only if the two differ.
                 let mut cursor = MirrorCursor::default();
                 while told.as_ref() == Some(&query.select(catalogue.programs(&service)?)) {
                     while !catalogue.has_changed(&service, &mut cursor) {

@@ -1,4 +1,4 @@
-//! Tells a restart of `flotilla run` from a second copy.
+//! Distinguishes a restart of `flotilla run` from a second copy.
 //!
 //! A run locks a file that holds its registry owner. If the run is killed, the file stays and the system releases the lock, so the
 //! next run inherits the owner and replaces the registration at once. A second copy finds the file locked.

@@ -277,7 +277,7 @@ impl Registrar {
     }
 }
 
-/// This machine's address on its way to the cluster. Nothing is sent to find it.
+/// This machine's address on the route to the cluster. Finding it sends no packet.
 async fn own_address(client: &Client) -> Result<String, Failure> {
     let nodes = client.cluster().await?.nodes;
     let mut last = io::Error::other("no node is known");

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// What `sh` runs.
+/// A shell command whose exit code is a health status.
 #[derive(Clone, Debug)]
 pub(super) struct Script(pub(super) String);
 
