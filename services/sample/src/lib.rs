@@ -1,4 +1,5 @@
-//! A board for notices: one key holds them, a line each, the latest last. Any node serves it, and none remembers it.
+//! An example service: a notice board. One key holds the notices, a line each, newest last. Nodes keep no state, so any node
+//! serves it.
 
 use axum::extract::State;
 use axum::response::sse::{Event, KeepAlive, Sse};
@@ -13,10 +14,10 @@ use tokio::time::sleep;
 
 const KEY: &str = "notices";
 
-/// Older ones go.
+/// Older notices are deleted.
 const NOTICES_MAX: usize = 100;
 
-/// How often the board is looked at for news; ten times as seldom for notices that are too many.
+/// How often the board is polled for changes; it is trimmed ten times less often.
 const PACE: Duration = Duration::from_millis(500);
 
 /// Makes the service for the binary's catalog.
@@ -24,7 +25,7 @@ pub fn service() -> impl Service {
     Sample
 }
 
-/// The service.
+/// The example notice board service.
 pub struct Sample;
 
 impl Service for Sample {
@@ -59,7 +60,7 @@ impl Service for Sample {
     }
 }
 
-/// The board as it is, and its version; 0 before the first notice.
+/// Reads the board and its version, which is 0 before the first notice.
 async fn board(client: &Client) -> Result<(String, Version), Error> {
     let Some(value) = client.get(KEY).await? else { return Ok(Default::default()) };
     // `pin` refuses control characters, but any program may write the key, and terminals show it.
@@ -75,7 +76,7 @@ async fn pin(client: &Client, notice: &str) -> Result<(), Problem> {
     if notice.is_empty() || notice.contains(char::is_control) {
         return Err(Problem::bad_request("a notice is one line of text"));
     }
-    // One key's changes have an order, so that all see the notices in the same one.
+    // Changes to one key are ordered, so all readers see the notices in the same order.
     client.append(KEY, format!("{notice}\n")).await?;
     Ok(())
 }
@@ -101,7 +102,7 @@ async fn events(State(host): State<Host>) -> Sse<impl Stream<Item = Result<Event
     Sse::new(boards).keep_alive(KeepAlive::default())
 }
 
-/// For `nc`: shows the board, then takes a notice a line.
+/// For `nc`: sends the board, then adds a notice for each line received.
 async fn talk(host: Host, mut connection: Connection) -> Result<(), Failure> {
     connection.write_all(board(&host.space()).await?.0.as_bytes()).await?;
     while let Some(line) = connection.line().await? {
@@ -123,7 +124,7 @@ async fn tell(client: Client, words: Vec<String>) -> Result<String, Failure> {
     Ok(board(&client).await?.0)
 }
 
-/// Takes old notices off, on one node at a time.
+/// Deletes old notices. Runs on one node at a time.
 async fn trim(host: Host) -> Result<(), Failure> {
     loop {
         let (text, version) = board(&host.space()).await?;
@@ -131,7 +132,7 @@ async fn trim(host: Host) -> Result<(), Failure> {
         if let Some(old) = notices.len().checked_sub(NOTICES_MAX).filter(|old| *old > 0) {
             let kept = notices[old..].join("\n") + "\n";
             match host.space().compare_and_set(KEY, version, kept).await {
-                // A notice came in between: the next round sees it.
+                // A notice was added meanwhile; the next round handles it.
                 Ok(_) | Err(Error::VersionMismatch { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
