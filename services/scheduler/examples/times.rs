@@ -1,4 +1,5 @@
-//! Tells when schedules are due, a line for each line of the standard input: tests/clients/cron.py compares that with what others tell.
+//! Prints when schedules are due, one line per line of stdin. tests/clients/cron.py compares the result with other
+//! implementations.
 
 use serde::Deserialize;
 use service_scheduler::When;

@@ -7,13 +7,14 @@ use client::{Client, ClusterTime, Error};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The route that returns the agreed wall time. No address of a schedule ends so, also where its name is `clock`.
+/// The route that returns the agreed wall time. It cannot collide with a schedule's routes, even if the schedule is named
+/// `clock`.
 pub(crate) const PATH: &str = "/clock/now";
 
 /// A smaller change of the offset is noise between readings, in ms.
 pub(crate) const STEP_MS_MIN: u64 = 1_000;
 
-/// Cluster time, with what its reader knows about steps of wall time.
+/// Cluster time, with the last wall-clock step that the reader observed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reading {
     pub(crate) time: ClusterTime,
@@ -36,7 +37,7 @@ impl StepDetector {
         Ok(self.observe(client.time().await?))
     }
 
-    /// The same without the node's cache, which lags after a pause that no local clock shows.
+    /// Like `read`, but bypasses the node's cache, which lags after a pause that no local clock shows.
     pub(crate) async fn read_fresh(&self, client: &Client) -> Result<Reading, Error> {
         Ok(self.observe(client.fresh_time().await?))
     }
@@ -44,7 +45,8 @@ impl StepDetector {
     fn observe(&self, time: ClusterTime) -> Reading {
         let mut last = self.0.lock();
         let stepped_at_ms = last.and_then(|(before, read_at)| {
-            // The upper bound does not fall behind when a failover costs cluster time a moment, for which the offset makes up later.
+            // Use the upper bound: it does not fall behind when a failover briefly stalls cluster time, which the offset
+            // corrects later.
             let expected_ms = before.time.to_wall_ms(before.time.advanced_by(read_at.elapsed()).latest_ms());
             // A paused machine's monotonic clock may have stood still, too; then the offset is unchanged.
             let has_stepped = time.wall_ms() >= expected_ms.saturating_add(STEP_MS_MIN)

@@ -60,7 +60,7 @@ pub struct CronJob {
 pub struct Diagnostic {
     /// The number of the line, from 1.
     pub line: usize,
-    /// The message, for people.
+    /// The human-readable message.
     pub message: String,
 }
 
@@ -109,7 +109,7 @@ impl Parser<'_> {
         if let Some(message) = self.warning(name, value) {
             self.crontab.warnings.push(Diagnostic { line, message });
         }
-        // Also a wrong zone is kept, so that the jobs below it are rejected and not run at other times.
+        // An invalid zone is kept too, so that the jobs below it are rejected instead of running at the wrong times.
         self.variables.insert(name.to_owned(), value.to_owned());
         if name == "CRON_TZ" { zone_of(self.zone()).map(drop) } else { Ok(()) }
     }
@@ -160,7 +160,7 @@ impl Parser<'_> {
             env: self.variables.clone(),
             ..Program::default()
         };
-        // cron starts a job whether or not its last run has ended, and makes up for nothing.
+        // cron starts a job even if its last run has not ended, and never catches up on missed times.
         let schedule = Schedule {
             overlap: Overlap::Allow,
             missed: Missed::Skip,

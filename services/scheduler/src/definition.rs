@@ -18,7 +18,7 @@ use service_mapreduce::Jobs;
 use service_recipes::{bad_request, from_json, to_json};
 use service_work::{Orders, Sent};
 
-/// The most schedules that may follow each other.
+/// The maximum length of a chain of schedules.
 const CHAIN_MAX: usize = 16;
 
 /// What [`Schedules::apply`] did.
@@ -34,7 +34,7 @@ pub enum ApplyOutcome {
 }
 
 impl Schedules {
-    /// As [`apply`](Self::apply), without its answer.
+    /// As [`apply`](Self::apply), without the outcome.
     ///
     /// # Errors
     /// [`Error::Rejected`] with the reason if the schedule is invalid.
@@ -42,7 +42,7 @@ impl Schedules {
         self.apply(name, schedule).await.map(drop)
     }
 
-    /// Creates or changes a schedule. Runs in progress continue; if the times change, earlier ones are not made up for.
+    /// Creates or changes a schedule. Runs in progress continue; if the times change, there is no catch-up for earlier ones.
     ///
     /// # Errors
     /// [`Error::Rejected`] with the reason if the schedule is invalid or refers to something that does not exist.
@@ -56,7 +56,7 @@ impl Schedules {
                 return Ok(ApplyOutcome::Unchanged);
             }
             let time = self.root.fresh_time().await?;
-            // Times that stay may have passed.
+            // Unchanged times may be in the past.
             let has_same_times = found.as_ref().is_some_and(|found| found.schedule.when == schedule.when);
             schedule.check(name, if has_same_times { 0 } else { time.wall_ms() })?;
             self.check_inputs(&schedule.target).await?;
@@ -64,7 +64,7 @@ impl Schedules {
             if found.is_none() {
                 self.create_spaces().await?;
             }
-            // Each time: a concurrent change has released the files that it does not need.
+            // Hold the files on every try: a concurrent change releases those that it does not need.
             if !files.is_empty() {
                 self.orders.hold(&holder, files).await?;
             }
@@ -86,7 +86,7 @@ impl Schedules {
     /// Checks a schedule as [`apply`](Self::apply) checks a new one, and writes nothing.
     ///
     /// # Errors
-    /// The same.
+    /// As `delete`.
     pub async fn validate(&self, name: &str, schedule: &Schedule) -> Result<(), Error> {
         let schedule = Schedule { when: schedule.when.normalized(), ..schedule.clone() };
         schedule.check(name, self.now_ms().await?)?;
@@ -94,7 +94,7 @@ impl Schedules {
         self.predecessors(name, &schedule.when).await.map(drop)
     }
 
-    /// The keys and values of the schedules that one with these times follows, directly or not.
+    /// The keys and values of this schedule's direct and indirect predecessors.
     async fn predecessors(&self, name: &str, when: &When) -> Result<Vec<(String, Value)>, Error> {
         let (mut chain, mut path, mut when) = (Vec::new(), name.to_owned(), when.clone());
         while let When::After { after } = when {
@@ -162,7 +162,7 @@ impl Schedules {
     /// As [`delete`](Self::delete) without `force`.
     ///
     /// # Errors
-    /// The same.
+    /// As `delete`.
     pub async fn remove(&self, name: &str) -> Result<(), Error> {
         self.delete(name, false).await.map(drop)
     }

@@ -1,10 +1,10 @@
-//! Has runs begin at their time. Each schedule is looked after by one node, and by another within 2 s after that one has died or hangs. While
-//! nodes have heard different things of each other, two may do it: each decision is a change of the schedule's state as it was found, so
-//! that one of them decides.
+//! Starts runs on time. One node owns each schedule, and another takes over within 2 s if it dies or hangs. While nodes
+//! disagree about membership, two may drive a schedule; each decision is a conditional write of the schedule's state, so
+//! only one succeeds.
 //!
 //! ```text
 //!   nodes ────────────────────┐
-//!   schedules ────────────────┴─▶ whose is it? ──▶ decide, write, have it done ──▶ wait for its time, its runs, or a change
+//!   schedules ────────────────┴─▶ ownership ──▶ decide, commit, execute ──▶ wait for its time, its runs, or a change
 //! ```
 
 use crate::clock::{Reading, StepDetector};
@@ -31,32 +31,32 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
-/// For how long a node that is not heard from is still taken to look after its schedules, and how often it says that it does.
+/// The TTL of a node's membership key, and the heartbeat interval.
 const LIFETIME: Duration = Duration::from_secs(6);
 const HEARTBEAT: Duration = Duration::from_secs(2);
 
-/// Changes come in crowds: so long they are gathered before it is looked again whose schedules are whose.
+/// Changes arrive in bursts, so ownership is recomputed only after this delay.
 const GATHERING_TIME: Duration = Duration::from_millis(50);
 
 /// The pause after a failure.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// The longest sleep: clocks may be set meanwhile.
+/// The longest sleep, because clocks may be set meanwhile.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
 
-/// How much that is no program a node has under way for schedules.
+/// The number of tasks other than programs that a node runs concurrently for schedules.
 const SLOTS: usize = 16;
 
-/// So many ended runs are remembered beyond those that are to be, before the oldest are forgotten together.
+/// The history is pruned after this many runs have ended.
 const ENDED_AT_ONCE: usize = 10;
 
-/// How often a notice is tried: for some minutes, in which whoever takes it may start anew.
+/// The number of attempts at a failure notice. They span some minutes, so the receiver has time to restart.
 const NOTICES: u32 = 12;
 
-/// What a node keeps in mind.
+/// What a node mirrors of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Item {
-    /// With the schedule after which it is due.
+    /// Also holds the name of the schedule that it follows.
     Schedule(Revision, Option<String>),
     State(Revision),
     Node,
@@ -91,11 +91,11 @@ struct Desk {
     known: Mirror<Item>,
     /// One watch for the jobs of all runs.
     jobs: JobWatch,
-    /// The nodes that have a key but do not answer.
+    /// The nodes that have a membership key but do not answer probes.
     unresponsive: watch::Sender<BTreeSet<u64>>,
 }
 
-/// Looks after this node's schedules. After a pause the host starts it again, with nothing read before.
+/// Drives this node's schedules. After a pause, the host restarts the task without any cached state.
 pub(crate) async fn drive(host: Host, shared: Arc<NodeState>) -> Result<(), Failure> {
     // A cluster without schedules needs no space for them.
     let schedules = Schedules::new(host.client());
@@ -111,7 +111,7 @@ pub(crate) async fn drive(host: Host, shared: Arc<NodeState>) -> Result<(), Fail
     }
 }
 
-/// Does what is no program, once there is a schedule.
+/// Runs a worker for request, message and MapReduce targets, once a schedule exists.
 pub(crate) async fn do_requests(host: Host, shared: Arc<NodeState>) -> Result<(), Failure> {
     shared.is_in_use.subscribe().wait_for(|is_in_use| *is_in_use).await?;
     let config =
@@ -130,12 +130,12 @@ impl Desk {
     async fn until_there_are_some(&self) {
         let mut changes = self.known.changes();
         while !self.has_schedules() {
-            // An error would say that the mirror is gone, which is here.
+            // This cannot fail: `self` owns the mirror.
             drop(changes.changed().await);
         }
     }
 
-    /// Has the others know that this node looks after schedules.
+    /// Sends heartbeats that announce this node as a scheduler.
     async fn be_there(&self, space: &Client) -> Error {
         let key = format!("{NODES}{}", self.host.node().0);
         loop {
@@ -176,7 +176,7 @@ impl Desk {
         self.shared.clock.read(self.host.client()).await
     }
 
-    /// Looks after those schedules that are this node's.
+    /// Runs one task for each schedule that this node owns.
     async fn share(self: Arc<Self>) -> Result<(), Failure> {
         let (mut running, mut tasks) = (HashMap::<String, AbortHandle>::new(), JoinSet::new());
         let (mut changes, mut unresponsive) = (self.known.changes(), self.unresponsive.subscribe());
@@ -208,7 +208,7 @@ impl Desk {
         }
     }
 
-    /// The nodes that say that they look after schedules.
+    /// The nodes that have a membership key.
     fn nodes(&self) -> Vec<u64> {
         let mut nodes = Vec::new();
         self.known.each(NODES, |key, _| {
@@ -217,7 +217,7 @@ impl Desk {
         nodes
     }
 
-    /// The schedules that are this node's: those for which it draws the highest number, so that only a lost node's change hands.
+    /// The schedules that this node owns by rendezvous hashing, so that only a lost node's schedules move.
     fn own(&self) -> BTreeSet<String> {
         let mut nodes = self.nodes();
         nodes.retain(|node| !self.unresponsive.borrow().contains(node));
@@ -231,7 +231,7 @@ impl Desk {
         own
     }
 
-    /// Goes on with a schedule until it is removed.
+    /// Drives a schedule until it is removed.
     async fn look_after(&self, name: &str) {
         let mut ended = ENDED_AT_ONCE;
         loop {
@@ -246,8 +246,8 @@ impl Desk {
         }
     }
 
-    /// Decides what there is to decide, has it done, and waits for the next occasion; false where there is no such schedule. `ended`
-    /// counts runs that are remembered since it was looked whether they are too many.
+    /// Makes and executes the pending decisions, then waits for the next event. Returns false if the schedule does not
+    /// exist. `ended` counts the runs recorded since the history was last pruned.
     async fn go_on(&self, name: &str, ended: &mut usize) -> Result<bool, Error> {
         let Some(found) = self.schedules.find(name).await? else { return Ok(false) };
         let Found { schedule, state, .. } = &found;
@@ -256,7 +256,7 @@ impl Desk {
         let now_ms = reading.time.wall_ms();
         let (adjusted, timeline) = found.repaired(reading);
         if adjusted != *state || found.timeline.as_ref() != Some(&timeline) {
-            // A lagging cache would take what another node has decided meanwhile for the future, and repeat it.
+            // With a lagging cache, another node's recent decision would appear to be in the future and be repeated.
             let (state, timeline) = found.repaired(self.shared.clock.read_fresh(self.host.client()).await?);
             let decided = Decided { state, ended: Vec::new() };
             self.schedules.commit(name, &found, (&decided, &timeline), None).await?;
@@ -265,20 +265,20 @@ impl Desk {
         let times = match Times::new(&schedule.when, state.since_ms) {
             Ok(times) => Timetable::new(times, timeline.clone()),
             Err(why) => {
-                tracing::warn!(name, why, "this node cannot tell when a schedule is due");
+                tracing::warn!(name, why, "this node cannot compute a schedule's due times");
                 sleep(SLEEP_MAX).await;
                 return Ok(true);
             }
         };
         let mut tasks = self.tasks(name, &state.runs).await?;
-        // First, since more may be due by the time that this is done: what was decided begins before anything else is decided.
+        // Start the decided runs before deciding anything else, because more may become due meanwhile.
         let Some(rejected) = self.begin(name, &found, &mut tasks, now_ms).await? else { return Ok(true) };
         let fate = |run: &Run| match tasks.get(&run.id)? {
             Some(task) => fate(task),
             None if let Some(why) = rejected.get(&run.id) => {
                 Some(Fate { why: why.clone(), ..Fate::default() })
             }
-            // It was to end before anything had begun, and nothing begins for a run that is to end.
+            // The run was cancelled before it was submitted, and now never will be.
             None => run.ending.map(|_| Fate::default()),
         };
         let is_unstarted = |run: &Run| matches!(tasks.get(&run.id), Some(Some(task)) if task.attempt == 0);
@@ -302,7 +302,7 @@ impl Desk {
         Ok(true)
     }
 
-    /// The tasks of runs that have their turn, by the runs' names; `None` where there is none yet.
+    /// The tasks of runs that are not queued, by run id; `None` if not yet submitted.
     async fn tasks(&self, name: &str, runs: &[Run]) -> Result<HashMap<String, Option<Known>>, Error> {
         let runs = runs.iter().filter(|run| !run.is_waiting);
         let tasks = runs.map(async |run| {
@@ -312,7 +312,7 @@ impl Desk {
         Ok(try_join_all(tasks).await?.into_iter().collect())
     }
 
-    /// Hands in what has no task yet, and returns the runs that the cluster rejects for good, with the reasons; `None` where the
+    /// Submits the runs that have no task yet. Returns the permanently rejected runs with the reasons, or `None` if the
     /// schedule has changed meanwhile.
     async fn begin(
         &self,
@@ -338,7 +338,7 @@ impl Desk {
         Ok(Some(rejected))
     }
 
-    /// Writes what was decided, and has everybody know of it who is to.
+    /// Sends the notifications for ended runs, then commits the decision.
     async fn remember(
         &self,
         name: &str,
@@ -362,13 +362,15 @@ impl Desk {
         Ok(())
     }
 
-    /// Hands a task in, as long as the schedule stands as it was found: a node that was asleep hands in nothing that was decided since.
+    /// Submits a task only if the schedule's state is unchanged, so a node that was paused cannot act on an outdated
+    /// decision.
     async fn hand_in(&self, name: &str, found: &Found, order: &Order) -> Result<bool, Error> {
         let (key, expect) = (state_key(name), Value::unchanged(Some(&found.state_value)));
         self.schedules.orders.hand_in_while(order, (crate::SPACE, &key, expect)).await
     }
 
-    /// Has everybody know of a run that has ended who is to, before it is forgotten that they are; false where the schedule has changed.
+    /// Starts the followers of an ended run or submits its failure notice, before the run leaves the state. Returns false if
+    /// the schedule has changed.
     async fn tell(&self, name: &str, found: &Found, ended: &Ended) -> Result<bool, Error> {
         match ended.outcome {
             Outcome::Done => {
@@ -396,7 +398,7 @@ impl Desk {
                 let order =
                     Order { attempts_max: NOTICES, ..Order::new(job(name, &ended.id), "notice", kind, what) };
                 match self.hand_in(name, found, &order).await {
-                    // Trying again would hold up the schedule for good.
+                    // Retrying would block the schedule forever.
                     Err(error) if is_permanent(&error) => {
                         tracing::warn!(name, run = ended.id, %error, "cannot send the notice of a failed run");
                         Ok(true)
@@ -408,7 +410,7 @@ impl Desk {
         }
     }
 
-    /// Waits until it is time, wall time has stepped, one of the `jobs` of its runs has ended, or the schedule has changed.
+    /// Waits until the next due time, a step of wall time, the end of one of the runs' `jobs`, or a change of the schedule.
     async fn wait(
         &self,
         name: &str,
@@ -430,7 +432,7 @@ impl Desk {
         let changed = async {
             let mut changes = self.known.changes();
             while !self.has_changed(name, found) {
-                // An error would say that the mirror is gone, which is here.
+                // This cannot fail: `self` owns the mirror.
                 drop(changes.changed().await);
             }
         };
@@ -447,7 +449,7 @@ impl Desk {
         }
     }
 
-    /// Resolves once a run's task is over, and nothing of it goes on.
+    /// Resolves once a run's task has ended and has stopped running.
     async fn ended(&self, job: &str) -> Result<(), Error> {
         let mut subscription = self.jobs.subscribe(job);
         loop {
@@ -461,7 +463,7 @@ impl Desk {
         }
     }
 
-    /// Whether this node has heard of a change since the schedule was read.
+    /// Whether the mirror shows a change since the schedule was read.
     fn has_changed(&self, name: &str, found: &Found) -> bool {
         let revisions = [
             (self.known.get(&schedule_key(name)), found.schedule_value.revision),
@@ -474,7 +476,7 @@ impl Desk {
     }
 }
 
-/// What has become of a task; `None` while it is not over, or a worker still ends what it had begun.
+/// A task's result; `None` until it has ended and its worker has stopped it.
 fn fate(task: &Known) -> Option<Fate> {
     let code = |value: &serde_json::Value| value.get("code").and_then(serde_json::Value::as_i64);
     let (is_done, code, why) = match &task.state {
@@ -496,7 +498,7 @@ fn order(schedule: &Schedule, job: String) -> Order {
         _ => Default::default(),
     };
     let (tries, time_max_ms) = (schedule.retries + 1, schedule.time_max_ms);
-    // Who waits for a job may be lost while the job goes on.
+    // The node that waits for a MapReduce job may be lost while the job continues.
     let attempts_max = if kind == Mapping.kind() { tries + WAITERS_MAX } else { tries };
     Order { files, on, attempts_max, time_max_ms, ..Order::new(job, TASK, kind, what) }
 }

@@ -1,5 +1,6 @@
-//! The hands by which nodes do what is no program: requests, messages, and jobs that others do. What they ask is what people have handed in, as for the
-//! registry's checks: by HTTP alone, without proxies, for a bounded time and with a bounded answer.
+//! The executors that nodes run for targets other than programs: HTTP requests, messages and MapReduce jobs. Users supply
+//! the requests, so they are restricted like the registry's health checks: HTTP only, no proxies, and limits on time and
+//! response size.
 
 use crate::schedule::{Message, Request};
 use futures_util::future::BoxFuture;
@@ -11,13 +12,13 @@ use service_recipes::draw;
 use service_work::{Cause, Hand, Orders, Stream, Trouble, Turn, time_limit};
 use std::time::Duration;
 
-/// How long an answer may take where the schedule does not say.
+/// The request timeout if the schedule sets none.
 const ANSWER_TIME: Duration = Duration::from_secs(30);
 
-/// How much of an answer is kept in the run's log, in bytes.
+/// How much of a response is kept in the run's log, in bytes.
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 
-/// Asks by HTTP.
+/// Sends HTTP requests.
 #[derive(Clone, Debug)]
 pub(crate) struct Asking(reqwest::Client);
 
@@ -25,11 +26,11 @@ pub(crate) struct Asking(reqwest::Client);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Telling;
 
-/// Beside the tries that a schedule allows, so many others may wait for the same MapReduce job, one after the other: nodes start anew
-/// while it goes on.
+/// Attempts allowed beyond the schedule's retries for waiting on the same MapReduce job, because nodes may restart while it
+/// runs.
 pub(crate) const WAITERS_MAX: u32 = 100;
 
-/// Hands MapReduce jobs in, and waits for them.
+/// Submits MapReduce jobs and waits for them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mapping;
 
@@ -61,7 +62,7 @@ impl Hand for Asking {
                 biased;
                 answered = ask(&http, &request, &turn) => answered,
                 () = time_limit(patience) => Err(Trouble::Again(format!("timed out: no answer in {patience:?}"))),
-                () = turn.over() => Err(Trouble::Again("it was to end".to_owned())),
+                () = turn.over() => Err(Trouble::Again("the attempt was stopped".to_owned())),
             }
         })
     }
@@ -71,8 +72,8 @@ async fn ask(http: &reqwest::Client, request: &Request, turn: &Turn) -> Result<V
     let Request { url, method, headers, body } = request;
     let usual = if body.is_some() { "POST" } else { "GET" };
     let method = method.as_deref().unwrap_or(usual);
-    let parsed =
-        Method::from_bytes(method.as_bytes()).map_err(|_| Trouble::Never(format!("no method: {method}")))?;
+    let parsed = Method::from_bytes(method.as_bytes())
+        .map_err(|_| Trouble::Never(format!("invalid HTTP method: {method}")))?;
     let mut asked = http.request(parsed, url);
     for (name, value) in headers {
         asked = asked.header(name, value);
@@ -116,7 +117,7 @@ impl Hand for Telling {
         Box::pin(async move {
             let Message { topic, payload } = read(&turn)?;
             let order = turn.order();
-            // On a topic that is kept it is published once, however often it is tried.
+            // A persistent topic deduplicates retries by this stamp.
             let stamp = format!("{}/{}", order.job, order.name);
             let published = turn.client().publish(&topic, payload.unwrap_or_default(), Some(&stamp)).await?;
             turn.say(&format!("published on {topic}, heard by {}", published.heard));
@@ -147,12 +148,12 @@ impl Hand for Mapping {
                 () = turn.over() => {
                     if !goes_on(&turn).await? {
                         jobs.cancel(&id).await?;
-                        // As long as there is time for it: what comes next is to find nothing of it at work.
+                        // Wait while time remains, so that the next run does not overlap with the cancelled job.
                         jobs.wait(&id, |_| {}).await?;
                     }
                     return Err(match turn.order().time_max_ms.filter(|_| turn.cause() == Some(Cause::Late)) {
                         Some(limit_ms) => job_failure(&turn, failed, format!("took longer than {limit_ms} ms")),
-                        None => Trouble::Again("it was to end".to_owned()),
+                        None => Trouble::Again("the attempt was stopped".to_owned()),
                     });
                 }
             };
@@ -180,12 +181,12 @@ fn has_tries(turn: &Turn, failed: u32) -> bool {
     failed + WAITERS_MAX < turn.order().attempts_max
 }
 
-/// How an attempt ends whose job has failed, after `failed` earlier ones.
+/// The error of an attempt whose job has failed, after `failed` earlier ones.
 fn job_failure(turn: &Turn, failed: u32, why: String) -> Trouble {
     if has_tries(turn, failed + 1) { Trouble::Again(why) } else { Trouble::Never(why) }
 }
 
-/// Whether somebody else waits for the job from here on.
+/// Whether another attempt will take over waiting for the job.
 async fn goes_on(turn: &Turn) -> Result<bool, Trouble> {
     if turn.cause() == Some(Cause::Late) {
         return Ok(false);
@@ -195,8 +196,8 @@ async fn goes_on(turn: &Turn) -> Result<bool, Trouble> {
     Ok(task.is_some_and(|task| !task.state.is_over()))
 }
 
-/// Hands the job of a run in, unless that of an earlier try goes on, or is done: whoever waited for it may have been lost. And how many
-/// of them have failed.
+/// Submits a run's job, unless an earlier attempt's job is running or done: that attempt may have been lost. Returns the
+/// job's id and the number of failed jobs.
 async fn begin(jobs: &Jobs, turn: &Turn) -> Result<(String, u32), Trouble> {
     let run = &turn.order().job;
     let id = |attempt: u32| mapreduce_job_id(run, attempt);
@@ -210,7 +211,7 @@ async fn begin(jobs: &Jobs, turn: &Turn) -> Result<(String, u32), Trouble> {
             None => {}
         }
     }
-    // An attempt that timed out may have been dropped before it could say that it was the last.
+    // An attempt that timed out may have been dropped before it could report that it was the last.
     if !has_tries(turn, failed) {
         let task = Orders::new(turn.client()).one(run, &turn.order().name).await?;
         return Err(Trouble::Never(

@@ -1,26 +1,26 @@
-//! Work at its time: each time is decided once, whatever becomes of nodes and clocks.
+//! A distributed cron: each due time is decided exactly once, despite node failures and clock changes.
 //!
 //! # The problem
-//! cron runs on one machine, and what was due while that machine was down is forgotten. Several machines with the same table run
-//! everything several times.
+//! cron runs on one machine and forgets what was due while that machine was down. Several machines with the same crontab run
+//! every job several times.
 //!
 //! # Vocabulary
-//! A **schedule** says when something is due and what is done then, its **target**. What is due at one time is a **run**: a job of
-//! `service_work`, which has workers, tries again, bounds time and keeps logs. Its name is the time, so that handing it in twice is one
-//! run. The **state** of a schedule is a key that says until when everything is decided, and which runs have not ended. Its **timeline** keeps that
-//! state right when the cluster's agreed wall time steps.
+//! A **schedule** defines due times and a **target** to execute. Each due time yields a **run**: a job of `service_work`,
+//! which provides workers, retries, timeouts and logs. A run is named after its due time, so submitting it twice is
+//! idempotent. A schedule's **state** is a key that records up to when all times are decided, and which runs have not ended.
+//! Its **timeline** keeps that state correct when the cluster's agreed wall time steps.
 //!
 //! # How a time becomes a run
 //! ```text
-//!   it is time ──▶ decide (pure) ──▶ state: one transaction ──▶ job handed in, as long as the state says so ──▶ worker
+//!   it is time ──▶ decide (pure) ──▶ state: one transaction ──▶ job submitted, as long as the state says so ──▶ worker
 //!                     ▲                                                                                          │
 //!                     └───────────────────── ended: notices, followers, then the state without it ◀──────────────┘
 //! ```
-//! A node that dies at any arrow leaves a state from which another goes on.
+//! If a node dies at any arrow, another resumes from the stored state.
 //!
 //! # What is missing
-//! - Programs have effects beyond the cluster. Where their worker is lost in the middle, nobody knows how far they came: they are tried
-//!   again only where the schedule has `retries`.
+//! - Programs have effects outside the cluster. If a worker is lost during a run, the program's progress is unknown, so it
+//!   is retried only if the schedule has `retries`.
 
 mod clock;
 mod command;
@@ -53,12 +53,12 @@ use service_cli::{CliCommand, Group};
 use service_host::{Host, Page, Parts, Service, Task};
 use std::sync::Arc;
 
-/// Makes the service for the binary's catalog.
+/// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {
     Scheduling
 }
 
-/// The service.
+/// The scheduler service.
 #[derive(Clone, Copy, Debug)]
 pub struct Scheduling;
 

@@ -1,8 +1,8 @@
-//! What a schedule comes to, decided without a clock or a cluster: from what is known and what time it is to what is known next, what is
-//! remembered for good, and what is to be done.
+//! The scheduler's pure decision logic: from a schedule's state and the current time, it computes the next state and the
+//! runs that have ended.
 //!
-//! All that is decided about a time at which a schedule is due is one change of its state. Whoever decides the same a moment later, on
-//! another node or by another clock, finds the state changed and decides anew: so each time is decided once.
+//! Each decision about a due time is one conditional change of the state. A node that decides later, or by another clock,
+//! finds the state changed and starts over, so each time is decided once.
 
 use crate::schedule::{Missed, Overlap, Schedule};
 use crate::times::name;
@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// A time counts as missed once it is so long past, in ms. Until then a node that takes over from another is only late.
+/// A due time counts as missed after this many ms. Until then, a node that takes over starts the run late.
 pub(crate) const LATE_MS: u64 = 60_000;
 
 /// The times at which a schedule is due.
@@ -22,21 +22,22 @@ pub(crate) trait DueTimes {
     fn run_id(&self, at_ms: u64) -> String;
 }
 
-/// So many times are decided in one change.
+/// The maximum number of due times decided in one change.
 const TIMES_AT_ONCE: usize = 1_000;
 
-/// So many runs wait for their turn; further ones are left out.
+/// The maximum number of queued runs; further ones are skipped.
 const QUEUE_MAX: usize = 100;
 
-/// What is known of a schedule as it goes on.
+/// The mutable state of a schedule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct State {
-    /// When the schedule was made, in ms since 1970. An interval counts from here, so for it this moves with steps of wall time.
+    /// When the schedule was created, in ms since 1970. An interval counts from here, so for intervals this moves with steps
+    /// of wall time.
     pub since_ms: u64,
-    /// Until when it is decided what happens: earlier times come back only after a large step back of wall time.
+    /// All due times up to this one are decided. Earlier times recur only after a large backward step of wall time.
     pub decided_ms: u64,
-    /// Whether times pass without a run.
+    /// Whether due times are skipped.
     #[serde(default)]
     pub is_paused: bool,
     /// Runs that have not ended, the oldest first.
@@ -48,31 +49,31 @@ pub struct State {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Run {
-    /// Its name: the time at which it was due, and a word where that was no time of the schedule.
+    /// The run's id: its due time, with a suffix if something other than the schedule's times started it.
     pub id: String,
     /// That time, in ms since 1970. It moves with steps of wall time, and so does the deadline.
     pub at_ms: u64,
-    /// Whether it waits for its turn.
+    /// Whether it is queued behind an earlier run.
     #[serde(default)]
     pub is_waiting: bool,
-    /// Why it is to end before it is done.
+    /// Why it is being stopped early.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ending: Option<Ending>,
 }
 
-/// Why a run is ended before it is done.
+/// Why a run is stopped early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Ending {
-    /// The next one takes its place.
+    /// The next run replaces it.
     Replaced,
     /// Its deadline has passed.
     Late,
-    /// Somebody called it off.
+    /// A user cancelled it.
     Cancelled,
 }
 
-/// A run that has ended, or never began.
+/// A run that has ended, or never started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "EndedRun")]
@@ -81,23 +82,23 @@ pub struct Ended {
     pub id: String,
     /// See [`Run::at_ms`].
     pub at_ms: u64,
-    /// When that was known, in ms since 1970.
+    /// When its end was recorded, in ms since 1970.
     pub ended_ms: u64,
-    /// How.
+    /// How it ended.
     pub outcome: Outcome,
-    /// The program's exit code, or the answer's status.
+    /// The program's exit code, or the HTTP response's status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<i64>,
-    /// How often it was tried.
+    /// The number of attempts.
     #[serde(default)]
     pub attempts: u32,
-    /// More, for people.
+    /// Human-readable details.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub why: String,
 }
 
 impl Ended {
-    /// Whether it had its turn: what was left out has no task.
+    /// Whether the run was dispatched: skipped and missed runs have no task.
     pub(crate) fn had_turn(&self) -> bool {
         !matches!(self.outcome, Outcome::Skipped | Outcome::Missed)
     }
@@ -107,21 +108,21 @@ impl Ended {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
-    /// Well.
+    /// It succeeded.
     Done,
-    /// Badly, for good.
+    /// It failed and will not be retried.
     Failed,
-    /// Somebody called it off.
+    /// A user cancelled it.
     Cancelled,
-    /// The next one took its place.
+    /// The next run replaced it.
     Replaced,
-    /// It was left out, for the one before had not ended.
+    /// It was skipped because the previous run had not ended.
     Skipped,
-    /// It was due while nothing could be begun, and is not made up for.
+    /// It was due while no run could start, and is not caught up.
     Missed,
 }
 
-/// What has become of a run that was begun.
+/// The result of a submitted run's task.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Fate {
     pub(crate) is_done: bool,
@@ -130,11 +131,11 @@ pub(crate) struct Fate {
     pub(crate) why: String,
 }
 
-/// What is decided.
+/// The result of a decision: the next state and the ended runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Decided {
     pub(crate) state: State,
-    /// What is remembered from here on.
+    /// The runs to add to the history.
     pub(crate) ended: Vec<Ended>,
 }
 
@@ -143,7 +144,7 @@ impl Run {
         Self { id, at_ms, is_waiting: false, ending: None }
     }
 
-    /// When it is late.
+    /// The run's deadline, if the schedule sets one.
     fn deadline(&self, schedule: &Schedule) -> Option<u64> {
         self.at_ms.checked_add(schedule.deadline_ms?)
     }
@@ -156,11 +157,11 @@ impl Run {
         Ended { id: self.id, at_ms: self.at_ms, ended_ms: now_ms, outcome, code: None, attempts: 0, why }
     }
 
-    /// How it is remembered, once it has ended so.
+    /// Converts the run to its history record.
     fn ended(self, fate: Fate, now_ms: u64) -> Ended {
         let Fate { is_done, code, attempts, mut why } = fate;
         let outcome = match self.ending {
-            // It was faster.
+            // The run finished before it could be stopped.
             _ if is_done => Outcome::Done,
             Some(Ending::Replaced) => Outcome::Replaced,
             Some(Ending::Cancelled) => Outcome::Cancelled,
@@ -180,19 +181,19 @@ impl Run {
 }
 
 impl State {
-    /// A schedule that is made now: what was before is not missed.
+    /// The state of a new schedule; earlier times do not count as missed.
     pub(crate) fn new(now_ms: u64) -> Self {
         Self { since_ms: now_ms, decided_ms: now_ms, ..Self::default() }
     }
 
-    /// The same with its times passing without a run, or no more: what passes in between is not missed.
+    /// The state after pausing or resuming. Times during the pause do not count as missed.
     pub(crate) fn paused(&self, is_paused: bool, now_ms: u64) -> Self {
         let goes_on = self.is_paused && !is_paused;
         let decided_ms = if goes_on { self.decided_ms.max(now_ms) } else { self.decided_ms };
         Self { is_paused, decided_ms, ..self.clone() }
     }
 
-    /// When there is something to decide, unless a run ends before.
+    /// When the next decision is due, unless a run ends earlier.
     pub(crate) fn next_ms(&self, schedule: &Schedule, times: &impl DueTimes) -> Option<u64> {
         let due = if self.is_paused { None } else { times.next(self.decided_ms) };
         let going = self.runs.iter().filter(|run| run.ending.is_none());
@@ -200,7 +201,7 @@ impl State {
         due.into_iter().chain(late).min()
     }
 
-    /// Goes on from here. `fate` says what has become of runs that were begun, where they have ended.
+    /// Computes the next decision. `fate` returns the result of a submitted run that has ended.
     pub(crate) fn decide(
         &self,
         schedule: &Schedule,
@@ -226,7 +227,7 @@ impl State {
         next
     }
 
-    /// Adds a run that no time of the schedule asks for, unless there is one of that name.
+    /// Adds an unscheduled run, unless one with that id exists.
     pub(crate) fn with_run(&self, schedule: &Schedule, id: &str, now_ms: u64) -> Decided {
         let mut next = Decided { state: self.clone(), ended: Vec::new() };
         if self.runs.iter().all(|run| run.id != id) {
@@ -238,8 +239,9 @@ impl State {
 }
 
 impl Decided {
-    /// Takes into account which runs of the state `before` no worker has started. A run that is skipped behind one of them says so, and
-    /// [`QUEUE_MAX`] of them make later times be skipped under any rule for overlaps, unless every time is to be made up for.
+    /// Accounts for runs of the state `before` that no worker has started. A run skipped behind one of them gives that
+    /// reason. With [`QUEUE_MAX`] of them, later times are skipped under any overlap policy, unless the schedule catches up
+    /// on every time.
     pub(crate) fn with_unstarted(
         mut self,
         schedule: &Schedule,
@@ -263,7 +265,7 @@ impl Decided {
         self
     }
 
-    /// Decides about the times that have come.
+    /// Decides the times that are due.
     fn pass(&mut self, schedule: &Schedule, times: &impl DueTimes, now_ms: u64) {
         if self.state.is_paused {
             return;
@@ -279,7 +281,7 @@ impl Decided {
         self.state.decided_ms = last;
         let missed = due.partition_point(|at_ms| at_ms + LATE_MS < now_ms);
         let (missed, timely) = due.split_at(missed);
-        // Where more have been missed than are decided at once, the last of all makes up for them.
+        // If more times were missed than one change decides, only the very last one is caught up.
         let is_last = times.next(last).is_none_or(|next| next + LATE_MS >= now_ms);
         let is_queue_full = schedule.overlap != Overlap::Allow && self.state.runs.len() > QUEUE_MAX;
         if !is_last && (schedule.missed != Missed::All || is_queue_full) {
@@ -301,15 +303,15 @@ impl Decided {
         for at_ms in made_up {
             self.add(schedule, Run::new(times.run_id(*at_ms), *at_ms), true, now_ms);
         }
-        // Times that have come together did so because nothing could be begun at the first of them.
+        // Several times are due together only because no run could start at the first of them.
         let waits = due.len() > 1 && schedule.missed == Missed::All;
         for at_ms in timely {
             self.add(schedule, Run::new(times.run_id(*at_ms), *at_ms), waits, now_ms);
         }
     }
 
-    /// Decides in one change that the times from `first_ms` on are missed, up to but without the last missed one; `counted_ms` is the
-    /// last that was counted. After a step of years, going through them one by one would keep the schedule silent for hours.
+    /// Marks the times from `first_ms` up to, but excluding, the last missed one as missed in one change; `counted_ms` is
+    /// the last time counted. After a step of years, iterating over them would stall the schedule for hours.
     fn skip_to_last_missed(
         &mut self,
         times: &impl DueTimes,
@@ -335,8 +337,8 @@ impl Decided {
         ));
     }
 
-    /// Adds a run by the rule for those that overlap. One that `waits` is not left out because another goes on: it is not due because
-    /// time has passed.
+    /// Adds a run according to the overlap policy. With `waits`, the run is queued instead of skipped, because it is a
+    /// catch-up or unscheduled run.
     fn add(&mut self, schedule: &Schedule, run: Run, waits: bool, now_ms: u64) {
         let runs = &mut self.state.runs;
         if runs.is_empty() || schedule.overlap == Overlap::Allow {
@@ -361,7 +363,7 @@ impl Decided {
         }
     }
 
-    /// Has the next run begin that waits, where none goes on.
+    /// Starts the next queued run if none is in progress.
     fn begin_next(&mut self) {
         if self.state.runs.iter().all(|run| run.is_waiting)
             && let Some(next) = self.state.runs.iter_mut().find(|run| run.ending.is_none())
@@ -393,7 +395,7 @@ mod tests {
         Timetable::new(times, Timeline::new(state, ClusterTime::exactly(state.since_ms)))
     }
 
-    /// Decides until there is nothing more to decide at that moment.
+    /// Repeats decisions until the state stops changing.
     fn settle(schedule: &Schedule, state: &State, now_ms: u64, fates: &BTreeMap<String, Fate>) -> Decided {
         let times = timetable(schedule, state);
         let mut all = Decided { state: state.clone(), ended: Vec::new() };
@@ -415,7 +417,7 @@ mod tests {
         decided.ended.iter().map(|ended| ended.outcome).collect()
     }
 
-    /// Each rule for runs that overlap: the second time comes while the first run goes on.
+    /// Each overlap policy, with the second time due while the first run is in progress.
     #[test]
     fn overlaps() {
         let none = BTreeMap::new();
@@ -456,7 +458,7 @@ mod tests {
         }
     }
 
-    /// After an outage of an hour, what was missed is made up for as was asked, and all of it is known.
+    /// After an outage of an hour, missed times are caught up according to the policy, and all are recorded.
     #[test]
     fn outages() {
         for (missed, runs) in [(Missed::Once, 1 + 1), (Missed::All, 59 + 1), (Missed::Skip, 1)] {
@@ -485,7 +487,7 @@ mod tests {
         assert_eq!((all.state.runs.iter().filter(|run| run.is_waiting).count(), all.ended.len()), (9, 0));
     }
 
-    /// Ten years of missed times take a few decisions, after which the last of them is made up for and the schedule is on time.
+    /// Ten years of missed times take a few decisions; then the last one is caught up and the schedule is on time.
     #[test]
     fn a_long_gap_is_passed_at_once() {
         const NOW: u64 = 3_650 * 24 * 60 * MINUTE;
@@ -503,7 +505,7 @@ mod tests {
         assert!(all.ended.len() < TIMES_AT_ONCE);
     }
 
-    /// A run whose deadline has passed is to end, and has failed then; one that somebody calls off has not.
+    /// A run past its deadline is stopped and counts as failed; a cancelled one does not.
     #[test]
     fn endings() {
         let schedule = Schedule { deadline_ms: Some(30_000), ..schedule(Overlap::Skip, Missed::Once) };
@@ -523,7 +525,7 @@ mod tests {
         assert_eq!(outcomes(&settle(&schedule, &late, MINUTE + 31_000, &fates)), [Outcome::Cancelled]);
     }
 
-    /// What passes in a pause is neither run nor missed, and somebody may have a run begin meanwhile: once under one name.
+    /// Times during a pause are neither run nor missed, and a manual run can start meanwhile, once per id.
     #[test]
     fn pauses() {
         let schedule = schedule(Overlap::Queue, Missed::All);
@@ -540,7 +542,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
-        /// Clocks jump in both directions and runs end whenever they like: each time is decided once, and in the end none is missing.
+        /// With clock jumps in both directions and runs that end at random, each time is decided exactly once.
         #[test]
         fn each_time_is_decided_once(
             jumps in prop::collection::vec((0_u64..200, any::<bool>()), 1..40),

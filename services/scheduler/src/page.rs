@@ -13,10 +13,10 @@ use service_host::{Failure, Host, Markup, PageRequest};
 use service_work::WORKDIR_VARIABLE;
 use service_work::html::{live_view, post_button};
 
-/// So many times are shown ahead.
+/// The number of upcoming times shown.
 const TIMES: usize = 5;
 
-/// When something is due, in the words in which it was asked.
+/// Formats a schedule's times as the user wrote them.
 pub fn when(when: &When) -> String {
     match when {
         When::Cron { cron, zone } => {
@@ -32,7 +32,7 @@ pub fn when(when: &When) -> String {
     }
 }
 
-/// What is done, in a few words.
+/// A short description of a target.
 pub fn what(target: &Target) -> String {
     match target {
         Target::Program(Program { command, .. }) => match &command[..] {
@@ -45,7 +45,7 @@ pub fn what(target: &Target) -> String {
     }
 }
 
-/// How a run ended, in a few words.
+/// A short description of how a run ended.
 pub fn outcome(ended: &Ended) -> String {
     let word = match ended.outcome {
         Outcome::Done => "done",
@@ -64,7 +64,7 @@ fn deed(path: &str, word: &str) -> Markup {
     post_button(&format!("/v1/{SPACE}/{path}"), word)
 }
 
-/// `/schedule` in the console, and of one with `?name=…`.
+/// Renders `/schedule` in the console, or one schedule with `?name=…`.
 pub(crate) async fn page(host: Host, request: PageRequest) -> Result<Markup, Failure> {
     let schedules = Schedules::new(host.client());
     let fresh = match request.query.get("name") {
@@ -96,7 +96,7 @@ fn list(all: &[Status]) -> Markup {
         @if all.is_empty() {
             p.soft { "Nothing is scheduled. " code { "flotilla schedule add backup --cron '0 3 * * *' -- ./backup.sh" } " has a worker run a program each night." }
         } @else {
-            (table("Schedules", &["schedule", "when", "what", "next", "last result", "under way"], html! {
+            (table("Schedules", &["schedule", "when", "what", "next", "last result", "in progress"], html! {
                 @for Status { known, active, last, warning } in all {
                     tr {
                         td { a href=(format!("/schedule?name={}", url_encode(&known.name))) { (known.name) } }
@@ -134,16 +134,16 @@ fn one(Status { known, active, warning, .. }: &Status, now_ms: u64, ended: &[End
             details.ask {
                 summary { "Remove" }
                 p.soft { "Runs in progress are cancelled, and the history and logs are deleted." }
-                (deed(&format!("{name}/remove"), "Remove for good"))
+                (deed(&format!("{name}/remove"), "Remove permanently"))
             }
         }
-        @if !active.is_empty() { section { h2 { "Under way" } (under_way(name, active)) } }
+        @if !active.is_empty() { section { h2 { "In progress" } (under_way(name, active)) } }
         section { h2 { "Next" } (ahead(known, now_ms)) }
         section { h2 { "Ended" } (history(name, ended)) }
     }
 }
 
-/// Where a run's log is.
+/// The URL of a run's log.
 fn log(name: &str, id: &str) -> String {
     format!("/work?job={}&task=run", url_encode(&job(name, id)))
 }

@@ -17,7 +17,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Those of `nodes` that do not answer a probe in time.
 ///
 /// # Errors
-/// Where the nodes' addresses are not known.
+/// If the nodes' addresses cannot be read.
 pub(crate) async fn unresponsive(host: &Host, nodes: &[u64]) -> Result<BTreeSet<u64>, client::Error> {
     let all = host.nodes().await?;
     let peers = all.iter().filter(|node| node.id != host.node() && nodes.contains(&node.id.0));

@@ -1,34 +1,34 @@
-//! The next times of a schedule as people read them, with what happens where clocks are changed.
+//! Formats a schedule's next due times, and those around daylight saving changes.
 
 use crate::times::{Times, at};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// How far around a change of clocks times are shown, in ms.
+/// The window around a clock change in which times are shown, in ms.
 const AROUND_MS: u64 = 3 * 3_600_000;
 
-/// So many times around a change are shown.
+/// The maximum number of times shown around a change.
 const TIMES_AROUND: usize = 8;
 
-/// So many changes of clocks are shown.
+/// The number of clock changes shown.
 const CHANGES: usize = 2;
 
-/// What comes next.
+/// A schedule's upcoming times.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Preview {
-    /// The next times, as clocks in the schedule's zone show them.
+    /// The next due times, in the schedule's zone.
     pub times: Vec<String>,
-    /// The next changes of clocks in that zone.
+    /// The next clock changes in that zone.
     pub clock_changes: Vec<Change>,
 }
 
-/// A change of clocks, and the times around it.
+/// A clock change, and the due times around it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "ClockChange")]
 pub struct Change {
-    /// What clocks show then, before and after.
+    /// The local time before and after the change.
     pub when: String,
-    /// Times some hours before and after it; none where the schedule is not due then.
+    /// The due times within some hours of it; empty if the schedule is not due then.
     pub times: Vec<String>,
 }
 
@@ -42,7 +42,7 @@ fn list(times: &Times, after_ms: u64, until_ms: u64, most: usize) -> Vec<String>
 }
 
 impl Preview {
-    /// The next `count` times after that moment.
+    /// The next `count` times after `after_ms`.
     pub(crate) fn new(times: &Times, after_ms: u64, count: usize) -> Self {
         let mut clock_changes = Vec::new();
         let mut from_ms = after_ms;

@@ -15,7 +15,7 @@ use service_host::Right::{Read, Write};
 use service_host::{Host, JsonBody, Problem, ResponseDoc, Routes};
 use service_work::{Line, Stream, output_response};
 
-/// The longest schedule, in bytes.
+/// The maximum size of a schedule, in bytes.
 const BODY_BYTES_MAX: usize = 128 << 10;
 
 /// A preview has at most this many times.
@@ -84,7 +84,7 @@ fn unknown(name: &str) -> Problem {
     Problem::not_found(format!("there is no schedule {name}"))
 }
 
-/// Names the schedule in the error that it does not exist.
+/// Adds the schedule's name to a not-found error.
 fn named<T>(result: Result<T, client::Error>, name: &str) -> Result<T, Problem> {
     result.map_err(|error| match error {
         client::Error::NotFound => unknown(name),

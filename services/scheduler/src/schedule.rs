@@ -1,4 +1,4 @@
-//! What people ask for: when something is due, what is done then, and what happens where that goes wrong.
+//! The definition of a schedule: its due times, its target, and its failure handling.
 
 use crate::times::{Times, When};
 use client::Error;
@@ -11,54 +11,54 @@ use service_recipes::bad_request;
 use service_work::Sent;
 use std::collections::BTreeMap;
 
-/// The longest name of a schedule, in bytes.
+/// The maximum length of a schedule's name, in bytes.
 const NAME_BYTES_MAX: usize = 100;
 
 /// The longest topic that the pubsub service accepts, in bytes.
 const TOPIC_BYTES_MAX: usize = 200;
 
-/// The most that a schedule takes as JSON, in bytes.
+/// The maximum size of a schedule as JSON, in bytes.
 const SCHEDULE_BYTES_MAX: usize = 128 << 10;
 
-/// No schedule is due more often, in ms.
+/// The minimum interval, in ms.
 const EVERY_MS_MIN: u64 = 1_000;
 
-/// How often a run is tried again at most.
+/// The maximum number of retries of a run.
 const RETRIES_MAX: u32 = 100;
 
-/// How many ended runs are remembered at most, and unless it is said.
+/// The maximum and default numbers of ended runs in the history.
 const KEEP_MAX: u32 = 1_000;
 const KEEP: u32 = 20;
 
-/// A schedule as people write it.
+/// The definition of a schedule.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Definition")]
 pub struct Schedule {
     /// When it is due.
     pub when: When,
-    /// What is done then.
+    /// What each run executes.
     #[serde(rename = "do")]
     pub target: Target,
-    /// What happens where it is due and the run before has not ended.
+    /// What happens if it is due while the previous run has not ended.
     #[serde(default)]
     pub overlap: Overlap,
-    /// What becomes of times at which the cluster, or this service, was down.
+    /// What happens to times at which the cluster, or this service, was down.
     #[serde(default)]
     pub missed: Missed,
-    /// How often a run that failed is tried again, after pauses that grow.
+    /// How often a failed run is retried, with backoff.
     #[serde(default)]
     pub retries: u32,
-    /// How long one try may take, in ms.
+    /// The timeout of one attempt, in ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_max_ms: Option<u64>,
-    /// How long after its time a run may end, in ms, all tries included.
+    /// The deadline of a run in ms after its due time, including all attempts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_ms: Option<u64>,
-    /// Whom to tell of a run that has failed: a request or a message, whose body is the run as JSON unless it has one.
+    /// Where to report a failed run: a request or a message. Its body defaults to the run as JSON.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_failure: Option<Target>,
-    /// How many ended runs are remembered.
+    /// How many ended runs the history keeps.
     #[serde(default = "keep")]
     pub keep: u32,
 }
@@ -67,17 +67,17 @@ fn keep() -> u32 {
     KEEP
 }
 
-/// What is done.
+/// What a run executes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase", deny_unknown_fields)]
 pub enum Target {
     /// A worker runs a program.
     Program(Program),
-    /// A node asks by HTTP. Any answer of the 200s is good.
+    /// A node sends an HTTP request. Any 2xx status is a success.
     Request(Request),
-    /// A message is published.
+    /// A node publishes a message.
     Message(Message),
-    /// Workers do a MapReduce job. The output of each run is in a folder of its own, which has the run's name.
+    /// Workers run a MapReduce job. Each run writes to a subfolder named after the run.
     MapReduce(Box<service_mapreduce::Job>),
 }
 
@@ -87,10 +87,10 @@ pub enum Target {
 pub struct Program {
     /// The program and its arguments.
     pub command: Vec<String>,
-    /// Further variables of its environment.
+    /// Additional environment variables.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
-    /// Files that lie in its folder, which the cluster keeps as long as the schedule has them.
+    /// Files to place in its folder. The cluster keeps them while the schedule refers to them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<Sent>,
     /// The one worker that may run it.
@@ -104,13 +104,13 @@ pub struct Program {
 pub struct Request {
     /// `http://…`, or `https://…`.
     pub url: String,
-    /// GET, or POST where there is a body, unless it is said.
+    /// The HTTP method; by default GET, or POST if there is a body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub method: Option<String>,
-    /// Further headers.
+    /// Additional headers.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
-    /// What is sent.
+    /// The request's body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body: Option<String>,
 }
@@ -119,43 +119,43 @@ pub struct Request {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Message {
-    /// What it is about.
+    /// The topic to publish on.
     pub topic: String,
-    /// What is said.
+    /// The message's payload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payload: Option<String>,
 }
 
-/// What happens where a run is due and the one before has not ended.
+/// What happens if a run is due while the previous one has not ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Overlap {
-    /// Both go on.
+    /// Both run concurrently.
     Allow,
-    /// The new one is left out.
+    /// The new run is skipped.
     #[default]
     Skip,
-    /// The old one is ended first.
+    /// The old run is stopped first.
     Replace,
-    /// The new one waits for its turn.
+    /// The new run is queued.
     Queue,
 }
 
-/// What becomes of times at which nothing could be begun.
+/// What happens to due times at which no run could start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Missed {
-    /// One run makes up for all of them.
+    /// One run catches up on all of them.
     #[default]
     Once,
-    /// Each is made up for, one after the other.
+    /// Each gets a run, in order.
     All,
-    /// None is made up for.
+    /// They get no run.
     Skip,
 }
 
 impl Target {
-    /// Which hand does it, and what that is told.
+    /// The task kind that executes this target, and the task's parameters.
     pub(crate) fn order(&self) -> (&'static str, Value) {
         let json =
             |value: Result<Value, serde_json::Error>| value.expect("strings and numbers are always JSON");
@@ -169,7 +169,7 @@ impl Target {
         }
     }
 
-    /// The files that go along.
+    /// The target's uploaded files.
     pub(crate) fn files(&self) -> &[Sent] {
         match self {
             Self::Program(Program { files, .. }) => files,
@@ -178,7 +178,7 @@ impl Target {
         }
     }
 
-    /// The same, which says `told` where it says nothing of its own.
+    /// A copy with `told` as its body or payload, unless it has one.
     pub(crate) fn telling(&self, told: String) -> Self {
         match self.clone() {
             Self::Request(Request { body: None, mut headers, url, method }) => {
@@ -214,7 +214,7 @@ impl Program {
             return Err("the command or a variable contains a NUL byte".to_owned());
         }
         if let Some(name) = self.env.keys().find(|name| name.is_empty() || name.contains(['=', '\0'])) {
-            return Err(format!("this is no name for a variable: {name:?}"));
+            return Err(format!("invalid variable name: {name:?}"));
         }
         match self.on.as_deref() {
             Some("") => Err("the worker's name is empty".to_owned()),
@@ -230,31 +230,28 @@ impl Request {
             return Err(format!("url must begin with http:// or https:// and have a host: {url:?}"));
         }
         if let Some(method) = method.as_ref().filter(|method| method.parse::<Method>().is_err()) {
-            return Err(format!("this is no HTTP method: {method:?}"));
+            return Err(format!("invalid HTTP method: {method:?}"));
         }
         let is_bad = |(name, value): &(&String, &String)| {
             name.parse::<HeaderName>().is_err() || value.parse::<HeaderValue>().is_err()
         };
-        headers
-            .iter()
-            .find(is_bad)
-            .map_or(Ok(()), |(name, _)| Err(format!("this is no HTTP header: {name:?}")))
+        headers.iter().find(is_bad).map_or(Ok(()), |(name, _)| Err(format!("invalid HTTP header: {name:?}")))
     }
 }
 
-/// Rejects a name on which the pubsub service publishes nothing. A topic need not exist before its first message.
+/// Rejects a topic name that the pubsub service would reject. A topic need not exist before its first message.
 fn check_topic(topic: &str) -> Result<(), String> {
     let is_bad = |c: char| c.is_whitespace() || c.is_control() || "{}/".contains(c);
     let has_bad_word = topic.split('.').any(|word| matches!(word, "" | "*" | ">"));
     if has_bad_word || topic.contains(is_bad) || topic.len() > TOPIC_BYTES_MAX {
-        let rule = format!("words joined by points, as orders.eu, of at most {TOPIC_BYTES_MAX} bytes");
+        let rule = format!("words joined by dots, as orders.eu, of at most {TOPIC_BYTES_MAX} bytes");
         return Err(format!("a topic is {rule} and without wildcards: {topic:?}"));
     }
     Ok(())
 }
 
 impl Schedule {
-    /// One with the defaults of all that is not said.
+    /// A schedule with default settings.
     pub fn new(when: When, target: Target) -> Self {
         Self {
             when,
@@ -269,7 +266,7 @@ impl Schedule {
         }
     }
 
-    /// Refuses what makes no sense; says when the schedule is due.
+    /// Validates the schedule and returns its due times.
     pub(crate) fn check(&self, name: &str, since_ms: u64) -> Result<Times, Error> {
         check_name(name)?;
         self.checked(name, since_ms).map_err(bad_request)
@@ -278,7 +275,7 @@ impl Schedule {
     fn checked(&self, name: &str, since_ms: u64) -> Result<Times, String> {
         // A URL cannot hold these, so the console and HTTP could not look the schedule up.
         if matches!(name, "." | "..") {
-            return Err(format!("a schedule's name needs more than points: {name:?}"));
+            return Err(format!("a schedule's name needs more than dots: {name:?}"));
         }
         self.target.check()?;
         match &self.on_failure {
@@ -338,7 +335,7 @@ mod tests {
         serde_json::from_value(json!({ "when": when, "do": target }))
     }
 
-    /// What people write is read, with defaults for what they leave out; what makes no sense is refused with the reason.
+    /// Schedules are parsed with defaults for missing fields, and invalid ones are rejected with the reason.
     #[test]
     fn schedules_are_read() {
         let program = json!({"program": {"command": ["true"]}});

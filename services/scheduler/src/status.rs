@@ -1,4 +1,4 @@
-//! What lists, histories and logs show: the runs in progress, the last result, and why a schedule will not run as it reads.
+//! The status that lists, histories and logs show: runs in progress, the last result, and warnings about the definition.
 //!
 //! All of it is computed on request from the schedule's state and the tasks of its runs. None of it is stored.
 
@@ -30,7 +30,7 @@ pub struct Status {
     pub active: Vec<ActiveRun>,
     /// The run that ended last.
     pub last: Option<Ended>,
-    /// Why the schedule does not run as it reads.
+    /// Why the schedule does not behave as its definition suggests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
@@ -41,13 +41,13 @@ pub struct Status {
 pub struct ActiveRun {
     /// See [`Run::id`].
     pub id: String,
-    /// How far it is.
+    /// The run's phase.
     pub phase: RunPhase,
-    /// The same for people, with the worker or the reason.
+    /// A human-readable status, with the worker or the reason.
     pub status: String,
 }
 
-/// How far a run is.
+/// The phase of an active run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -62,7 +62,7 @@ pub enum RunPhase {
     Ending,
 }
 
-/// One run, by which its log is found.
+/// The status of one run, active or ended.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum RunStatus {
@@ -229,7 +229,7 @@ impl Schedules {
         })
     }
 
-    /// The task of a MapReduce run only waits for the job, so the job's own tasks say whether anything runs.
+    /// The task of a MapReduce run only waits for the job, so the job's own tasks show whether anything runs.
     async fn job_status(&self, waiter: &Task, roster: &Roster) -> Result<(RunPhase, String), Error> {
         for attempt in (1..=waiter.attempt).rev() {
             let id = mapreduce_job_id(&waiter.order.job, attempt);

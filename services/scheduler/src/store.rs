@@ -1,14 +1,14 @@
-//! Schedules in the cluster, and the handle by which people and programs make, change and look at them.
+//! The key layout of schedules, and the client that creates, changes and reads them.
 //!
 //! | Key in the space `schedule` | Holds |
 //! |---|---|
-//! | `known/schedules/{name}` | what was asked for |
+//! | `known/schedules/{name}` | the definition |
 //! | `known/states/{name}` | how it goes on: until when it is decided, and which runs have not ended |
 //! | `known/nodes/NODE` | that a node starts runs; the agreed wall time, which nodes of older releases read |
 //! | `timelines/{name}` | the [`Timeline`]; a key of its own, because older releases refuse a state with further fields |
 //! | `runs/{name}/ID` | a run that has ended |
 //!
-//! A run is a job of `service_work`, whose name says which one it is: so its program, its tries and its output are there.
+//! A run is a job of `service_work`, named after its schedule and id. That job holds its program, attempts and output.
 
 use crate::clock::Reading;
 use crate::model::{Decided, DueTimes, Ended, Ending, State};
@@ -26,19 +26,19 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The space in which schedules are, which is also the service's name.
+/// The space that stores schedules, which is also the service's name.
 pub const SPACE: &str = "schedule";
 
-/// The pause after a transaction of which it is not known what became.
+/// The delay after a transaction whose outcome is unknown.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The tasks of so many runs are forgotten side by side: each takes several commits, one after the other.
+/// The number of runs whose jobs are deleted concurrently; each takes several sequential commits.
 const SIDE_BY_SIDE: usize = 16;
 
 /// The name of a run's task in its job.
 pub(crate) const TASK: &str = "run";
 
-/// What begins all that nodes keep in mind.
+/// The prefix of the keys that nodes mirror.
 pub(crate) const KNOWN: &str = "known/";
 pub(crate) const SCHEDULES: &str = "known/schedules/";
 pub(crate) const STATES: &str = "known/states/";
@@ -64,23 +64,23 @@ pub(crate) fn runs_key(name: &str) -> String {
     format!("{RUNS}{{{name}}}/")
 }
 
-/// Under which name a schedule's files are held.
+/// The name under which a schedule holds its files.
 pub(crate) fn holder(name: &str) -> String {
     format!("{SPACE}/{name}")
 }
 
-/// The job of a run.
+/// The name of a run's job.
 pub(crate) fn job(name: &str, id: &str) -> String {
     format!("{SPACE}/{name}/{id}")
 }
 
-/// The name in a key that ends with it in braces.
+/// Extracts the name in braces that follows `prefix` in a key.
 pub(crate) fn name_in(key: &[u8], prefix: &str) -> Option<String> {
     let key = str::from_utf8(key).ok()?;
     Some(key.strip_prefix(prefix)?.strip_prefix('{')?.strip_suffix('}')?.to_owned())
 }
 
-/// The schedules of a cluster. Clones are cheap and the same.
+/// A client for a cluster's schedules. Clones are cheap and equivalent.
 #[derive(Clone, Debug)]
 pub struct Schedules {
     pub(crate) root: Client,
@@ -88,21 +88,21 @@ pub struct Schedules {
     pub(crate) orders: Orders,
 }
 
-/// A schedule as it stands.
+/// A schedule with its current state.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 pub struct Known {
     /// Its name.
     pub name: String,
-    /// What was asked for.
+    /// Its definition.
     pub schedule: Schedule,
-    /// How it goes on.
+    /// Its state.
     pub state: State,
     /// When it is due next, in ms since 1970.
     pub next_ms: Option<u64>,
 }
 
 impl Known {
-    /// The next times, and what happens where clocks are changed.
+    /// The next due times, and those around clock changes.
     pub fn preview(&self, now_ms: u64, count: usize) -> Preview {
         let times = Times::new(&self.schedule.when, self.state.since_ms).unwrap_or(Times::Never);
         // After a step back of wall time, the times before the next one may be skipped.
@@ -111,7 +111,7 @@ impl Known {
     }
 }
 
-/// A schedule as it was read, with what its keys must be for a change.
+/// A schedule as it was read, with the key versions for a conditional update.
 #[derive(Clone, Debug)]
 pub(crate) struct Found {
     pub(crate) schedule: Schedule,
@@ -132,14 +132,14 @@ impl Found {
         (state, timeline)
     }
 
-    /// The same, [repaired](Timeline::repair) as well.
+    /// Like `adjusted`, and also [repaired](Timeline::repair).
     pub(crate) fn repaired(&self, reading: Reading) -> (State, Timeline) {
         let (mut state, mut timeline) = self.adjusted(reading);
         timeline.repair(&mut state, &self.schedule.when, reading.time.wall_ms());
         (state, timeline)
     }
 
-    /// Holds while the schedule's state is as it was found.
+    /// A fence that holds while the schedule's state is unchanged.
     pub(crate) fn fence(&self, name: &str) -> Fence {
         Fence::new(SPACE, state_key(name), &self.state_value)
     }
@@ -165,15 +165,15 @@ pub(crate) fn replacing(
 }
 
 impl Schedules {
-    /// The schedules of a cluster, whatever space `client` has its keys in.
+    /// A client for the cluster's schedules, regardless of the space of `client`.
     pub fn new(client: &Client) -> Self {
         Self { root: client.clone(), space: client.space(SPACE), orders: Orders::new(client) }
     }
 
-    /// The cluster's agreed wall time, in ms since 1970: schedules go by that, not by the clock of who asks.
+    /// The cluster's agreed wall time, in ms since 1970. Schedules use it instead of the caller's clock.
     ///
     /// # Errors
-    /// Where no node can be reached.
+    /// If no node is reachable.
     pub async fn now_ms(&self) -> Result<u64, Error> {
         Ok(self.root.time().await?.wall_ms())
     }
@@ -211,7 +211,7 @@ impl Schedules {
             .map(|found| known(name.to_owned(), found.schedule, found.state, found.timeline)))
     }
 
-    /// All schedules, by their names.
+    /// All schedules, sorted by name.
     ///
     /// # Errors
     /// As any read.
@@ -264,7 +264,7 @@ impl Schedules {
         Ok(records)
     }
 
-    /// What the last try of a run has said.
+    /// The log of a run's last attempt.
     ///
     /// # Errors
     /// As any read.
@@ -275,18 +275,18 @@ impl Schedules {
         }
     }
 
-    /// Has a schedule's times pass without a run, or no more. What has begun goes on.
+    /// Pauses or resumes a schedule. Runs in progress continue.
     ///
     /// # Errors
-    /// [`Error::NotFound`] where there is no such schedule.
+    /// [`Error::NotFound`] if there is no such schedule.
     pub async fn pause(&self, name: &str, is_paused: bool) -> Result<(), Error> {
         self.change(name, |state, now_ms| state.paused(is_paused, now_ms)).await
     }
 
-    /// Has a run begin now, or after the one that goes on; its name.
+    /// Starts a run now, or after the one in progress, and returns its id.
     ///
     /// # Errors
-    /// [`Error::NotFound`] where there is no such schedule.
+    /// [`Error::NotFound`] if there is no such schedule.
     pub async fn run(&self, name: &str) -> Result<String, Error> {
         let now_ms = self.now_ms().await?;
         let id = format!("{}-{:03}-now", times::name(now_ms), now_ms % 1_000);
@@ -302,7 +302,7 @@ impl Schedules {
             if found.state.is_paused && cause.is_some() {
                 return Ok(());
             }
-            // Where it has ended since the schedule was read, that has changed.
+            // If the run ends after this check, the state has changed and the commit fails.
             if self.space.get(format!("{}{id}", runs_key(name))).await?.is_some() {
                 return Ok(());
             }
@@ -318,10 +318,10 @@ impl Schedules {
         }
     }
 
-    /// Calls a run off that has not ended; all of them where none is named.
+    /// Cancels an active run, or all of them if `id` is `None`.
     ///
     /// # Errors
-    /// [`Error::NotFound`] where there is no such schedule.
+    /// [`Error::NotFound`] if there is no such schedule.
     pub async fn cancel(&self, name: &str, id: Option<&str>) -> Result<(), Error> {
         self.change(name, |mut state, _| {
             for run in state.runs.iter_mut().filter(|run| id.is_none_or(|id| run.id == id)) {
@@ -332,7 +332,7 @@ impl Schedules {
         .await
     }
 
-    /// Replaces a schedule's state by what `change` makes of it and the wall time.
+    /// Updates a schedule's state with `change`, which also gets the wall time.
     async fn change(&self, name: &str, change: impl Fn(State, u64) -> State) -> Result<(), Error> {
         check_name(name)?;
         loop {
@@ -346,7 +346,7 @@ impl Schedules {
         }
     }
 
-    /// Writes what was decided, where the schedule is as it was found and `fence` holds; whether it was written.
+    /// Commits a decision if the schedule is unchanged and `fence` holds; returns whether it did.
     pub(crate) async fn commit(
         &self,
         name: &str,
@@ -363,7 +363,8 @@ impl Schedules {
         committed(transaction.commit().await).await
     }
 
-    /// Forgets all but the latest runs that have ended, and as many times that passed without one: a long run outlives many of those.
+    /// Prunes the history to the latest `keep` runs that started and `keep` that did not, because one long run can cause
+    /// many skips.
     pub(crate) async fn forget(&self, name: &str, keep: usize) -> Result<(), Error> {
         let ended = self.history(name).await?;
         let (mut kept, mut jobs, mut runs) = ([0, 0], Vec::new(), Vec::new());
@@ -378,7 +379,7 @@ impl Schedules {
             }
         }
         self.forget_jobs(jobs).await?;
-        // Last, so that what was left is found again.
+        // Delete the records last, so that an interrupted pruning can be repeated.
         for removed in self.space.batch(runs).await {
             match removed {
                 Ok(_) | Err(Error::NotFound | Error::VersionMismatch { .. }) => {}
@@ -388,7 +389,7 @@ impl Schedules {
         Ok(())
     }
 
-    /// Forgets the tasks of runs, with all that they have said.
+    /// Deletes the runs' tasks and their logs.
     pub(crate) async fn forget_jobs(&self, jobs: Vec<String>) -> Result<(), Error> {
         let forgotten: Vec<_> = jobs.iter().map(|job| self.orders.forget(job)).collect();
         stream::iter(forgotten).buffer_unordered(SIDE_BY_SIDE).try_collect().await
@@ -404,7 +405,7 @@ fn known(name: String, schedule: Schedule, state: State, timeline: Option<Timeli
     Known { name, schedule, state, next_ms }
 }
 
-/// Whether a transaction held. Where it is not known what became of it, what is there is read anew.
+/// Whether a transaction's conditions held. An unknown outcome counts as false, so the caller reads again.
 pub(crate) async fn committed(result: Result<client::Transacted, Error>) -> Result<bool, Error> {
     match result {
         Ok(transacted) => Ok(transacted.held),

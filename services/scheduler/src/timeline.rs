@@ -1,4 +1,4 @@
-//! Keeps a schedule right when the agreed wall time steps. Pure: cluster time is an argument.
+//! Keeps a schedule correct when the agreed wall time steps. Pure: cluster time is an argument.
 //!
 //! A schedule's [`State`] is in wall time, which every release reads. Its timeline records the offset from cluster time at which that
 //! state was written, and which wall times the schedule has been through. When the offset changes:
@@ -8,8 +8,9 @@
 //! | intervals, deadlines of runs | move with a step; an outage has really passed | move with it |
 //! | calendar times | those in between are missed | the schedule continues from the new time |
 //!
-//! After a step back it is unknown which of the two clocks was wrong. The schedule skips the times that it has been through until the new
-//! clock has lasted for [`PROBATION_MS`]. Times that a forward step jumped over are not among them: they never had their proper turn.
+//! After a step back it is unknown which of the two clocks was wrong. The schedule skips the times that it has already
+//! covered until the new clock has lasted for [`PROBATION_MS`]. Times that a forward step jumped over are not skipped: they
+//! were never reached.
 
 use crate::clock::{Reading, STEP_MS_MIN};
 use crate::model::{DueTimes, LATE_MS, State};
@@ -74,7 +75,7 @@ impl Timeline {
         }
     }
 
-    /// The timeline once the schedule is due at other times from `now_ms` on: none of these has had its turn.
+    /// The timeline after the schedule's due times change at `now_ms`: none of the new times has run.
     pub(crate) fn for_other_times(self, now_ms: u64) -> Self {
         Self { period_from_ms: now_ms, periods: Vec::new(), ..self }
     }
@@ -100,7 +101,7 @@ impl Timeline {
     /// release went by its own clock. Only nodes call this; a client may have its time from one node of an older release.
     pub(crate) fn repair(&mut self, state: &mut State, when: &When, now_ms: u64) {
         if state.decided_ms > now_ms.saturating_add(LATE_MS) {
-            // Without a recent step, the times ahead cannot have had their proper turn.
+            // Without a recent step, the times ahead cannot really have been reached.
             let until_ms = if now_ms <= self.probation_until_ms { state.decided_ms } else { now_ms };
             self.end_period(until_ms, now_ms);
             self.probation_until_ms = now_ms.saturating_add(PROBATION_MS);
@@ -117,7 +118,7 @@ impl Timeline {
         let (now_ms, new_offset_ms) = (time.wall_ms(), time.wall_offset_ms());
         let shift_ms = new_offset_ms.saturating_sub(self.offset_ms);
         let is_large = shift_ms.unsigned_abs() > LATE_MS;
-        // The clock was behind and is back at what it was: the times up to there have had their turn.
+        // The clock was behind and has been corrected: the times up to there are already decided.
         let resumed =
             self.periods.iter().filter(|period| period.offset_ms.abs_diff(new_offset_ms) <= LATE_MS);
         let resumed_ms = resumed.map(|period| period.until_ms).max().filter(|_| is_large && shift_ms > 0);
@@ -150,7 +151,7 @@ impl Timeline {
         if self.periods.len() > PERIODS_MAX {
             let oldest = self.periods.remove(0);
             let next = &mut self.periods[0];
-            // Periods with clocks that differ by much are far apart: what lies between them has not had its turn.
+            // Periods with very different offsets are far apart, and the times between them were never reached.
             if oldest.offset_ms.abs_diff(next.offset_ms) <= PROBATION_MS {
                 (next.from_ms, next.until_ms) =
                     (next.from_ms.min(oldest.from_ms), next.until_ms.max(oldest.until_ms));
@@ -206,7 +207,7 @@ impl DueTimes for Timetable {
         Some(next_ms)
     }
 
-    /// It differs from that of a run that had this time before a rewind: a job with a name that is in use would not run.
+    /// Differs from the id of a run that had this time before a rewind, because a job with a used name would not run.
     fn run_id(&self, at_ms: u64) -> String {
         // Names have whole seconds.
         match self.timeline.has_rewound() && at_ms / 1_000 <= self.timeline.named_until_ms / 1_000 {

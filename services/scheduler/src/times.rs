@@ -1,8 +1,8 @@
-//! When a schedule is due. All of it is arithmetic: whoever asks says what time it is.
+//! Computes a schedule's due times. Pure: the caller supplies the current time.
 //!
-//! Where a zone's clocks go forward, a time of day that is left out is made up for at the end of the gap. Where they go back, a time of
-//! day that comes twice counts the first time. What is meant as "every so often" (a `*` or a step in its seconds, minutes or hours)
-//! goes by the hours that pass: nothing is made up for, and an hour that comes twice is twice an hour.
+//! When a zone's clocks go forward, a skipped time of day runs at the end of the gap. When they go back, a repeated time of
+//! day runs the first time. An interval expression (a `*` or a step in its seconds, minutes or hours) follows elapsed time:
+//! there is no catch-up, and it runs in both passes of a repeated hour.
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Year};
@@ -11,7 +11,7 @@ use jiff::{Timestamp, ZonedDateTime};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The last time that is looked for, in ms since 1970: the year 9000, which no calendar here goes beyond.
+/// The upper bound of searches, in ms since 1970: the year 9000, within the calendar's range.
 const END_MS: u64 = 221_845_392_000_000;
 
 /// When a schedule is due.
@@ -19,27 +19,27 @@ const END_MS: u64 = 221_845_392_000_000;
 #[serde(untagged, deny_unknown_fields)]
 #[serde(expecting = "when must have exactly one of cron (with an optional zone), every_ms, at and after")]
 pub enum When {
-    /// At the times that a cron expression means: five fields, or six with seconds first.
+    /// At the times of a cron expression: five fields, or six with seconds first.
     Cron {
-        /// The expression, or a word as `@daily`.
+        /// The expression, or a nickname such as `@daily`.
         cron: String,
-        /// The zone of which the times are, as `Europe/Oslo`.
+        /// The time zone, such as `Europe/Oslo`.
         #[serde(default = "utc")]
         zone: String,
     },
-    /// Again and again after so long, counted from when the schedule was made.
+    /// At a fixed interval, counted from the schedule's creation.
     Every {
-        /// In ms.
+        /// The interval, in ms.
         every_ms: u64,
     },
     /// Once.
     At {
-        /// As `2026-12-24T18:00:00+01:00`.
+        /// The time, such as `2026-12-24T18:00:00+01:00`.
         at: String,
     },
-    /// Whenever a run of another schedule has ended well.
+    /// After each successful run of another schedule.
     After {
-        /// Its name.
+        /// That schedule's name.
         after: String,
     },
 }
@@ -49,11 +49,11 @@ fn utc() -> String {
 }
 
 impl When {
-    /// The first times after that moment, in ms since 1970, at most so many, of a schedule that is created with these times. What comes
-    /// again and again does so from 1970 on.
+    /// Up to `count` due times after `after_ms`, in ms since 1970, of a new schedule with these times. Intervals count from
+    /// 1970.
     ///
     /// # Errors
-    /// What is wrong, for people.
+    /// A human-readable description of the problem.
     pub fn times(&self, after_ms: u64, count: usize) -> Result<Vec<u64>, String> {
         let times = Times::new(&self.normalized(), 0)?;
         Ok(std::iter::successors(times.next(after_ms), |last| times.next(*last)).take(count).collect())
@@ -79,7 +79,7 @@ impl When {
     }
 }
 
-/// When something is due, as it can be asked again and again.
+/// A schedule's times, parsed for repeated queries.
 #[derive(Clone, Debug)]
 pub(crate) enum Times {
     Cron(Box<Cron>, TimeZone),
@@ -88,21 +88,21 @@ pub(crate) enum Times {
         every_ms: u64,
     },
     Once(u64),
-    /// When something else has ended, which no clock tells.
+    /// Triggered by another schedule, never by the clock.
     Never,
 }
 
-/// A moment at which a zone's clocks are changed.
+/// A change of a zone's UTC offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClockChange {
     pub(crate) at: ZonedDateTime,
-    /// What clocks show at that moment before they are changed.
+    /// The local time just before the change.
     pub(crate) before: String,
 }
 
 impl Times {
     /// # Errors
-    /// What is wrong, for people.
+    /// A human-readable description of the problem.
     pub(crate) fn new(when: &When, since_ms: u64) -> Result<Self, String> {
         Ok(match when {
             When::Cron { cron, zone } => {
@@ -117,7 +117,7 @@ impl Times {
         })
     }
 
-    /// The first time after that moment, both in ms since 1970; `None` where there is none.
+    /// The first due time after `after_ms`, both in ms since 1970, if there is one.
     pub(crate) fn next(&self, after_ms: u64) -> Option<u64> {
         match self {
             Self::Cron(cron, zone) => {
@@ -134,7 +134,7 @@ impl Times {
         }
     }
 
-    /// The zone in which people are told; UTC where the times have none.
+    /// The zone for display; UTC if the times have none.
     pub(crate) fn zone(&self) -> TimeZone {
         match self {
             Self::Cron(_, zone) => zone.clone(),
@@ -142,14 +142,14 @@ impl Times {
         }
     }
 
-    /// The next change of clocks in the zone.
+    /// The zone's next clock change.
     pub(crate) fn clock_change(&self, after_ms: u64) -> Option<ClockChange> {
         let zone = self.zone();
         let changed = zone.following(at(after_ms, &zone).timestamp()).next()?;
         let (moment, now) = (changed.timestamp(), changed.offset());
         let a_moment_ago = moment.checked_sub(jiff::SignedDuration::from_secs(1)).ok()?;
         let before = zone.to_offset(a_moment_ago);
-        // Some changes are of a zone's name alone.
+        // Some transitions change only the zone's abbreviation.
         if before == now {
             let next_ms = u64::try_from(moment.as_millisecond()).ok()?;
             return self.clock_change(next_ms);
@@ -163,21 +163,21 @@ pub(crate) fn zone_of(name: &str) -> Result<TimeZone, String> {
     TimeZone::get(name).map_err(|_| format!("there is no such time zone: {name:?}"))
 }
 
-/// That moment as clocks in the zone show it.
+/// Converts a time to the zone's local time.
 pub(crate) fn at(ms: u64, zone: &TimeZone) -> ZonedDateTime {
     let moment = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     moment.unwrap_or(Timestamp::MAX).to_zoned_datetime(zone.clone())
 }
 
-/// A moment as people write it: `2026-12-24T18:00:00+01:00`, or `2026-12-24T18:00[Europe/Oslo]`.
+/// Parses `2026-12-24T18:00:00+01:00` or `2026-12-24T18:00[Europe/Oslo]`.
 pub(crate) fn moment(text: &str) -> Result<u64, String> {
     let zoned = text.parse::<ZonedDateTime>().map(|zoned| zoned.timestamp());
     let moment = zoned.or_else(|_| text.parse::<Timestamp>());
     let ms = moment.ok().and_then(|moment| u64::try_from(moment.as_millisecond()).ok());
-    ms.ok_or_else(|| format!("this is no moment like 2026-12-24T18:00:00+01:00: {text:?}"))
+    ms.ok_or_else(|| format!("expected a time like 2026-12-24T18:00:00+01:00: {text:?}"))
 }
 
-/// A name for a moment, by which it is found again; names are in the order of time.
+/// Formats a time as a run id; ids sort chronologically.
 pub(crate) fn name(ms: u64) -> String {
     at(ms, &TimeZone::UTC).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
@@ -194,7 +194,7 @@ mod tests {
         next.collect::<Vec<_>>().join(", ")
     }
 
-    /// Hard cases, as the module's words have them.
+    /// The daylight saving cases that the module describes.
     #[test]
     fn hard_cases() {
         let (oslo, spring, autumn) = ("Europe/Oslo", "2027-03-27T12:00:00Z", "2026-10-24T12:00:00Z");
@@ -269,7 +269,7 @@ mod tests {
         assert_eq!(days("0 0 */2 * mon"), "01-03, 01-04");
     }
 
-    /// Steps are counted from the beginning, a single moment comes once, and names are in the order of time.
+    /// Intervals count from the start, a single time is due once, and ids sort chronologically.
     #[test]
     fn other_times() {
         let every = Times::Every { since_ms: 500, every_ms: 1_000 };
@@ -284,7 +284,7 @@ mod tests {
         assert!(moment("tomorrow").is_err() && zone_of("Nowhere").is_err());
     }
 
-    /// People are told of the next change of clocks.
+    /// The next clock change is reported.
     #[test]
     fn clocks_change() {
         let times = |zone: &str| {

@@ -1,4 +1,4 @@
-//! What the `schedule` commands read on this machine: text files, the working directory, and where programs are.
+//! Local input of the `schedule` commands: text files and the working directory.
 
 use service_cli::Failure;
 use service_work::TextEncoding;
@@ -31,7 +31,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
     let bytes =
         decoded.map_err(|invalid| format!("its UTF-16 or UTF-32 is damaged at byte {}", invalid.offset))?;
     let (text, has_errors) = (String::from_utf8_lossy(&bytes), str::from_utf8(&bytes).is_err());
-    // Old crontabs have names in Latin-1 in their comments, which do no harm.
+    // Old crontabs have harmless Latin-1 names in their comments.
     let is_damaged = |line: &str| line.contains('\u{fffd}') && !line.trim_start().starts_with('#');
     if let Some(index) = text.lines().position(is_damaged).filter(|_| has_errors) {
         return Err(format!("line {} is not UTF-8; save the file in that encoding", index + 1));

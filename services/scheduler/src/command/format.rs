@@ -1,11 +1,11 @@
-//! Tells a system crontab, which has a user field, from a user's, where the command line does not say which it is.
+//! Detects whether a crontab is a system crontab, which has a user field, or a user's.
 
 use crate::crontab::{CronJob, Crontab, Format};
 use service_cli::program::is_on_path;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Words that a shell knows without a program of their name.
+/// Shell builtins and keywords, which need no program of their name.
 const SHELL_WORDS: [&str; 16] = [
     "case", "cd", "command", "eval", "exec", "exit", "export", "for", "if", "set", "source", "time",
     "ulimit", "umask", "until", "while",
@@ -33,8 +33,8 @@ impl HomeDirectories {
     }
 }
 
-/// The format that the file's place implies. Otherwise the system's, if every job can have a user field and one of those names an
-/// account and no program.
+/// The format that the file's path implies. Otherwise the system format, if every job can have a user field and one of those
+/// names an account and no program.
 pub(super) fn detect(file: Option<&Path>, text: &str, accounts: &HomeDirectories) -> Format {
     let file = file.and_then(|file| std::path::absolute(file).ok());
     if file.is_some_and(|file| {

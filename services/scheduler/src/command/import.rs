@@ -97,7 +97,8 @@ impl ImportArgs {
             }
             names.insert(name);
         }
-        // The job of a rejected line is still wanted, and an empty input is more likely a failed `crontab -l` than an order.
+        // The job of a rejected line is still wanted, and an empty input more likely means that `crontab -l` failed than
+        // that all jobs should go.
         let prunes = self.prune && rejected == 0 && !names.is_empty();
         for name in existing.keys().filter(|name| !names.contains(*name) && is_imported(name, &prefix)) {
             self.handle_stale(&schedules, name, prunes).await?;
@@ -138,7 +139,7 @@ impl ImportArgs {
         Ok(Crontab::parse(&text, format, &zone))
     }
 
-    /// cron goes by the machine's zone.
+    /// Defaults to the machine's zone, as cron does.
     fn zone(&self) -> Result<String, Failure> {
         if let Some(zone) = &self.zone {
             TimeZone::get(zone)
@@ -210,7 +211,7 @@ impl ImportArgs {
         existing.iter().find(is_same).map_or(own, |(name, _)| name.clone())
     }
 
-    /// Stores a schedule, unless this is a dry run, and returns the word for what that does.
+    /// Stores a schedule, unless this is a dry run, and returns the verb to report.
     async fn apply(
         &self,
         schedules: &Schedules,
@@ -262,7 +263,7 @@ fn stem(job: &CronJob, worker: Option<&str>) -> String {
     format!("{}-{hash}", name_part(program.unwrap_or_default(), "job"))
 }
 
-/// `text` with only the characters of a name, and without points, which separate the parts.
+/// `text` reduced to the characters of a name, without dots, which separate the parts.
 fn name_part(text: &str, fallback: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() || c == '_' { c } else { '-' };
     let part: String = text.chars().take(NAME_PART_CHARS_MAX).map(plain).collect();

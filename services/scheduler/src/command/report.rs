@@ -106,7 +106,7 @@ pub(super) async fn log(client: &Client, name: &str, id: Option<&str>) -> Result
     Ok(())
 }
 
-/// Says what the removal of a schedule did to its runs.
+/// Prints what the removal of a schedule did to its runs.
 pub(super) fn removed(name: &str, runs: &[ActiveRun]) -> Result<(), Failure> {
     let fate = |run: &ActiveRun| match run.phase {
         RunPhase::Running => format!(

@@ -15,7 +15,7 @@ use std::path::{Component, Path, PathBuf};
 /// Arguments that were most likely meant for a shell.
 const OPERATORS: [&str; 8] = ["|", "||", "&&", ">", ">>", "<", "2>", "2>&1"];
 
-/// The program that `words` mean in `directory`, with its files sent to the cluster.
+/// Builds the program that `words` mean in `directory`, and uploads its files.
 pub(super) async fn program(
     orders: &Orders,
     words: &[String],
@@ -40,7 +40,8 @@ pub(super) async fn program(
             note(&format!("warning: this machine has no program {first}; the worker must have it"));
         }
     } else if path.is_file() && !is_sent {
-        // Files of --send lie beside the program. Without any, it keeps its place, where a worker may find it too.
+        // Files of --send are placed next to the program. Without any, the program keeps its relative path, where a worker
+        // may find it too.
         let name = plain_path(first).filter(|_| files.is_empty()).map_or_else(|| file_name(&path), Ok)?;
         let sent = send(orders, &path, &name).await?;
         if !sent.is_executable {
@@ -98,8 +99,8 @@ async fn send(orders: &Orders, file: &Path, name: &str) -> Result<Sent, Failure>
     Ok(orders.send(name, bytes, is_executable).await?)
 }
 
-/// The job that `file` describes, as `mapreduce run` would submit it in `directory`: relative paths start there, and the files that its
-/// commands name go along.
+/// The job that `file` describes, as `mapreduce run` would submit it in `directory`: relative paths start there, and the
+/// files that its commands name are uploaded.
 pub(super) async fn job(orders: &Orders, file: &Path, directory: &Path) -> Result<Job, Failure> {
     let job = serde_json::from_str::<Job>(&read_text(Some(file))?);
     let mut job = job.map_err(|why| Failure::Failed(format!("{}: {why}", file.display())))?;
@@ -114,7 +115,7 @@ pub(super) async fn job(orders: &Orders, file: &Path, directory: &Path) -> Resul
             ));
         }
     }
-    // A job that lists its files has sent them itself.
+    // A job that lists its files has already uploaded them.
     if job.files.is_empty() {
         let mut files = JobFiles::new(&job.folder);
         let map = if let Map::Program(command) = &mut job.map { Some(command) } else { None };

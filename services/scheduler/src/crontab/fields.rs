@@ -97,7 +97,7 @@ impl Field {
     }
 }
 
-/// Digits alone: `parse` would also take a sign.
+/// Accepts only digits: `parse` would also accept a sign.
 fn number(text: &str) -> Option<u8> {
     text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
 }

@@ -23,7 +23,7 @@ struct Simulation {
     stepped_at_ms: Option<u64>,
     /// Whether a run ends at the next decision.
     runs_end: bool,
-    /// The runs that began: when, in minutes since the start, and their names.
+    /// The started runs: their start in minutes since the beginning, and their ids.
     runs: Vec<(u64, String)>,
 }
 
@@ -54,7 +54,7 @@ impl Simulation {
         self.offset_ms = offset_ms;
     }
 
-    /// Lets time pass; the minutes at which runs began meanwhile.
+    /// Advances time and returns the minutes at which runs started.
     fn run_for(&mut self, duration_ms: u64) -> Vec<u64> {
         let before = self.runs.len();
         for _ in 0..duration_ms / MINUTE {
