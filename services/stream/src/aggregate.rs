@@ -1,5 +1,5 @@
-//! What is made of the records of a group: counts, sums and the like. A record alone is the smallest result, and two results of a
-//! kind merge into one, in whatever order: so batches, streams and what they have in common come to the same.
+//! Aggregates over the records of a group: counts, sums and the like. Each record yields a partial result, and partial
+//! results merge in any order, so batches, streams and their combination give the same result.
 
 use crate::amount::Amount;
 use crate::datum::{DATUM_BYTES_MAX, Datum};
@@ -11,16 +11,16 @@ use sha2::{Digest, Sha256};
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-/// So many different values are told apart; where there are more, the result says so instead of a number.
+/// The maximum number of distinct values counted; beyond it the result says so instead of giving a number.
 pub(crate) const DISTINCT_MAX: usize = 4_096;
 
-/// `top` keeps no more.
+/// The maximum N of `top N`.
 pub(crate) const TOP_MAX: usize = 100;
 
-/// Values longer than this, in bytes, are told apart by their digest.
+/// `distinct` compares values of this many bytes or more by their digest.
 const TOLD_APART_BYTES: usize = 32;
 
-/// One result of a job, as in `sum amount`.
+/// One aggregate of a job, as in `sum amount`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Aggregate {
     /// How many records there are, or how many have a field.
@@ -40,7 +40,7 @@ pub(crate) enum Aggregate {
     },
 }
 
-/// What a result has come to so far.
+/// The mergeable state of an aggregate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Partial {
     Count(u64),
@@ -48,11 +48,11 @@ pub(crate) enum Partial {
     Min(Option<Datum>),
     Max(Option<Datum>),
     Mean(Amount, u64),
-    /// The least ones, and whether there were more.
+    /// The smallest values, and whether there were more.
     Distinct(BTreeSet<String>, bool),
     First(Option<(i64, Datum)>),
     Last(Option<(i64, Datum)>),
-    /// The greatest first, each with what stands beside it.
+    /// The greatest values first, each with its companion field.
     Top(usize, Vec<(Datum, Option<Datum>)>),
 }
 
@@ -99,10 +99,10 @@ impl Aggregate {
         }
     }
 
-    /// What one record comes to.
+    /// The partial result of one record.
     ///
     /// # Errors
-    /// Where a field is not what the aggregate needs.
+    /// If a field's value does not suit the aggregate.
     pub(crate) fn single(&self, fields: &Fields, time: i64) -> Result<Partial, String> {
         let amount = |field: &str| match fields.find(field) {
             None | Some(Value::Null) => Ok(None),
@@ -143,7 +143,7 @@ impl Aggregate {
         })
     }
 
-    /// What people are shown.
+    /// The final value of `partial`.
     pub(crate) fn result(&self, partial: &Partial) -> Value {
         let shown = |datum: &Option<Datum>| datum.as_ref().map_or(Value::Null, Datum::to_value);
         match partial {
@@ -170,7 +170,7 @@ impl Aggregate {
         }
     }
 
-    /// The most that it takes of a group's state.
+    /// The maximum size of its state in a group.
     pub(crate) fn bytes_max(&self) -> usize {
         let datum = 16 + DATUM_BYTES_MAX;
         match self {
@@ -182,12 +182,12 @@ impl Aggregate {
     }
 }
 
-/// The beginning of a value, for people.
+/// A truncated value for error messages.
 fn cut(value: &Value) -> String {
     value.to_string().chars().take(40).collect()
 }
 
-/// What stands for a value among others: itself where it is short.
+/// The key under which `distinct` counts a value: the value itself if it is short, else its digest.
 fn told_apart(value: &Value) -> String {
     let text = value_text(value);
     if text.len() < TOLD_APART_BYTES {
@@ -205,10 +205,10 @@ fn keep_extreme<T: Clone + Ord>(mine: &mut Option<T>, other: Option<&T>, wanted:
 }
 
 impl Partial {
-    /// Takes another result of the same kind in.
+    /// Merges another partial result of the same kind.
     ///
     /// # Panics
-    /// Where it is of another kind: results of one job have theirs in common.
+    /// If it is of another kind, which cannot happen within one job.
     pub(crate) fn merge(&mut self, other: &Self) {
         match (self, other) {
             (Self::Count(mine), Self::Count(other)) => *mine += other,
@@ -225,7 +225,7 @@ impl Partial {
                     mine.pop_last();
                 }
             }
-            // Of two at the same time the lesser is the first, the greater the last, in whatever order they came.
+            // Ties in time are broken by value, so the order of arrival does not matter.
             (Self::First(mine), Self::First(other)) => keep_extreme(mine, other.as_ref(), Ordering::Less),
             (Self::Last(mine), Self::Last(other)) => keep_extreme(mine, other.as_ref(), Ordering::Greater),
             (Self::Top(count, mine), Self::Top(_, other)) => {
@@ -237,11 +237,13 @@ impl Partial {
                     }
                 }
             }
-            (mine, other) => panic!("results of a job are of its kinds: {mine:?}, {other:?}"),
+            (mine, other) => {
+                panic!("cannot merge partial aggregates of different kinds: {mine:?}, {other:?}")
+            }
         }
     }
 
-    /// About what it takes where it is kept.
+    /// Its approximate stored size.
     pub(crate) fn bytes(&self) -> usize {
         let datum = |datum: &Option<Datum>| 16 + datum.as_ref().map_or(0, Datum::bytes);
         match self {
@@ -280,7 +282,7 @@ mod tests {
         })
     }
 
-    /// Each aggregate comes to what its name says; fields that are absent are passed over.
+    /// Each aggregate computes what its name says, and skips absent fields.
     #[test]
     fn aggregates_are_what_they_are_called() {
         let records = [
@@ -308,7 +310,7 @@ mod tests {
         }
     }
 
-    /// A word too many, an unknown one and a bound that is none are refused; so is a sum of what is no number.
+    /// Extra words, unknown aggregates, invalid bounds and sums of non-numbers are rejected.
     #[test]
     fn nonsense_is_refused() {
         for text in ["", "sum", "sum a b", "median n", "top n", "top 0 n", "top 101 n"] {
@@ -318,8 +320,7 @@ mod tests {
         assert!(sum.single(&fields(json!({"n": "many"})), 0).unwrap_err().contains("no number"));
     }
 
-    /// However records are split and in whatever order their results merge, the result is the same, also beyond what can be told
-    /// apart.
+    /// The result does not depend on how records are split or merged, even beyond the limit of `distinct`.
     #[test]
     fn results_merge_in_any_order() {
         let aggregates = [

@@ -1,20 +1,20 @@
-//! Numbers as people write them, with nine digits behind the point: unlike floating point, a sum of them is the same in
-//! whatever order it was made, so that a stream comes to what a batch comes to.
+//! Fixed-point decimals with nine fractional digits. Unlike floating point, their sum does not depend on the order, so a
+//! stream and a batch give the same result.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_json::{Number, Value};
 use std::fmt;
 
-/// Digits behind the point. Further ones are cut off.
+/// The number of fractional digits; further ones are truncated.
 const DIGITS: i32 = 9;
 
-/// What makes one.
+/// The number of units in 1.
 const ONE: i128 = 1_000_000_000;
 
-/// No number is greater: so many of them can be summed up that no job ever will.
+/// The largest input value, small enough that no realistic sum overflows.
 const UNITS_MAX: i128 = 1_000_000_000_000_000_000 * ONE;
 
-/// More digits than this say nothing that can be kept.
+/// Further significant digits cannot be represented.
 const SIGNIFICANT_MAX: usize = 36;
 
 /// See the module.
@@ -22,7 +22,7 @@ const SIGNIFICANT_MAX: usize = 36;
 pub(crate) struct Amount(i128);
 
 impl Amount {
-    /// The number that `text` is, as `12`, `-0.5` or `3e6`; `None` where it is none, or beyond 10¹⁸.
+    /// Parses `12`, `-0.5` or `3e6`; `None` if `text` is not a number or exceeds 10¹⁸.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (number, exponent) = match text.split_once(['e', 'E']) {
             Some((number, exponent)) => (number, exponent.parse::<i16>().ok()?),
@@ -53,7 +53,7 @@ impl Amount {
         (units <= UNITS_MAX).then_some(Self(if is_negative { -units } else { units }))
     }
 
-    /// The number that `value` is or, where it is text, says.
+    /// Converts a JSON number or a numeric string.
     pub(crate) fn of(value: &Value) -> Option<Self> {
         match value {
             Value::Number(number) => match number.as_i64() {
@@ -71,14 +71,14 @@ impl Amount {
         Self(self.0.saturating_add(other.0))
     }
 
-    /// A part of it, rounded.
+    /// Divides by `by`, with rounding.
     pub(crate) fn divided(self, by: u64) -> Self {
         let by = i128::from(by.max(1));
         let half = if self.0 < 0 { -by / 2 } else { by / 2 };
         Self(self.0.saturating_add(half) / by)
     }
 
-    /// As JSON has it: whole numbers exactly, up to 2⁶³.
+    /// Converts to JSON; integers up to 2⁶³ are exact.
     pub(crate) fn to_value(self) -> Value {
         let whole = (self.0 % ONE == 0).then(|| i64::try_from(self.0 / ONE).ok()).flatten();
         let number = whole.map(Number::from).or_else(|| Number::from_f64(self.to_string().parse().ok()?));
@@ -104,7 +104,7 @@ impl Serialize for Amount {
 }
 
 impl<'de> Deserialize<'de> for Amount {
-    /// Sums may be greater than what is read as one number.
+    /// Sums may exceed the limit on input values.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
         let (whole, part) = text.split_once('.').unwrap_or((&text, ""));
@@ -117,7 +117,7 @@ impl<'de> Deserialize<'de> for Amount {
 mod tests {
     use super::*;
 
-    /// What is written is read as the same number, and what is none, or too great, as none.
+    /// Valid numbers parse exactly; invalid and oversized ones are rejected.
     #[test]
     fn numbers_are_read() {
         for (text, same) in [

@@ -1,24 +1,24 @@
-//! The watermark: up to which time no more records are expected. It goes by the records' own times, so that the same input has the
-//! same one, whenever it is read.
+//! The watermark: the event time before which no more records are expected. It depends only on the records' timestamps, so
+//! the same input always gives the same watermark.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Where the times of a job stand.
+/// A job's event-time progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Clock {
-    /// Never goes back.
+    /// The watermark, which never decreases.
     mark: Option<i64>,
-    /// What the source consists of, as files: each is in order by itself, more or less, and they are not among each other.
+    /// The source's splits, such as files. Each is roughly ordered by itself, with no order between splits.
     splits: BTreeMap<u32, Split>,
-    /// The latest time of all.
+    /// The latest timestamp of any split.
     latest: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Split {
     latest: Option<i64>,
-    /// Whether there is more in it: others wait for its times.
+    /// Whether the split has unread records; if so it holds the watermark back.
     has_more: bool,
 }
 
@@ -28,30 +28,30 @@ impl Clock {
         self.mark
     }
 
-    /// The latest time that a record had.
+    /// The latest timestamp of any record.
     pub(crate) fn latest(&self) -> Option<i64> {
         self.latest
     }
 
-    /// A record of this time has been taken.
+    /// Records that `split` delivered a record with this timestamp.
     pub(crate) fn pass(&mut self, split: u32, time: i64, disorder_ms: i64) {
         let of = self.splits.entry(split).or_default();
         let was = of.latest;
         of.latest = was.max(Some(time));
         self.latest = self.latest.max(Some(time));
-        // Only who is later than before can have held the others up.
+        // The watermark can advance only if this split's time did.
         if of.latest != was {
             self.advance(disorder_ms);
         }
     }
 
-    /// A part of the source has more to read, or has been read to its end for the moment.
+    /// Records whether a split has more to read or is drained for now.
     pub(crate) fn has_more(&mut self, split: u32, has_more: bool, disorder_ms: i64) {
         self.splits.entry(split).or_default().has_more = has_more;
         self.advance(disorder_ms);
     }
 
-    /// Time goes on without records.
+    /// Advances the watermark without records.
     pub(crate) fn at_least(&mut self, time: i64) {
         self.mark = self.mark.max(Some(time));
     }
@@ -70,7 +70,8 @@ impl Clock {
 mod tests {
     use super::*;
 
-    /// The watermark waits for the slowest part that has more, follows the latest where all are read, and never goes back.
+    /// The watermark waits for the slowest unfinished split, follows the latest timestamp once all are drained, and never
+    /// decreases.
     #[test]
     fn the_slowest_part_holds_it() {
         let mut clock = Clock::default();

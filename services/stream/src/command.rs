@@ -1,4 +1,4 @@
-//! `flotilla stream`: one description of a job, as a batch, every so often, or record by record.
+//! `flotilla stream`: runs one job description as a batch, at intervals, or record by record.
 
 mod batch;
 
@@ -19,13 +19,13 @@ use service_work::{Orders, Sent, TextEncoding};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long a cluster that has just begun may be without a worker.
+/// How long to wait for a worker, which a new cluster may not have yet.
 const WORKER_TIME: Duration = Duration::from_secs(15);
 
-/// How long a worker may be missing before the command says so.
+/// How long to wait for a worker before printing a notice.
 const NOTICE_TIME: Duration = Duration::from_secs(2);
 
-/// So many results of a batch are printed once it has ended.
+/// How many results are printed when a batch ends.
 const RESULTS_SHOWN: usize = 100;
 
 /// Run a job as one batch, at intervals, or record by record, all from the same description.
@@ -120,7 +120,7 @@ pub(crate) async fn run(args: StreamArgs) -> Result<(), Failure> {
     }
 }
 
-/// The description in a file, with paths as they are meant from there.
+/// Reads a job description, and resolves its paths relative to the file.
 fn read(file: &Path) -> Result<Description, Failure> {
     let wrong = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
     let bytes = std::fs::read(file).map_err(|error| wrong(error.to_string()))?;
@@ -142,7 +142,7 @@ async fn send_files(jobs: &Jobs, description: &Description, file: &Path) -> Resu
     jobs.send(description, folder_of(file)).await.map_err(|error| Failure::Failed(error.to_string()))
 }
 
-/// Begins a stream. It waits in the cluster if no worker can take it.
+/// Starts a stream. It stays queued in the cluster if no worker is available.
 async fn begin(client: &Client, file: &Path, pace: Pace) -> Result<(), Failure> {
     let (jobs, description) = (Jobs::new(client), read(file)?);
     let name = jobs.begin(&description, pace, &send_files(&jobs, &description, file).await?).await?.name;
@@ -200,7 +200,7 @@ async fn show(
     Ok(())
 }
 
-/// A job in one line.
+/// Formats a job's status as one line.
 fn line(Glance { name, state, why, pace, parts }: &Glance) -> String {
     let sum = |of: fn(&Part) -> u64| parts.iter().map(of).sum::<u64>();
     let mut line = format!("{name}  {pace} {state}  {} records", sum(|part| part.records));
@@ -226,7 +226,7 @@ fn line(Glance { name, state, why, pace, parts }: &Glance) -> String {
     line
 }
 
-/// Results as lines, each with its fields in their order and two spaces between them.
+/// Prints one result per line, with its fields in order and two spaces between them.
 fn print(shown: &Shown, output: OutputFormat) -> Result<(), Failure> {
     if output == OutputFormat::Json {
         return Ok(write_line(&json!(shown).to_string())?);

@@ -1,19 +1,19 @@
-//! What has become of a job's records, and the report of those that its results lack.
+//! Counts of a job's processed and skipped records, and the report of the skipped ones.
 
 use crate::skipped::{ReasonCounts, counted};
 use serde::{Deserialize, Serialize};
 
-/// What has become of records. Older releases neither write nor keep the counts by reason.
+/// Record counts by outcome. Older releases neither write nor keep the counts by reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RecordCounts {
     pub(crate) records: u64,
-    /// Came after all or some of their windows were over.
+    /// Records that arrived after some or all of their windows had closed.
     pub(crate) late: u64,
-    /// Could not be read.
+    /// Records that could not be parsed.
     pub(crate) unread: u64,
-    /// Why the last of these could not.
+    /// The last parse error.
     pub(crate) why: Option<String>,
-    /// Had gone from their topic before they were read.
+    /// Records that were deleted from their topic before they were read.
     pub(crate) missing: u64,
     #[serde(default, skip_serializing_if = "ReasonCounts::is_empty")]
     pub(crate) unread_by_reason: ReasonCounts,

@@ -1,13 +1,13 @@
-//! A value of a field, as aggregates keep and compare it.
+//! A field's value, as aggregates store and compare it.
 
 use crate::amount::Amount;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// No value that is kept is longer, in bytes: a group's state has a bound.
+/// The maximum size of a stored value, in bytes, which bounds a group's state.
 pub(crate) const DATUM_BYTES_MAX: usize = 512;
 
-/// Numbers come before texts.
+/// Numbers sort before texts.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Datum {
     #[serde(rename = "n")]
@@ -17,10 +17,10 @@ pub(crate) enum Datum {
 }
 
 impl Datum {
-    /// What a field says; nothing where it is absent or null.
+    /// Converts a field's value; `None` if it is absent or null.
     ///
     /// # Errors
-    /// Where it is too long to be kept.
+    /// If the value is too long.
     pub(crate) fn of(value: Option<&Value>) -> Result<Option<Self>, String> {
         let text = match value {
             None | Some(Value::Null) => return Ok(None),
@@ -37,7 +37,7 @@ impl Datum {
         }
     }
 
-    /// The same, but that a text which is a number counts as one: `9` is less than `10` out of a table as well.
+    /// Like `of`, but numeric text becomes a number, so that `9` is less than `10` in CSV input too.
     pub(crate) fn compared(value: Option<&Value>) -> Result<Option<Self>, String> {
         let datum = Self::of(value)?;
         Ok(datum.map(|datum| match datum {
@@ -53,7 +53,7 @@ impl Datum {
         }
     }
 
-    /// About what it takes where it is kept.
+    /// Its approximate stored size.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Number(_) => 24,

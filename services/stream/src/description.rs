@@ -1,10 +1,10 @@
-//! A job as a person writes it, in TOML or JSON.
+//! The user's description of a job, in TOML or JSON.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What a job reads, makes and writes. Only these words have a meaning; whether they make sense is said when a job begins.
+/// What a job reads, computes and writes. Unknown fields are rejected; the values are validated when the job starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Description {
@@ -13,23 +13,23 @@ pub struct Description {
     /// The fields that records are grouped by.
     #[serde(default, skip_serializing_if = "Names::is_empty")]
     pub key: Names,
-    /// How many workers share the job: each has the groups that fall to it.
+    /// How many workers share the job; the groups are partitioned among them.
     #[serde(default = "one")]
     pub parts: u32,
-    /// The one worker that does it, by name: where files are on one machine.
+    /// The name of the one worker that runs the job, for files that exist on one machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on: Option<String>,
-    /// What is read.
+    /// The input.
     pub source: Source,
-    /// What becomes of a record before it is counted, step by step.
+    /// Transformations applied in order to each record before aggregation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub map: Vec<MapStep>,
-    /// How time matters.
+    /// Event-time windows.
     #[serde(default)]
     pub window: WindowWanted,
-    /// The results by their names, as `total = "sum amount"`.
+    /// The aggregates by name, as in `total = "sum amount"`.
     pub aggregate: BTreeMap<String, String>,
-    /// Where results go; they can be asked for in any case.
+    /// Where results are written; they can be queried even without a sink.
     #[serde(default)]
     pub sink: Sink,
 }
@@ -42,9 +42,9 @@ fn one() -> u32 {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum Names {
-    /// A name by itself.
+    /// A single name.
     One(String),
-    /// A list of them.
+    /// A list of names.
     Several(Vec<String>),
 }
 
@@ -55,7 +55,7 @@ impl Default for Names {
 }
 
 impl Names {
-    /// All of them.
+    /// The names as a slice.
     pub fn all(&self) -> &[String] {
         match self {
             Self::One(name) => std::slice::from_ref(name),
@@ -68,14 +68,14 @@ impl Names {
     }
 }
 
-/// One of `topic`, `keys` and `files`, and what a record looks like.
+/// The input: one of `topic`, `keys` and `files`, and the record format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Source {
-    /// A topic that is kept: each message is a record.
+    /// A durable topic; each message is a record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
-    /// What keys begin with: each value is a record.
+    /// A key prefix; each value is a record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<String>,
     /// The keys' space.
@@ -90,7 +90,7 @@ pub struct Source {
     /// Names for the fields of separated lines.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fields: Vec<String>,
-    /// What stands between them; a comma unless told otherwise.
+    /// The field separator; default a comma.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub separator: Option<String>,
     /// A pattern whose named groups are fields.
@@ -102,22 +102,22 @@ pub struct Source {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct MapStep {
-    /// Which records stay, as `amount > 10`.
+    /// A condition that records must meet, as in `amount > 10`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
-    /// New fields by their names, each from an old one.
+    /// New fields by name, each derived from an existing one.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub fields: BTreeMap<String, String>,
-    /// A field whose parts become records: a list, or a text.
+    /// A list or text field to split into one record per element.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub split: Option<String>,
-    /// What stands between the parts of a text; white space unless told otherwise.
+    /// The separator for splitting a text; default white space.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
-    /// The parts' own field; the same one unless told otherwise.
+    /// The field that receives each element; default the split field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// A program, with its arguments, that reads records as lines and writes others.
+    /// A program, with its arguments, that transforms records line by line.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub program: Vec<String>,
     /// Files that the program needs.
@@ -128,36 +128,36 @@ pub struct MapStep {
     pub format: Option<String>,
 }
 
-/// How time matters. Without `size` and `gap` there are totals, which go on for ever.
+/// Event-time windows. Without `size` and `gap` the job computes running totals.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Window")]
 pub struct WindowWanted {
-    /// The field that says when something happened.
+    /// The field that holds the event time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time: Option<String>,
-    /// Its form, as `%d/%b/%Y:%H:%M:%S %z`, where that is none of the usual ones.
+    /// The time's format, as in `%d/%b/%Y:%H:%M:%S %z`, if it is not a common one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub format: Option<String>,
-    /// How long a window is.
+    /// The length of a window.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<String>,
-    /// How often one begins; as long as it is unless told otherwise.
+    /// The interval between window starts; default `size`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub every: Option<String>,
-    /// The silence that ends a session.
+    /// The inactivity that ends a session window.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gap: Option<String>,
-    /// How much out of order records may be.
+    /// How far out of order records may be.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disorder: Option<String>,
-    /// For how long after that they still correct a result.
+    /// How long after that late records still update a result.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lateness: Option<String>,
-    /// What becomes of later ones: `aside`, or `drop`. They are counted in any case.
+    /// What happens to records that are later still: `aside` or `drop`. They are always counted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub late: Option<String>,
-    /// After how long without a record time goes on by the clock.
+    /// After this long without a record, event time advances with the clock.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idle: Option<String>,
 }
@@ -166,28 +166,28 @@ pub struct WindowWanted {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Sink {
-    /// What keys begin with, each of which holds a result.
+    /// The prefix of the keys that hold the results, one each.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<String>,
     /// The keys' space.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub space: Option<String>,
-    /// A topic.
+    /// A topic to publish results to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
-    /// A file, to which lines are added.
+    /// A file to append results to, one line each.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
-    /// `complete`, or `changed` for results that are still open, too.
+    /// `complete`, or `changed` to also write the results of open windows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub when: Option<String>,
 }
 
 impl Description {
-    /// Reads TOML, or JSON where the text begins as that does.
+    /// Parses TOML, or JSON if the text starts with `{`.
     ///
     /// # Errors
-    /// Where and why it is none, for people.
+    /// A user-facing message with the error's position.
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         if text.trim_start().starts_with('{') {

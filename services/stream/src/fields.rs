@@ -1,4 +1,4 @@
-//! A record's fields, and how they come out of what a source holds: JSON, separated lines, a pattern, or the text as it is.
+//! A record's fields, and the parsers for the input formats: JSON, separated lines, a regular expression, or plain text.
 
 use csv_core::{ReadRecordResult, Reader as Separated, ReaderBuilder};
 use parking_lot::Mutex;
@@ -7,29 +7,29 @@ use serde_json::{Map, Value};
 use service_work::TextEncoding;
 use std::sync::Arc;
 
-/// The field that a text without further structure is in.
+/// The field that holds an unstructured text record.
 pub(crate) const TEXT: &str = "text";
 
-/// The field that a JSON value is in which has no fields.
+/// The field that holds a JSON record which is not an object.
 const VALUE: &str = "value";
 
-/// The longest group, in bytes: it stands in keys.
+/// The maximum size of a group key, in bytes; it is part of storage keys.
 const GROUP_BYTES_MAX: usize = 1_024;
 
-/// Named values. Those within others are found by their path, as `customer.city`.
+/// A record's named values. Nested values are addressed by path, as in `customer.city`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Fields(pub(crate) Map<String, Value>);
 
-/// What reads separated lines. Readers do not survive being cloned, so that clones share one.
+/// A CSV reader. Readers break when cloned, so clones share one.
 #[derive(Clone, Debug)]
 pub(crate) struct Lines(Arc<Mutex<Separated>>);
 
-/// What a record looks like.
+/// The format of input records.
 #[derive(Clone, Debug)]
 pub(crate) enum Format {
     Json,
     Text,
-    /// Fields between separators, which may stand in quotes.
+    /// Separated fields, which may be quoted.
     Separated(Lines, Vec<String>),
     /// Named groups become fields.
     Pattern(Regex),
@@ -47,7 +47,7 @@ impl Fields {
         Self([(name.to_owned(), value)].into_iter().collect())
     }
 
-    /// A field by its name or, where there is none, by its path.
+    /// Looks a field up by name, or else by path.
     pub(crate) fn find(&self, name: &str) -> Option<&Value> {
         self.0.get(name).or_else(|| {
             let (first, rest) = name.split_once('.')?;
@@ -58,10 +58,10 @@ impl Fields {
         })
     }
 
-    /// What is grouped by: a JSON list of texts, the same for the same values.
+    /// The record's group key: a JSON list of strings, equal for equal values.
     ///
     /// # Errors
-    /// Where a field is absent, or all are too long.
+    /// If a field is absent or the key is too long.
     pub(crate) fn group(&self, names: &[String]) -> Result<String, String> {
         let mut values = Vec::with_capacity(names.len());
         for name in names {
@@ -86,10 +86,10 @@ pub(crate) fn value_text(value: &Value) -> String {
 }
 
 impl Format {
-    /// The fields of one record.
+    /// Parses one record.
     ///
     /// # Errors
-    /// Why it has none.
+    /// Why the record cannot be parsed.
     pub(crate) fn read(&self, record: &[u8]) -> Result<Fields, String> {
         let encoding = TextEncoding::detect(record);
         let record = &*encoding.decode(record).map_err(|_| format!("record is not valid {encoding}"))?;
@@ -151,7 +151,7 @@ fn separated(Lines(reader): &Lines, names: &[String], line: &str) -> Result<Fiel
     Ok(Fields(fields))
 }
 
-/// What reads lines with this separator.
+/// A reader for lines with this separator.
 pub(crate) fn separated_by(separator: u8) -> Lines {
     Lines(Arc::new(Mutex::new(ReaderBuilder::new().delimiter(separator).build())))
 }
@@ -165,7 +165,7 @@ mod tests {
         format.read(record.as_bytes()).map(|fields| Value::Object(fields.0))
     }
 
-    /// Each format finds the fields that a person sees, and says of others why it finds none.
+    /// Each format extracts the expected fields, and explains why a record cannot be parsed.
     #[test]
     fn formats_find_fields() {
         assert_eq!(read(&Format::Json, r#"{"a":{"b":[1,2]}}"#), Ok(json!({"a": {"b": [1, 2]}})));
@@ -192,7 +192,7 @@ mod tests {
         assert!(read(&pattern, "nothing").is_err());
     }
 
-    /// A field's own name goes before a path.
+    /// An exact field name takes precedence over a path.
     #[test]
     fn paths_lead_to_fields() {
         let fields = Fields::of(json!({"a.b": 1, "a": {"b": 2, "c": [{"d": 3}]}}));

@@ -1,4 +1,4 @@
-//! The hand that does jobs: reads a source on from where the job is, and commits what that comes to.
+//! The executor of stream jobs: reads a source from the job's checkpoint and commits the results.
 
 use crate::description::Description;
 use crate::idle::IdleTimer;
@@ -19,40 +19,40 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// How long a source is waited for before it is looked whether time goes on without records.
+/// How long a read waits for the source before the idle timer is checked.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The same where what is new is taken every so often: then all that was there has been read.
+/// The same for jobs that run at intervals; a timeout then means that the source is drained.
 const PATIENCE_OF_ROUNDS: Duration = Duration::from_millis(100);
 
-/// A batch commits at least so often: that much is read again after a crash.
+/// A batch commits at least this often, which bounds the input read again after a crash.
 const BATCH_PACE: Duration = Duration::from_secs(10);
 
-/// How often it is looked how much is still to be read.
+/// How often the source's lag is measured.
 const LAG_PACE: Duration = Duration::from_secs(5);
 
-/// The pause after a setback, and after each further one twice the one before, up to the longest.
+/// The backoff after a failure, which doubles up to the maximum.
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// A batch gives an attempt up after so many setbacks between which it has committed nothing. A stream never does.
+/// A batch aborts its attempt after this many failures without a commit in between. A stream never does.
 const SETBACKS_MAX: u32 = 8;
 
-/// A batch fails when its program has failed after this many setbacks in a row.
+/// A batch fails if its program fails after this many consecutive failures.
 const PROGRAM_RETRIES_MAX: u32 = 3;
 
-/// Does the parts of jobs: orders of the kind `stream`.
+/// Executes the parts of stream jobs: tasks of the kind `stream`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Streaming;
 
-/// One part of a job, as it is ordered.
+/// The task payload for one part of a job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct What {
     pub(crate) description: Description,
     pub(crate) part: u32,
     /// The batch's number; `None` for a stream.
     pub(crate) batch: Option<u64>,
-    /// How often a stream takes what is new; always where this is missing.
+    /// The interval at which a stream processes new input; continuously if absent.
     pub(crate) every_ms: Option<u64>,
 }
 
@@ -64,10 +64,10 @@ impl Hand for Streaming {
     fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>> {
         Box::pin(async move {
             let what: What = serde_json::from_value(turn.order().what.clone())
-                .map_err(|error| Trouble::Never(format!("this is no part of a job: {error}")))?;
+                .map_err(|error| Trouble::Never(format!("invalid stream task payload: {error}")))?;
             let plan = Plan::of(&what.description).map_err(Trouble::Never)?;
             tokio::select! {
-                // Nothing is left half done: what was not committed is read again.
+                // Cancelling is safe: uncommitted input is read again.
                 () = turn.over() => Err(Trouble::Again("the attempt was ended".to_owned())),
                 result = go_on(&turn, &what, &plan) => result,
             }
@@ -75,7 +75,7 @@ impl Hand for Streaming {
     }
 }
 
-/// Reads on after each setback.
+/// Runs the part, resuming from the last commit after each failure.
 async fn go_on(turn: &Turn, what: &What, plan: &Plan) -> Result<Value, Trouble> {
     let mut setbacks = 0;
     loop {
@@ -93,14 +93,14 @@ async fn go_on(turn: &Turn, what: &What, plan: &Plan) -> Result<Value, Trouble> 
     }
 }
 
-/// An attempt under way.
+/// The state of a running attempt.
 struct Reading<'r> {
     turn: &'r Turn,
     plan: &'r Plan,
     store: Store<'r>,
     run: Run,
     committed: Instant,
-    /// When the source was last asked whether its silence is real.
+    /// When the source was last checked for being drained.
     idle_checked: Option<Instant>,
     setbacks: &'r mut u32,
 }
@@ -167,14 +167,14 @@ async fn read(turn: &Turn, what: &What, plan: &Plan, setbacks: &mut u32) -> Resu
         }
         reading.tell(lag);
         if let Some(every) = every.filter(|_| is_due) {
-            // Where a round took longer than there is between two the next begins at once.
+            // If a round took longer than the interval, the next starts at once.
             sleep_until(round + every).await;
             round = Instant::now();
         }
     }
 }
 
-/// Where a layer begins: a batch with all that is there, and a stream behind the batch on which it rests.
+/// A layer's initial checkpoint: a batch covers all existing input, and a stream starts after its base batch.
 async fn first(client: &Client, plan: &Plan, what: &What, base: u64) -> Result<Head, Trouble> {
     let is_batch = what.batch.is_some();
     let position = if is_batch || base == 0 {
@@ -190,7 +190,7 @@ async fn first(client: &Client, plan: &Plan, what: &What, base: u64) -> Result<H
 }
 
 impl Reading<'_> {
-    /// Takes entries, with as many commits as they need.
+    /// Processes entries, with as many commits as they need.
     async fn take(&mut self, entries: &mut VecDeque<crate::run::Entry>) -> Result<(), Trouble> {
         let too_many = |_| {
             let most = crate::machine::CELLS_MAX;
@@ -232,7 +232,7 @@ impl Reading<'_> {
         sink::carry(self.turn, self.plan, &mut self.store, &mut self.run.head).await
     }
 
-    /// The source has been read to its end: tells all results, and has them take the place of those of the batch before.
+    /// Finishes a batch: emits all results and makes them replace those of the previous batch.
     async fn end(mut self) -> Result<Value, Trouble> {
         self.run.end();
         self.take(&mut VecDeque::new()).await?;

@@ -1,4 +1,4 @@
-//! Jobs as people handle them: begun, looked at, stopped, removed. Any program with a client can.
+//! The client for stream jobs: start, inspect, stop and remove them. Any program with a cluster client can use it.
 
 use crate::counts::RecordCounts;
 use crate::description::Description;
@@ -22,30 +22,30 @@ use std::path::{Component, Path};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How many attempts may begin of a part before somebody sees to it, see [`Jobs::keep`].
+/// The number of attempts after which a part's task fails and must be reopened; see [`Jobs::keep`].
 const ATTEMPTS_MAX: u32 = 1_000;
 
-/// How often that is.
+/// How often exhausted tasks are reopened.
 const KEEP_PACE: Duration = Duration::from_secs(60);
 
-/// The pause between looks for a worker.
+/// The interval between polls for a worker.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// How many results are shown unless more are asked for.
+/// The default number of results shown.
 pub(crate) const SHOWN: usize = 100;
 
-/// How a job goes about its source.
+/// How a job processes its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pace {
-    /// Over all that is there, once.
+    /// All existing input, once.
     Batch,
-    /// Over what is new, again and again after so long.
+    /// New input, at this interval.
     Every(Duration),
     /// Record by record.
     Stream,
 }
 
-/// All jobs of a cluster. Clones are cheap and the same.
+/// A client for a cluster's stream jobs. Clones are cheap.
 #[derive(Clone, Debug)]
 pub struct Jobs {
     root: Client,
@@ -53,26 +53,26 @@ pub struct Jobs {
     orders: Orders,
 }
 
-/// What is kept of a job as such.
+/// The stored record of a job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Job {
     description: Description,
-    /// How often it was begun, which numbers its batches.
+    /// How often it was started, which numbers its batches.
     begun: u64,
 }
 
-/// Why a job was not begun or shown.
+/// Why an operation on a job failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The description, or what was asked, makes no sense, and why.
+    /// The description or the request is invalid, with the reason.
     Wrong(String),
     /// There is no job of that name.
     Unknown(String),
-    /// The cluster did not do it.
+    /// A cluster request failed.
     Failed(Error),
 }
 
-/// A job at a glance.
+/// A summary of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[schemars(rename = "JobSummary")]
 pub struct Glance {
@@ -83,35 +83,35 @@ pub struct Glance {
     /// Why it failed, what it waits for, or the error after which it is retrying.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
-    /// How it is done: `batch`, or `stream`.
+    /// Its mode: `batch` or `stream`.
     pub pace: String,
-    /// Its parts, each with how far it is.
+    /// The progress of each part.
     pub parts: Vec<Part>,
 }
 
-/// One part of a job.
+/// The progress of one part of a job.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, JsonSchema)]
 pub struct Part {
-    /// Who does it.
+    /// The worker that runs it.
     pub worker: Option<String>,
-    /// Which attempt this is.
+    /// The number of the current attempt.
     pub attempt: u32,
-    /// How many records were taken, by the last commit.
+    /// How many records were processed, as of the last commit.
     pub records: u64,
     /// How many of them were late.
     pub late: u64,
-    /// How many could not be read.
+    /// How many could not be parsed.
     pub unread: u64,
-    /// Why the last of these could not.
+    /// The last parse error.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unread_why: Option<String>,
-    /// How many had gone from their topic before they were read.
+    /// How many were deleted from their topic before they were read.
     pub missing: u64,
-    /// Up to which time no more records are expected.
+    /// The event time before which no more records are expected.
     pub watermark: Option<String>,
-    /// How many records, or bytes of files, wait; unknown at times.
+    /// The number of unread records, or bytes for files, if known.
     pub lag: Option<u64>,
-    /// Where the next record comes from.
+    /// The source position of the next record.
     pub position: Json,
 }
 
@@ -119,20 +119,20 @@ pub struct Part {
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[schemars(rename = "JobStatus")]
 pub struct Shown {
-    /// How it is.
+    /// The job's summary.
     #[serde(flatten)]
     pub glance: Glance,
-    /// What a person wrote.
+    /// The job's description.
     pub description: Json,
-    /// The results' fields in their order: the group, its window, and what was made of it.
+    /// The results' fields in order: group key, window and aggregates.
     pub columns: Vec<String>,
-    /// The results: what the last batch came to, and what came since. The latest windows come first.
+    /// The last batch's results, merged with those of later records. The latest windows come first.
     pub results: Vec<Map<String, Json>>,
     /// Whether there are more.
     pub has_more: bool,
 }
 
-/// A job that was begun.
+/// A job that was started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "StartedJob")]
 pub struct Begun {
@@ -165,12 +165,12 @@ fn wrong(why: impl Into<String>) -> Refusal {
 }
 
 impl Jobs {
-    /// The jobs of the cluster that `client` knows.
+    /// Creates a job client for `client`'s cluster.
     pub fn new(client: &Client) -> Self {
         Self { root: client.clone(), space: client.space(SPACE), orders: Orders::new(client) }
     }
 
-    /// Whether there is a worker that does jobs, or comes within so long.
+    /// Whether a worker for stream jobs exists or registers within this time.
     ///
     /// # Errors
     /// As any read.
@@ -181,7 +181,7 @@ impl Jobs {
             if self.orders.workers().await?.iter().any(|worker| worker.kinds.contains(KIND)) {
                 return Ok(true);
             }
-            // In a cluster that has had no tasks yet there is no place where workers could say that they are there.
+            // Workers cannot register until the work service's space exists.
             if std::mem::take(&mut is_first) {
                 found_space(&self.root, service_work::SPACE).await?;
             }
@@ -192,10 +192,10 @@ impl Jobs {
         }
     }
 
-    /// Has the files of a job's programs go with it: `folder` is where the description was written.
+    /// Uploads the files of a job's programs; their paths are relative to `folder`.
     ///
     /// # Errors
-    /// Where one cannot be read, or the cluster does not take it.
+    /// If a file cannot be read or the upload fails.
     pub async fn send(&self, description: &Description, folder: &Path) -> Result<Vec<Sent>, Failure> {
         let mut all = BTreeMap::new();
         for step in &description.map {
@@ -217,10 +217,10 @@ impl Jobs {
         Ok(all.into_values().collect())
     }
 
-    /// Begins a job, or goes on with one that was stopped.
+    /// Starts a job, or resumes a stopped one.
     ///
     /// # Errors
-    /// [`Refusal::Wrong`] where it makes no sense, runs already, or is another one under the same name.
+    /// [`Refusal::Wrong`] if the description is invalid, the job is already running, or its name has another description.
     pub async fn begin(
         &self,
         description: &Description,
@@ -280,7 +280,7 @@ impl Jobs {
         match is_kept(&self.root, topic).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(wrong(format!(
-                "source.topic: {topic} is not kept, so that what is published there is gone once it was heard; PUT /v1/pubsub/settings/{topic} has it be kept"
+                "source.topic: {topic} is not kept, so its messages are not stored; PUT /v1/pubsub/settings/{topic} makes it durable"
             ))),
             Err(Trouble::Again(last) | Trouble::Never(last)) => {
                 Err(Refusal::Failed(Error::Unavailable { attempts: 1, last }))
@@ -288,7 +288,7 @@ impl Jobs {
         }
     }
 
-    /// Notes that a job begins; its how manieth beginning this is.
+    /// Records a start of the job and returns its sequence number.
     async fn note(&self, description: &Description, plan: &Plan, pace: Pace) -> Result<u64, Refusal> {
         let key = names::job(&description.name);
         loop {
@@ -311,7 +311,7 @@ impl Jobs {
                 let tasks = self.tasks(name).await?;
                 let mut running = tasks.iter().filter(|task| !task.state.is_over());
                 let is_batch = |task: &Known| task.order.name.starts_with("batch");
-                // A file belongs to one at a time; elsewhere a batch may begin anew beside its stream.
+                // A file sink allows one writer at a time; with other sinks a batch may run beside its stream.
                 let is_alone = matches!(plan.drain, Drain::File(_));
                 if running.any(|task| is_alone || is_batch(task) == (pace == Pace::Batch)) {
                     return Err(wrong(format!("{name} runs already: it can be stopped first")));
@@ -321,15 +321,15 @@ impl Jobs {
             let job = Job { description: description.clone(), begun };
             match self.space.put_if(&key, to_json(&job), Value::unchanged(found.as_ref())).await {
                 Ok(_) => return Ok(begun),
-                // Somebody else was faster.
+                // A concurrent start won; retry.
                 Err(Error::VersionMismatch { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
-    /// Forgets the tasks of earlier beginnings that are over. Those of the last one stay: somebody may still wait for them, or want to
-    /// know why they failed.
+    /// Deletes the finished tasks of earlier starts. Those of the last start stay, because a client may be waiting for them
+    /// or their failure reason.
     async fn forget_old(&self, name: &str) -> Result<(), Error> {
         let tasks = self.tasks(name).await?;
         let number = |task: &Known| begun_as(task).map(|(_, number)| number);
@@ -340,7 +340,7 @@ impl Jobs {
         Ok(())
     }
 
-    /// The tasks that do a job.
+    /// The tasks of a job.
     ///
     /// # Errors
     /// As any read.
@@ -348,15 +348,15 @@ impl Jobs {
         self.orders.look(&names::tasks(name)).await
     }
 
-    /// Waits until something differs from what was `seen` of a job's tasks.
+    /// Waits until a job's tasks differ from `seen`.
     ///
     /// # Errors
-    /// Where the cluster refuses to tell.
+    /// If the cluster rejects the request.
     pub async fn changed(&self, name: &str, seen: &[Known]) -> Result<Vec<Known>, Error> {
         self.orders.changed(&names::tasks(name), seen).await
     }
 
-    /// All jobs at a glance, by their names.
+    /// The summaries of all jobs, by name.
     ///
     /// # Errors
     /// As any read.
@@ -396,7 +396,7 @@ impl Jobs {
             let head = view::read_checkpoint(&self.space, &Place { job: name.clone(), part, layer }).await?;
             let task = of_last.iter().find(|task| task.order.name.ends_with(&format!(".{part}")));
             let part = Part::of(head, task.copied());
-            // Without a time there is only an order.
+            // Without a time field the watermark is only a sequence number.
             let watermark = part.watermark.filter(|_| description.window.time.is_some());
             parts.push(Part { watermark, ..part });
         }
@@ -416,7 +416,7 @@ impl Jobs {
         Ok(running.find_map(|task| task.progress["retrying"].as_str()).map(|why| format!("retrying: {why}")))
     }
 
-    /// What the results of [`show`](Self::show) lack, one sentence for each reason.
+    /// Describes what the results of [`show`](Self::show) lack, one sentence for each reason.
     ///
     /// # Errors
     /// As [`show`](Self::show).
@@ -438,7 +438,7 @@ impl Jobs {
     /// A job with its results, the latest `limit` of them, of all groups or of the one with these values.
     ///
     /// # Errors
-    /// [`Refusal::Unknown`] where there is no such job.
+    /// [`Refusal::Unknown`] if the job does not exist.
     pub async fn show(&self, name: &str, group: &[String], limit: usize) -> Result<Shown, Refusal> {
         let job = self.job(name).await?;
         let plan = Plan::of(&job.description).map_err(Refusal::Wrong)?;
@@ -471,7 +471,7 @@ impl Jobs {
         Ok(Shown { glance: self.glance(&job).await?, description, columns, results, has_more })
     }
 
-    /// The late records that were put aside, the last ones of each part.
+    /// The most recent late records that each part has set aside.
     ///
     /// # Errors
     /// As [`show`](Self::show).
@@ -491,7 +491,7 @@ impl Jobs {
         Ok(all)
     }
 
-    /// Stops a job. What it has committed stays, and it can go on from there.
+    /// Stops a job. Its checkpoint stays, so it can be resumed.
     ///
     /// # Errors
     /// As [`show`](Self::show).
@@ -503,10 +503,10 @@ impl Jobs {
         }
     }
 
-    /// Stops the tasks of one beginning: a batch, but not the stream beside it.
+    /// Stops the tasks of one start: a batch, but not the stream beside it.
     ///
     /// # Errors
-    /// Where some may still run.
+    /// If some tasks may still be running.
     pub async fn stop_tasks(&self, begun: &Begun) -> Result<(), Error> {
         for task in &begun.tasks {
             self.orders.cancel(&names::tasks(&begun.name), Some(task)).await?;
@@ -514,10 +514,10 @@ impl Jobs {
         Ok(())
     }
 
-    /// Has a job that was stopped, or has failed, go on as it was begun last.
+    /// Resumes a stopped or failed job in the mode of its last start.
     ///
     /// # Errors
-    /// [`Refusal::Wrong`] where there is nothing to go on with.
+    /// [`Refusal::Wrong`] if there is nothing to resume.
     pub async fn go_on(&self, name: &str) -> Result<(), Refusal> {
         self.job(name).await?;
         let tasks = self.tasks(name).await?;
@@ -534,7 +534,7 @@ impl Jobs {
         Ok(())
     }
 
-    /// Has streams go on that have outlived as many workers as a task may: they are to end only when they are stopped.
+    /// Periodically reopens stream tasks that have used up their attempts, because a stream must run until it is stopped.
     pub(crate) async fn keep(&self) -> Result<(), Failure> {
         loop {
             for Job { description, .. } in self.all().await? {
@@ -550,18 +550,18 @@ impl Jobs {
         }
     }
 
-    /// Removes a job with all that it has kept. What it has written to its sink stays.
+    /// Removes a job and its state. What it has written to its sink stays.
     ///
     /// # Errors
     /// As [`show`](Self::show).
     pub async fn remove(&self, name: &str) -> Result<(), Refusal> {
         self.stop(name).await?;
-        // Attempts write nothing any more once their tasks are gone.
+        // Attempts can no longer write once their tasks are gone.
         self.orders.forget(&names::tasks(name)).await?;
         for prefix in names::all(name) {
             remove(&self.space, &prefix).await?;
         }
-        // Last, so that what was left is found again.
+        // Delete this last, so that a retry finds any leftovers.
         match self.space.delete(names::job(name)).await {
             Ok(_) | Err(Error::NotFound) => Ok(()),
             Err(error) => Err(error.into()),
@@ -569,13 +569,14 @@ impl Jobs {
     }
 }
 
-/// Whether a task is a batch's, and the number of its beginning: `stream-7.0` is the first part of the seventh.
+/// Parses a task's name into whether it is a batch and its start number: `stream-7.0` is the first part of the seventh
+/// start.
 fn begun_as(task: &Known) -> Option<(bool, u64)> {
     let (kind, rest) = task.order.name.split_once('-')?;
     Some((kind == "batch", rest.split('.').next()?.parse().ok()?))
 }
 
-/// The beginning that says how a job is, and its tasks: a stream that goes on, else a batch that does, else the last one.
+/// The start that determines a job's state, and its tasks: an active stream, else an active batch, else the last start.
 fn last_begun(tasks: &[Known]) -> (Option<(bool, u64)>, Vec<&Known>) {
     let begun = tasks.iter().filter_map(|task| Some((begun_as(task)?, !task.state.is_over())));
     let last = begun.max_by_key(|((is_batch, number), goes_on)| (*goes_on, *goes_on && !is_batch, *number));
@@ -583,14 +584,14 @@ fn last_begun(tasks: &[Known]) -> (Option<(bool, u64)>, Vec<&Known>) {
     (last, tasks.iter().filter(|task| last.is_some() && begun_as(task) == last).collect())
 }
 
-/// Whether a part of a stream has failed with the last attempt that it had, and not before.
+/// Whether a stream's task failed because it used up its attempts.
 fn is_used_up(task: &Known) -> bool {
     let is_stream = begun_as(task).is_some_and(|(is_batch, _)| !is_batch);
     let is_last = task.attempt > 0 && task.attempt.is_multiple_of(ATTEMPTS_MAX);
     is_stream && is_last && matches!(task.state, State::Failed { .. })
 }
 
-/// One word for all parts, and why one has failed.
+/// The combined state of all parts, and the reason if one has failed.
 fn state_of(tasks: &[&Known]) -> (String, Option<String>) {
     let why = tasks.iter().find_map(|task| match &task.state {
         State::Failed { why } => Some(why.clone()),

@@ -1,24 +1,26 @@
-//! One description of a job, run over what lies there, every few seconds over what is new, or record by record.
+//! Stream processing: one job description runs as a batch, at intervals, or record by record.
 //!
 //! # The problem
-//! The same question is asked of yesterday's log and of what happens now, and written twice the answers drift apart. Here one
-//! description has both, and a stream that crashed at any moment comes to what a batch over the same records comes to.
+//! The same query is often needed for yesterday's log and for live data, and two implementations drift apart. Here one
+//! description serves both, and a stream gives the same result as a batch over the same records, even after a crash at any
+//! point.
 //!
 //! # Vocabulary
-//! A **record** is a message, a key's value or a line. Records are gathered in **groups** by their key, and in **windows** by their
-//! time; what a group has come to in a window is a **cell**. The **watermark** says up to which time no more records are expected. A
-//! **layer** is what was made of one reading of the source: a batch, or what came since.
+//! A **record** is a message, a key's value or a line. Records fall into **groups** by their key and into **windows** by
+//! their time; a group's aggregate state in one window is a **cell**. The **watermark** is the time before which no more
+//! records are expected. A **layer** holds the results of one pass over the source: a batch, or the records since that
+//! batch.
 //!
 //! # How records become results
 //! ```text
 //!   topic, keys, files ──▶ map ──▶ run ──▶ machine: cells, windows, watermark
 //!        ▲                          │
-//!        │ position                 ▼ one transaction, which rests on the attempt's claim
+//!        │ position                 ▼ one transaction, fenced by the attempt's claim
 //!        └──────────────── position + cells + results ──▶ keys
 //!                                           └──▶ outbox ──▶ topic by stamp, file by length
 //! ```
-//! `machine` and `run` are pure: no clock, no cluster. Where a commit does not hold, or nobody knows whether it did, the run is given
-//! up, and another one goes on from what is there.
+//! `machine` and `run` are pure: no clock, no cluster. If a commit fails or its outcome is unknown, the run is discarded and
+//! a new one resumes from the stored checkpoint.
 //!
 //! # Example
 //! ```
@@ -34,8 +36,8 @@
 //! ```
 //!
 //! # What is missing
-//! - Joins of two sources, and one job's results as another's source but by a topic or keys.
-//! - Parts share groups, not the source: each reads all of it.
+//! - Joins of two sources, and chaining jobs other than through a topic or keys.
+//! - Parts partition the groups, not the source: each part reads all of it.
 //! - A job's state is in its workers' memory, and in one shard.
 
 mod aggregate;
@@ -78,10 +80,10 @@ use service_work::HandFactory;
 use std::any::Any;
 use std::sync::Arc;
 
-/// The space in which jobs are, which is also the service's name.
+/// The space that stores the jobs, which is also the service's name.
 pub const SPACE: &str = "stream";
 
-/// The kind of task that [`Streaming`] does.
+/// The kind of task that [`Streaming`] executes.
 pub const KIND: &str = "stream";
 
 /// Makes the service for the binary's catalog.
@@ -89,7 +91,7 @@ pub fn service() -> impl Service {
     Streams
 }
 
-/// The service.
+/// The stream processing service.
 #[derive(Clone, Copy, Debug)]
 pub struct Streams;
 
@@ -120,7 +122,7 @@ impl Service for Streams {
     }
 
     fn parts(&self, _host: &Host) -> Parts {
-        // On one node it would need the space of jobs, which a cluster without any does not have.
+        // Runs on every node: a singleton task would need the jobs' space, which a cluster without jobs does not have.
         let keep = |host: Host| async move { Jobs::new(host.client()).keep().await };
         Parts::new()
             .routes(routes::routes())

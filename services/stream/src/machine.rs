@@ -1,8 +1,8 @@
-//! What a job has come to: its groups, window by window. Pure: records and their times go in, and what has changed comes out in
-//! pieces that a transaction can hold, each with the results that are due.
+//! A job's aggregation state, by group and window. Pure: timestamped records go in, and changes come out in chunks that fit
+//! one transaction, each with the results that are due.
 //!
-//! A **cell** is what one group has come to in one window. It is open, then complete once the watermark has passed its end, which
-//! is when its result is told; late records still correct it until it is over.
+//! A **cell** is one group's state in one window. It is open until the watermark passes its end; then it is complete and its
+//! result is emitted. Late records still update it until it is over.
 
 use crate::aggregate::Partial;
 use crate::clock::Clock;
@@ -11,39 +11,39 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// More cells than this at a time are more than a worker should hold in memory.
+/// The maximum number of cells that a worker holds in memory.
 pub(crate) const CELLS_MAX: usize = 1_000_000;
 
-/// How a job goes about time, and what one commit may hold.
+/// A job's windowing rules and commit limits.
 #[derive(Clone, Debug)]
 pub(crate) struct Rules {
     pub(crate) window: Window,
-    /// How much earlier than the latest one a record may be without being late.
+    /// How far a record may lag behind the latest one without being late.
     pub(crate) disorder_ms: i64,
-    /// For how long late records still correct a result.
+    /// How long late records still update a result.
     pub(crate) lateness_ms: i64,
-    /// Whether results are told as they change, and not only once they are complete.
+    /// Whether results are emitted on each change, and not only when complete.
     pub(crate) tells_changes: bool,
-    /// So many cells that are over stay for who asks; older ones go.
+    /// How many finished cells are retained for queries; older ones are deleted.
     pub(crate) kept_max: usize,
-    /// What one result may take, in bytes.
+    /// The maximum size of one result, in bytes.
     pub(crate) cell_bytes_max: usize,
     pub(crate) room: Room,
 }
 
-/// What a commit holds. One more step may go beyond it, by one cell and what it replaces.
+/// The limits of one commit. The last step may exceed them by one cell and what it replaces.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Room {
-    /// Results, and cells that are no more: they go into one transaction with the position.
+    /// Results and deleted cells, which go into one transaction with the position.
     pub(crate) changes: usize,
     /// The results' bytes.
     pub(crate) bytes: usize,
-    /// Cells that have changed. Where they do not fit beside the results they are written before.
+    /// Changed cells. If they do not fit beside the results, they are written first.
     pub(crate) cells: usize,
     pub(crate) cells_bytes: usize,
 }
 
-/// What a record says.
+/// A record reduced to its time, group and partial aggregates.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Event {
     pub(crate) split: u32,
@@ -52,14 +52,14 @@ pub(crate) struct Event {
     pub(crate) partials: Vec<Partial>,
 }
 
-/// A group, and the beginning of a window.
+/// A group and the start of a window.
 pub(crate) type CellKey = (Arc<str>, i64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Stage {
     Open,
     Complete,
-    /// It changes no more, and is not held in memory.
+    /// Final, and no longer held in memory.
     Over,
 }
 
@@ -68,20 +68,21 @@ pub(crate) enum Stage {
 pub(crate) struct Cell {
     pub(crate) until: i64,
     pub(crate) stage: Stage,
-    /// How often its result was told.
+    /// How often its result was emitted.
     pub(crate) told: u32,
-    /// In which of its two places it is kept: one that is written before its commit leaves what is there alone.
+    /// Which of its two storage slots holds it. A write staged before its commit uses the other slot, and leaves the
+    /// committed value intact.
     #[serde(skip)]
     pub(crate) place: bool,
     pub(crate) partials: Vec<Partial>,
 }
 
-/// A result that is due; `None` where what was told before has become part of another window.
+/// A result to emit; `partials` is `None` if an earlier result is withdrawn because its window has merged into another.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Told {
     pub(crate) group: Arc<str>,
     pub(crate) span: Span,
-    /// The how manieth result of this group and window it is.
+    /// The result's sequence number for this group and window.
     pub(crate) revision: u32,
     pub(crate) is_complete: bool,
     pub(crate) partials: Option<Vec<Partial>>,
@@ -91,10 +92,10 @@ pub(crate) struct Told {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Changes {
     pub(crate) cells: Vec<(CellKey, Cell)>,
-    /// Cells that are no more.
+    /// Deleted cells.
     pub(crate) gone: Vec<CellKey>,
     pub(crate) told: Vec<Told>,
-    /// Whether the cells are too many for one transaction: each has another place than before, to be written first.
+    /// Whether the cells are too many for one transaction; each then switches slots and must be written first.
     pub(crate) is_staged: bool,
 }
 
@@ -102,12 +103,12 @@ pub(crate) struct Changes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TooMany;
 
-/// How far a record was taken.
+/// How far a record was applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Taken {
-    /// The window to go on with once there is room again; `None` where all have it.
+    /// The window to continue with after the next commit; `None` if the record is in all of its windows.
     pub(crate) next: Option<usize>,
-    /// The beginnings of windows that were over already.
+    /// The starts of the windows that were already over.
     pub(crate) late: Vec<i64>,
 }
 
@@ -116,19 +117,19 @@ pub(crate) struct Taken {
 pub(crate) struct Machine {
     rules: Rules,
     pub(crate) clock: Clock,
-    /// Those that are not over.
+    /// The cells that are not over.
     cells: BTreeMap<CellKey, Cell>,
-    /// When the watermark next does something to a cell.
+    /// The watermark at which each cell next changes stage.
     due: BTreeSet<(i64, Arc<str>, i64)>,
-    /// Those that are over, by their end.
+    /// The cells that are over, by their end.
     kept: BTreeSet<(i64, Arc<str>, i64)>,
     /// Changed since the last commit.
     dirty: BTreeMap<CellKey, Dirty>,
     gone: BTreeSet<CellKey>,
     withdrawn: Vec<Told>,
-    /// About what the cells take that have changed, in bytes.
+    /// The approximate size of the changed cells, in bytes.
     weight: usize,
-    /// How many results are due, and what they take.
+    /// The number and size of the results that are due.
     due_results: (usize, usize),
 }
 
@@ -139,11 +140,11 @@ struct Dirty {
     bytes: usize,
 }
 
-/// What a row takes beside its cell and its group.
+/// A row's overhead beyond its cell and its group.
 const ROW_BYTES: usize = 100;
 
 impl Machine {
-    /// Goes on from what was committed.
+    /// Resumes from committed state.
     pub(crate) fn new(rules: Rules, clock: Clock, cells: impl IntoIterator<Item = (CellKey, Cell)>) -> Self {
         let mut machine = Self {
             rules,
@@ -168,10 +169,10 @@ impl Machine {
         machine
     }
 
-    /// Takes a record in, from its `from`th window on.
+    /// Applies a record, starting with its `from`th window.
     ///
     /// # Errors
-    /// Where there are too many groups.
+    /// If there are too many groups.
     pub(crate) fn take(&mut self, event: &Event, from: usize) -> Result<Taken, TooMany> {
         let mut taken = Taken::default();
         let spans = self.rules.window.around(event.time);
@@ -195,7 +196,7 @@ impl Machine {
         Ok(taken)
     }
 
-    /// Adds a record to a window; whether that was not over yet.
+    /// Adds a record to a window; false if the window is over.
     fn add(&mut self, event: &Event, (start, until): Span) -> bool {
         if self.is_over(until) {
             return false;
@@ -212,7 +213,7 @@ impl Machine {
         true
     }
 
-    /// Adds a record to the sessions that it touches, which become one; whether there was any, or it begins one.
+    /// Adds a record to the sessions that it touches, merging them, or starts a session; false if it is too late.
     fn prolong(&mut self, event: &Event, (start, until): Span) -> bool {
         let of_group = (event.group.clone(), i64::MIN)..=(event.group.clone(), until);
         let touching = self.cells.range(of_group).rev().take_while(|(_, cell)| cell.until >= start);
@@ -221,7 +222,7 @@ impl Machine {
         if touching.is_empty() && self.is_over(until) {
             return false;
         }
-        // The earliest comes last. One that began before stays what it is, and grows.
+        // The earliest comes last. A session that started before the record keeps its key and grows.
         let (key, mut joined) = match touching.pop_if(|key| key.1 <= start) {
             Some(key) => {
                 let Some(mut cell) = self.cells.remove(&key) else { return false };
@@ -249,7 +250,7 @@ impl Machine {
         true
     }
 
-    /// A cell has become part of another.
+    /// Removes a cell that has merged into another, and withdraws its result.
     fn leave(&mut self, key: CellKey, cell: Cell) {
         if cell.told > 0 {
             self.withdrawn.push(Told {
@@ -284,11 +285,11 @@ impl Machine {
         self.touch(&key, self.rules.tells_changes, 0);
     }
 
-    /// Notes that a cell goes into the next commit, after it grew by at most so many bytes.
+    /// Marks a cell for the next commit, after it grew by at most `more` bytes.
     fn touch(&mut self, key: &CellKey, tells: bool, more: usize) {
         let around = key.0.len() + ROW_BYTES;
         let next = if let Some(dirty) = self.dirty.get_mut(key) {
-            // What is counted grows with each record, and no cell does for ever.
+            // Cap the estimate: it grows with each record, but a cell's size is bounded.
             let bytes = (dirty.bytes + more).min(around + self.rules.cell_bytes_max).max(dirty.bytes);
             let next = Dirty { tells: dirty.tells | tells, bytes };
             let last = std::mem::replace(dirty, next);
@@ -303,7 +304,7 @@ impl Machine {
         self.count(next, true);
     }
 
-    /// Does to windows what the watermark says, as far as there is room; whether nothing is left to do.
+    /// Advances the windows that the watermark has passed, until the commit is full; true if none are left.
     pub(crate) fn settle(&mut self) -> bool {
         loop {
             let mark = self.clock.mark();
@@ -328,7 +329,7 @@ impl Machine {
         }
     }
 
-    /// What has changed since the last commit: it must be committed as a whole, or this machine be given up.
+    /// Takes the changes since the last commit. The caller must commit all of them or discard this machine.
     pub(crate) fn changes(&mut self) -> Changes {
         let is_staged = self.dirty.len() > self.rules.room.changes || self.weight > self.rules.room.bytes;
         let mut changes = Changes {
@@ -371,11 +372,11 @@ impl Machine {
         !(self.dirty.is_empty() && self.gone.is_empty() && self.withdrawn.is_empty())
     }
 
-    /// Whether the next commit has no room for more.
+    /// Whether the next commit is full.
     pub(crate) fn is_full(&self) -> bool {
         let room = self.rules.room;
         let too_old = self.kept.len().saturating_sub(self.rules.kept_max);
-        // What is no more is removed from both of its places.
+        // A deleted cell is removed from both of its slots.
         let changes = self.due_results.0 + self.withdrawn.len() + 2 * (self.gone.len() + too_old);
         changes >= room.changes
             || self.due_results.1 >= room.bytes
@@ -406,7 +407,7 @@ impl Cell {
         Self { until, stage: Stage::Open, told: 0, place: false, partials }
     }
 
-    /// Takes in what another has come to.
+    /// Merges other partial aggregates into this cell.
     pub(crate) fn merge(&mut self, partials: &[Partial]) {
         assert_eq!(self.partials.len(), partials.len(), "a job's results are always the same");
         self.partials.iter_mut().zip(partials).for_each(|(mine, other)| mine.merge(other));

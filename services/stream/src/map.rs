@@ -1,4 +1,4 @@
-//! From what a source gives to what is counted: each record goes through a job's steps, some of which may be programs.
+//! The map stage: parses source records and runs them through a job's steps, some of which may be external programs.
 
 use crate::fields::{Fields, Format, TEXT};
 use crate::plan::{Origin, Plan, Work};
@@ -15,16 +15,16 @@ use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 
-/// The field that has the key whose value a record is.
+/// The field that holds the key of a record read from a key's value.
 const KEY: &str = "_key";
 
-/// A program writes no more for one portion, in bytes.
+/// The maximum output of a program for one source batch, in bytes.
 const WRITTEN_BYTES_MAX: u64 = 256 << 20;
 
 /// How much of a program's standard error is read at a time.
 const LOG_PIECE_BYTES: usize = 8 << 10;
 
-/// Where programs run, what they find in their environment, and who hears what they complain about.
+/// The working directory, environment and stderr sink of map programs.
 #[derive(Clone, Copy)]
 pub(crate) struct Workshop<'w> {
     pub(crate) folder: &'w Path,
@@ -32,14 +32,14 @@ pub(crate) struct Workshop<'w> {
     pub(crate) say: &'w (dyn Fn(&[u8]) + Send + Sync),
 }
 
-/// The entries that a portion makes for one part of a job.
+/// Maps a source batch to the entries for one part of a job.
 pub(crate) async fn mapped(
     plan: &Plan,
     part: u32,
     mut portion: Portion,
     workshop: Workshop<'_>,
 ) -> Result<VecDeque<Entry>, Trouble> {
-    // A line's order is its offset, and a portion is of one file.
+    // A line's order is its offset, and a source batch comes from one file.
     let first_line = portion.items.iter().enumerate().find_map(|(place, item)| match item {
         Item::Record(record) if record.order == 0 => Some((place, &record.bytes)),
         _ => None,
@@ -96,7 +96,7 @@ fn through<'s>(
     Ok(records)
 }
 
-/// One part tells of what cannot be read.
+/// Only the first part counts unreadable records.
 fn unread(part: u32, why: String) -> Option<Entry> {
     (part == 0).then_some(Entry::Unread(why))
 }
@@ -110,7 +110,7 @@ fn passed(part: u32, item: Item) -> Option<Entry> {
     }
 }
 
-/// A program does not say which of its lines come from which record: the whole portion is passed at once, behind all of them.
+/// A program's output lines cannot be traced to input records, so the position advances once, after the whole source batch.
 async fn by_programs(
     plan: &Plan,
     part: u32,
@@ -128,7 +128,7 @@ async fn by_programs(
                     Err(why) => entries.extend(unread(part, why)),
                 }
             }
-            // Others wait for this one's times from now on.
+            // The split holds the watermark back from now on.
             Item::HasMore(split, true) => entries.push_back(Entry::HasMore(split, true)),
             Item::Unread(why) => entries.extend(unread(part, why)),
             other => behind.extend(passed(part, other)),
@@ -162,7 +162,7 @@ async fn by_programs(
     Ok(entries)
 }
 
-/// The lines that a program makes of records.
+/// Pipes records through a program and returns its output lines.
 async fn run(
     command: &[String],
     format: &Format,
@@ -196,7 +196,7 @@ async fn run(
     let mut text = Vec::new();
     records.iter().for_each(|record| write(format, record, &mut text));
     let tell = async {
-        // A program may end before it has read everything, and its exit code says whether that is well.
+        // A program may exit before it has read all input; its exit code decides whether that is an error.
         drop(stdin.write_all(&text).await);
         drop(stdin);
         Ok(())
@@ -237,7 +237,7 @@ async fn run(
     }
 }
 
-/// A record as a line.
+/// Appends a record as one line.
 fn write(format: &Format, record: &Fields, text: &mut Vec<u8>) {
     match (format, record.find(TEXT)) {
         (Format::Text, Some(Value::String(line))) => text.extend(line.bytes().map(|byte| match byte {

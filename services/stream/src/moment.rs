@@ -1,4 +1,4 @@
-//! Times and lengths of time, as people write them in a job's description and as records have them, all in ms.
+//! Parses timestamps in records and durations in job descriptions, all to ms.
 
 use crate::amount::Amount;
 use jiff::Timestamp;
@@ -6,16 +6,16 @@ use jiff::fmt::strtime;
 use jiff::tz::TimeZone;
 use serde_json::Value;
 
-/// A number of at least this counts milliseconds, a lesser one seconds: in either it is a date that records have.
+/// A timestamp of at least this is in milliseconds, a smaller one in seconds; both give plausible dates.
 const MS_FROM: f64 = 1e11;
 
-/// No length of time is longer: 10 years.
+/// The maximum duration: 10 years.
 const LENGTH_MS_MAX: u64 = 10 * 366 * 86_400_000;
 
-/// When something happened, in ms since 1970.
+/// Parses a record's timestamp to ms since 1970.
 ///
 /// # Errors
-/// Where that is not said.
+/// If the value is not a timestamp.
 pub(crate) fn read(value: &Value, format: Option<&str>) -> Result<i64, String> {
     let text = match (value, format) {
         (Value::String(text), None) => match Amount::parse(text) {
@@ -42,7 +42,7 @@ fn counted(amount: Amount) -> Result<i64, String> {
     }
 }
 
-/// Without a zone it is UTC.
+/// Parses with an explicit format. The default zone is UTC.
 fn by_format(text: &str, format: &str) -> Result<i64, String> {
     let wrong = |error: jiff::Error| format!("no time of the form {format}: {text}: {error}");
     let broken_down = strtime::parse(format, text).map_err(wrong)?;
@@ -56,7 +56,7 @@ fn by_format(text: &str, format: &str) -> Result<i64, String> {
 /// `250ms`, `5s`, `1m`, `2h`, `7d`.
 ///
 /// # Errors
-/// Where it is none.
+/// If the text is not a duration.
 pub(crate) fn length(text: &str) -> Result<u64, String> {
     let digits = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
@@ -73,7 +73,7 @@ pub(crate) fn length(text: &str) -> Result<u64, String> {
         .ok_or_else(|| format!("must be a length of time as 250ms, 5s, 1m, 2h or 7d, not {text:?}"))
 }
 
-/// A time as people read it.
+/// Formats a timestamp for display.
 pub(crate) fn shown(ms: i64) -> String {
     Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |time| time.to_string())
 }
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// Seconds, milliseconds, the standard's form and one's own all mean the same moment.
+    /// Seconds, milliseconds, the standard format and a custom format all parse to the same instant.
     #[test]
     fn times_are_read() {
         let ms = 971_186_136_000;

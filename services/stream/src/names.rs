@@ -1,11 +1,11 @@
-//! Where what belongs to a job is kept. All of it is in one shard, with the tasks that do the job: a commit is one entry of one log.
+//! The layout of a job's keys. They share one shard with the job's tasks, so a commit is one entry in one log.
 //!
 //! | Key | Holds |
 //! |---|---|
 //! | `jobs/{stream/JOB}` | the description, and how often it was started |
-//! | `bases/{stream/JOB}/PART` | the number of the batch on whose result the part rests |
-//! | `heads/{stream/JOB}/PART/LAYER` | how far it has read, and its watermark |
-//! | `cells/{stream/JOB}/PART/LAYER/GROUP START/PLACE` | what a group has come to in a window |
+//! | `bases/{stream/JOB}/PART` | the number of the batch whose results the part builds on |
+//! | `heads/{stream/JOB}/PART/LAYER` | the checkpoint: source position and watermark |
+//! | `cells/{stream/JOB}/PART/LAYER/GROUP START/PLACE` | a group's aggregate state in a window |
 //! | `asides/{stream/JOB}/PART/LAYER/NUMBER` | a late record |
 //! | `outbox/{stream/JOB}/PART/LAYER/NUMBER` | a result on its way to a topic or a file |
 
@@ -16,12 +16,12 @@ use std::sync::Arc;
 
 pub(crate) const JOBS: &str = "jobs/";
 
-/// What was made of one reading of a source.
+/// The results of one pass over a source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Layer {
-    /// All that was there when this batch began.
+    /// All records that existed when this batch started.
     Batch(u64),
-    /// What came since that batch; since the source's beginning where it is 0.
+    /// The records since that batch; all records if it is 0.
     Since(u64),
 }
 
@@ -48,7 +48,7 @@ impl FromStr for Layer {
     }
 }
 
-/// The name under which a job's tasks are known.
+/// The job name of a stream job's tasks in the work service.
 pub(crate) fn tasks(job: &str) -> String {
     format!("stream/{job}")
 }
@@ -61,17 +61,17 @@ pub(crate) fn base(job: &str, part: u32) -> String {
     format!("bases/{{stream/{job}}}/{part}")
 }
 
-/// What begins the keys of all heads of a part; a layer follows.
+/// The prefix of a part's checkpoint keys; a layer follows.
 pub(crate) fn heads(job: &str, part: u32) -> String {
     format!("heads/{{stream/{job}}}/{part}/")
 }
 
-/// What begins all keys of a job, but [`job`] itself.
+/// The prefixes of all of a job's keys, except [`job`] itself.
 pub(crate) fn all(job: &str) -> [String; 5] {
     ["outbox", "asides", "cells", "heads", "bases"].map(|kind| format!("{kind}/{{stream/{job}}}/"))
 }
 
-/// One layer of one part.
+/// Builds the keys of one layer of one part.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) job: String,
@@ -114,7 +114,7 @@ impl Place {
     }
 }
 
-/// The cell, and which of its places, that a key stands for, without what begins it.
+/// Parses a cell's key, without its prefix, into the cell and its slot.
 pub(crate) fn cell_of(rest: &[u8]) -> Option<(CellKey, bool)> {
     let (cell, place) = std::str::from_utf8(rest).ok()?.rsplit_once('/')?;
     let (group, start) = cell.split_at(cell.rfind(']')? + 1);
@@ -125,7 +125,7 @@ pub(crate) fn cell_of(rest: &[u8]) -> Option<(CellKey, bool)> {
 mod tests {
     use super::*;
 
-    /// Keys lead back to what they stand for, whatever a group has in it.
+    /// Keys round-trip, whatever a group contains.
     #[test]
     fn keys_lead_back() {
         let place = Place { job: "sales".into(), part: 3, layer: Layer::Since(7) };

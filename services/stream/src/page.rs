@@ -1,4 +1,4 @@
-//! Jobs in the console.
+//! The console's page for stream jobs.
 
 use crate::fields::value_text;
 use crate::jobs::{Glance, Jobs, Part, Shown};
@@ -8,7 +8,7 @@ use service_host::html::{table, url_encode};
 use service_host::{Failure, Host, Markup, PageRequest};
 use service_work::html::{live_view, post_button};
 
-/// So many results are shown, and so many late records, the last ones.
+/// How many of the latest results and late records are shown.
 const RESULTS_SHOWN: usize = 50;
 const LATE_SHOWN: usize = 20;
 
@@ -111,7 +111,7 @@ fn row(number: usize, part: &Part) -> Markup {
     }
 }
 
-/// Where a source is read on, in a few words.
+/// A short description of a source position.
 fn place(position: &Value) -> String {
     if let Some(next) = position["topic"]["next"].as_u64() {
         return format!("message {next}");

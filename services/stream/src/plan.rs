@@ -1,4 +1,4 @@
-//! What a description means: checked, with every fault told by the field that it is in.
+//! Validates a job description and compiles it into a plan. Every error names the offending field.
 
 use crate::aggregate::Aggregate;
 use crate::description::{Description, MapStep, Sink, Source, WindowWanted};
@@ -11,20 +11,20 @@ use crate::window::Window;
 use regex_lite::Regex;
 use std::sync::Arc;
 
-/// No result of a group may need more, in bytes: a commit holds it twice.
+/// The maximum size of a group's result, in bytes: a commit holds it twice.
 const CELL_BYTES_MAX: usize = 256 << 10;
 
-/// No record is in more windows.
+/// The maximum number of windows per record.
 const WINDOWS_MAX: i64 = 1_000;
 
-/// No more workers share a job.
+/// The maximum number of workers per job.
 pub const PARTS_MAX: u32 = 64;
 
-/// So many results that change no more are kept for who asks.
+/// How many final results are retained for queries.
 pub(crate) const KEPT_MAX: usize = 10_000;
 
-/// What one commit holds at most, and one cell more. A transaction takes 1,024 changes and 1.5 MiB; cells that do not fit beside
-/// results are written before, some hundreds at a time.
+/// The limits of one commit, which one more cell may exceed. A transaction takes 1,024 changes and 1.5 MiB; cells that do
+/// not fit beside the results are written first, a few hundred at a time.
 const ROOM: Room = Room { changes: 400, bytes: 256 << 10, cells: 50_000, cells_bytes: 32 << 20 };
 
 /// See the module.
@@ -76,10 +76,10 @@ pub(crate) fn at<T>(field: &str, found: Result<T, String>) -> Result<T, String> 
 }
 
 impl Plan {
-    /// What `description` means.
+    /// Compiles `description`.
     ///
     /// # Errors
-    /// The field that is wrong, and what it must be.
+    /// The invalid field, and what it must be.
     pub(crate) fn of(description: &Description) -> Result<Self, String> {
         let Description { name, key, parts, on: _, source, map, window, aggregate, sink } = description;
         check_name(name)?;
@@ -146,13 +146,13 @@ impl Plan {
             idle_ms: length("idle", &window.idle)?,
             results,
             drain,
-            // Totals are never complete while there is more to come.
+            // Running totals are never complete while more input may come.
             tells_changes: tells_changes || kind == Window::None,
             parts: *parts,
         })
     }
 
-    /// How a stream goes about it, or a batch: that tells nothing before its end, and keeps all that it comes to.
+    /// The rules for a stream or a batch. A batch emits nothing before its end and retains all results.
     pub(crate) fn rules(&self, is_batch: bool) -> Rules {
         let Self { window, lateness_ms, tells_changes, .. } = *self;
         // The watermark of a batch stands still until its end.
@@ -163,15 +163,16 @@ impl Plan {
         Rules { window, disorder_ms, lateness_ms, tells_changes, kept_max, cell_bytes_max, room: ROOM }
     }
 
-    /// What a record says; nothing where its group is another part's. `order` stands for its time where it has none.
+    /// Converts a record to an entry; a record of another part's group contributes at most its time. `order` replaces a
+    /// missing timestamp.
     pub(crate) fn entry(&self, fields: Fields, split: u32, order: i64, part: u32) -> Option<Entry> {
         match self.read(fields, split, order) {
             Ok(read) if self.parts == 1 || part_of(&read.event.group, self.parts) == part => {
                 Some(Entry::Event(Box::new(read)))
             }
-            // Times of all parts count, so that each has the same watermark.
+            // Timestamps of all parts count, so that every part has the same watermark.
             Ok(read) => self.has_time().then_some(Entry::Elsewhere(split, read.event.time)),
-            // One part tells of it.
+            // Only the first part counts the error.
             Err(why) => (part == 0).then_some(Entry::Unread(why)),
         }
     }
@@ -195,7 +196,7 @@ impl Plan {
         Ok(Read { event: Event { split, time, group: Arc::from(group), partials }, fields, absent })
     }
 
-    /// The fields that a group is known by.
+    /// The fields of the group key.
     pub(crate) fn key(&self) -> &[String] {
         &self.key
     }
@@ -207,16 +208,16 @@ impl Plan {
 }
 
 impl Description {
-    /// Whether it makes sense.
+    /// Validates the description.
     ///
     /// # Errors
-    /// The field that is wrong, and what it must be.
+    /// The invalid field, and what it must be.
     pub fn check(&self) -> Result<(), String> {
         Plan::of(self).map(drop)
     }
 }
 
-/// Whether results would be records of the same job.
+/// Whether the job would read its own results.
 fn reads_itself(origin: &Origin, drain: &Drain) -> bool {
     match (origin, drain) {
         (Origin::Topic(source), Drain::Topic(sink)) => source == sink,
@@ -228,12 +229,12 @@ fn reads_itself(origin: &Origin, drain: &Drain) -> bool {
     }
 }
 
-/// The part that a group falls to: the same for ever, because its state is there.
+/// The part that owns a group. This must never change, because the group's state is stored there.
 pub(crate) fn part_of(group: &str, parts: u32) -> u32 {
     crc32fast::hash(group.as_bytes()) % parts
 }
 
-/// Refuses a name that could not stand in a path, or in a key.
+/// Rejects a name that is unsafe in a path or a key.
 pub(crate) fn check_name(name: &str) -> Result<(), String> {
     let is_good =
         |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || "-_.".contains(letter);
@@ -255,7 +256,7 @@ impl Source {
     fn plan(&self) -> Result<(Origin, Format), String> {
         let Self { topic, keys, space, files, format, fields, separator, pattern } = self;
         if space.is_some() && keys.is_none() {
-            return Err("source.space: is that of keys".to_owned());
+            return Err("source.space: requires source.keys".to_owned());
         }
         let origin = match (topic, keys, files.all()) {
             (Some(topic), None, []) => Origin::Topic(topic_name("source.topic", topic)?),
@@ -286,7 +287,7 @@ impl Source {
             _ => return Err("source: may have one of format, fields and pattern".to_owned()),
         };
         if separator.is_some() && fields.is_empty() {
-            return Err("source.fields: must name what stands between the separators".to_owned());
+            return Err("source.fields: must name the fields between the separators".to_owned());
         }
         Ok((origin, format))
     }
@@ -361,7 +362,7 @@ impl WindowWanted {
         let needless = more.iter().skip(usize::from(self.time.is_some())).find(|(_, value)| value.is_some());
         match needless {
             Some((field, _)) if is_timeless => {
-                Err(format!("window.{field}: says nothing without window.size or window.gap"))
+                Err(format!("window.{field}: has no effect without window.size or window.gap"))
             }
             _ => Ok(window),
         }
@@ -372,7 +373,7 @@ impl Sink {
     fn plan(&self) -> Result<(Drain, bool), String> {
         let Self { keys, space, topic, file, when } = self;
         if space.is_some() && keys.is_none() {
-            return Err("sink.space: is that of keys".to_owned());
+            return Err("sink.space: requires sink.keys".to_owned());
         }
         // Workers write results with their own permissions, not with those of the job's author.
         if let Some(space) = space.as_deref().filter(|space| service_host::is_protected_space(space)) {
@@ -384,7 +385,7 @@ impl Sink {
                 Drain::Keys { space: space_name(space.as_deref()), prefix: prefix.clone() }
             }
             (Some(_), None, None) => {
-                return Err("sink.keys: must be what the keys begin with, as sales/".to_owned());
+                return Err("sink.keys: must be a key prefix, such as sales/".to_owned());
             }
             (None, Some(topic), None) => Drain::Topic(topic_name("sink.topic", topic)?),
             (None, None, Some(file)) => Drain::File(file.clone()),
@@ -402,7 +403,7 @@ fn space_name(space: Option<&str>) -> String {
     space.unwrap_or("default").to_owned()
 }
 
-/// A pattern stands for several topics, whose messages have no common numbers.
+/// Rejects patterns: they match several topics, which have no common offsets.
 fn topic_name(field: &str, topic: &str) -> Result<String, String> {
     let is_bad = topic.is_empty() || topic.split('.').any(|word| ["", "*", ">"].contains(&word));
     if is_bad { Err(format!("{field}: must be one topic, not {topic:?}")) } else { Ok(topic.to_owned()) }
@@ -448,7 +449,7 @@ keys = "sales/"
         description.and_then(|description| description.check()).expect_err(to)
     }
 
-    /// A wrong description is refused by the name of the field that is wrong.
+    /// An invalid description is rejected with the name of the invalid field.
     #[test]
     fn faults_are_named() {
         Description::parse(GOOD).unwrap().check().unwrap();
@@ -486,7 +487,7 @@ keys = "sales/"
         assert!(why.contains("latenes") && why.contains("line"), "{why}");
     }
 
-    /// Each group falls to one part, and its records' times count in all.
+    /// Each group belongs to one part, and its records' timestamps count in all parts.
     #[test]
     fn groups_fall_to_parts() {
         let plan = Plan::of(&Description::parse(GOOD).unwrap()).unwrap();

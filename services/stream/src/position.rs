@@ -1,9 +1,9 @@
-//! How far a job has read its source. It is committed together with what was made of it.
+//! A job's read position in its source. It is committed atomically with the state derived from the records.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Where the next record comes from.
+/// The position of the next record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Position {
@@ -14,46 +14,46 @@ pub(crate) enum Position {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TopicAt {
-    /// The number that comes next.
+    /// The next offset.
     pub(crate) next: u64,
-    /// The last number of a batch; `None` where there is no end.
+    /// The last offset of a batch; `None` for a stream.
     pub(crate) until: Option<u64>,
 }
 
-/// Keys are read by their shards' revisions: each shard counts its changes, and all up to the one that is noted were taken.
+/// The position in a key source: for each shard, the revision up to which changes were processed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeysAt {
     pub(crate) seen: BTreeMap<u32, u64>,
-    /// Changes are told from here on; `None` where all keys are to be listed first.
+    /// The watch's resume token; `None` if all keys must be listed first.
     pub(crate) token: Option<String>,
     pub(crate) listing: Option<Listing>,
 }
 
-/// A listing under way: what changes meanwhile is told after it.
+/// A listing in progress. Changes made meanwhile are read from the watch afterwards.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Listing {
-    /// What is later than this is not taken from the listing.
+    /// The listing skips revisions later than these.
     pub(crate) until: BTreeMap<u32, u64>,
-    /// The last key that was taken, in base64.
+    /// The last key processed, in base64.
     pub(crate) after: Option<String>,
-    /// What changes after the listing began is told from here on.
+    /// The watch token from the start of the listing.
     pub(crate) token: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FilesAt {
-    /// By a number that each file keeps.
+    /// By each file's stable number.
     pub(crate) files: BTreeMap<u32, FileAt>,
-    /// Whether no further files are read than those that were there.
+    /// Whether files that appear later are ignored.
     pub(crate) is_closed: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileAt {
     pub(crate) path: String,
-    /// What tells it from another of the same path.
+    /// Distinguishes it from another file with the same path.
     pub(crate) inode: u64,
-    /// So many of its first bytes make this number.
+    /// The length and checksum of its first bytes.
     pub(crate) first: (u64, u32),
     /// The first byte that was not read.
     pub(crate) next: u64,
@@ -61,7 +61,7 @@ pub(crate) struct FileAt {
     pub(crate) until: Option<u64>,
 }
 
-/// What a source says between records: a position has passed something.
+/// A position update that a source emits between records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Mark {
@@ -70,38 +70,38 @@ pub(crate) enum Mark {
     Listed {
         key: String,
     },
-    /// A change that was told.
+    /// A change from the watch.
     Changed {
         shard: u32,
         revision: u64,
     },
-    /// All changes up to this token were taken.
+    /// All changes up to this token were processed.
     Token(String),
-    /// All keys are to be listed: changes may have been missed.
+    /// All keys must be listed, because changes may have been missed.
     Listing(Listing),
     /// All keys have been listed.
     AllListed,
-    /// A file's line has ended here.
+    /// A line of a file ends here.
     Line {
         file: u32,
         next: u64,
     },
-    /// A file has been found, or begins anew.
+    /// A file was found, or is read again from its start.
     File {
         file: u32,
         at: FileAt,
     },
-    /// A file is no more.
+    /// A file has disappeared.
     Gone {
         file: u32,
     },
 }
 
 impl Position {
-    /// Goes on to behind what `mark` says.
+    /// Advances the position past `mark`.
     ///
     /// # Panics
-    /// Where the mark is one of another source.
+    /// If the mark belongs to another kind of source.
     pub(crate) fn pass(&mut self, mark: &Mark) {
         match (self, mark) {
             (Self::Topic(at), Mark::Number(number)) => at.next = number + 1,
@@ -126,7 +126,7 @@ impl Position {
             }
             (Self::Files(at), Mark::File { file, at: found }) => drop(at.files.insert(*file, found.clone())),
             (Self::Files(at), Mark::Gone { file }) => drop(at.files.remove(file)),
-            (position, mark) => panic!("a mark is of its own source: {position:?}, {mark:?}"),
+            (position, mark) => panic!("position update does not match the source: {position:?}, {mark:?}"),
         }
     }
 }

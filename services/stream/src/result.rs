@@ -1,4 +1,4 @@
-//! Results as people and programs read them.
+//! Formats results as JSON objects and sink keys.
 
 use crate::aggregate::Partial;
 use crate::moment;
@@ -7,7 +7,7 @@ use crate::window::{Span, Window};
 use percent_encoding::percent_encode_byte;
 use serde_json::{Map, Value};
 
-/// The values that a group is known by.
+/// The values of a group key.
 pub(crate) fn values(group: &str) -> Vec<String> {
     serde_json::from_str(group).unwrap_or_default()
 }
@@ -23,14 +23,14 @@ pub(crate) fn head(plan: &Plan, group: &str, (from, until): Span) -> Map<String,
     fields
 }
 
-/// The fields of a result in the order in which people read them.
+/// The fields of a result in display order.
 pub(crate) fn columns(plan: &Plan) -> Vec<String> {
     let window = if plan.window == Window::None { &[][..] } else { &["from", "until"] };
     let results = plan.results.iter().map(|(name, _)| name.clone());
     plan.key().iter().cloned().chain(window.iter().map(|name| (*name).to_owned())).chain(results).collect()
 }
 
-/// A whole result.
+/// A complete result as a JSON object.
 pub(crate) fn result(plan: &Plan, group: &str, span: Span, partials: &[Partial]) -> Map<String, Value> {
     let mut fields = head(plan, group, span);
     for ((name, aggregate), partial) in plan.results.iter().zip(partials) {
@@ -39,7 +39,7 @@ pub(crate) fn result(plan: &Plan, group: &str, span: Span, partials: &[Partial])
     fields
 }
 
-/// The end of a result's key: the group's values and the window's beginning.
+/// The suffix of a result's key: the group's values and the window's start.
 pub(crate) fn key(plan: &Plan, group: &str, from: i64) -> String {
     let values = values(group);
     let mut parts: Vec<String> = values.iter().map(|value| part(value)).collect();
@@ -49,7 +49,7 @@ pub(crate) fn key(plan: &Plan, group: &str, from: i64) -> String {
     if parts.is_empty() { "all".to_owned() } else { parts.join("/") }
 }
 
-/// A value as a part of a key: as people wrote it, but for what ends a part, and what nobody could read or type.
+/// Escapes a value as a key segment: percent-encodes `/`, `%` and control characters.
 fn part(value: &str) -> String {
     let mut part = String::with_capacity(value.len());
     for letter in value.chars() {
@@ -66,7 +66,7 @@ fn part(value: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Keys of results read as the groups' names do, and no two groups have the same one.
+    /// Result keys keep group names readable, and distinct groups have distinct keys.
     #[test]
     fn keys_read_as_names_do() {
         assert_eq!(part("größe 東京 🚢"), "größe 東京 🚢");

@@ -65,7 +65,7 @@ async fn list(State(host): State<Host>) -> Result<Json<Vec<Glance>>, Problem> {
     Ok(Json(Jobs::new(host.client()).list().await?))
 }
 
-/// The length of time that `text` is, above zero.
+/// Parses a positive interval, such as `5s`, into a processing mode.
 pub fn pace(text: &str) -> Result<Pace, String> {
     match moment::length(text)? {
         0 => Err("must be above 0".to_owned()),
@@ -79,7 +79,7 @@ impl PaceQuery {
             (None, None) => Ok(Pace::Stream),
             (Some(batch), None) if batch != "false" => Ok(Pace::Batch),
             (None, Some(every)) => pace(every).map_err(|why| Problem::bad_request(format!("every: {why}"))),
-            _ => Err(Problem::bad_request("a job is done either as a batch or every so often")),
+            _ => Err(Problem::bad_request("a job runs either as a batch or at an interval")),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! A job's way through its input. Pure: entries of the source go in, in their order, and commits come out, each with how far it has
-//! got. Whoever goes on from a commit is given the source's entries from its position on again, and passes over what was taken.
+//! Processes a job's input. Pure: source entries go in, in order, and commits come out, each with its position. After a
+//! restart the source replays its entries from the committed position, and those already applied are skipped.
 
 use crate::clock::Clock;
 use crate::counts::RecordCounts;
@@ -9,61 +9,60 @@ use crate::position::{Mark, Position};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
-/// Late records that are put aside take at most so much of a commit each, in bytes.
+/// The maximum stored size of a late record, in bytes.
 const ASIDE_BYTES_MAX: usize = 4 << 10;
 
-/// What comes out of a source and its map.
+/// An output of the source and the map stage.
 #[derive(Clone, Debug)]
 pub(crate) enum Entry {
     Event(Box<Read>),
-    /// A record of another part's, of which only the split and the time matter.
+    /// The split and time of a record that belongs to another part.
     Elsewhere(u32, i64),
-    /// A record that cannot be read, and why.
+    /// A record that cannot be parsed, with the reason.
     Unread(String),
-    /// Everything before this is taken.
+    /// The position after all preceding entries.
     Passed(Mark),
-    /// Whether a part of the source has more for now.
+    /// Whether a split has unread records.
     HasMore(u32, bool),
 }
 
-/// A record that can be counted.
+/// A parsed record, ready for aggregation.
 #[derive(Clone, Debug)]
 pub(crate) struct Read {
     pub(crate) event: Event,
-    /// What it was, for those that are put aside.
+    /// Its fields, in case it is stored as late.
     pub(crate) fields: Fields,
     /// The fields of aggregates that it lacks.
     pub(crate) absent: Vec<String>,
 }
 
-/// What a job has committed beside its cells.
+/// A layer's checkpoint: all committed state except its cells.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Head {
-    /// How often the job has committed. Cells that say more were written for a commit that never came.
+    /// The number of commits. Cells with a higher number were staged for a commit that never happened.
     pub(crate) number: u64,
-    /// Drawn when the job began: one that is removed and begins anew is another to those who get its results.
+    /// A random id chosen at the job's start, so that sinks can distinguish a job that was removed and started again.
     #[serde(default)]
     pub(crate) life: u64,
     pub(crate) position: Position,
-    /// Records that were taken in part, because a commit had no room for more. A source without an order of its own may give others
-    /// first when it is asked again.
+    /// Records that were applied in part because a commit was full. An unordered source may replay other records first.
     pub(crate) begun: Vec<Begun>,
     pub(crate) clock: Clock,
     pub(crate) counts: RecordCounts,
-    /// The numbers of what was put aside: the first that is still there, and the next one.
+    /// The numbers of the stored late records: the oldest and the next.
     pub(crate) asides: (u64, u64),
-    /// The same of results on their way to a topic or a file.
+    /// The same for the results in the outbox.
     pub(crate) outbox: (u64, u64),
-    /// How long the file is that results go to.
+    /// The committed length of the sink file.
     pub(crate) file_bytes: u64,
-    /// Whether the source has been read to the end that was set for it.
+    /// Whether a bounded source has been read to its end.
     pub(crate) has_ended: bool,
 }
 
-/// How far a record was taken: it may have become many.
+/// A source record that was applied in part; it may map to many entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Begun {
-    /// What follows its entries, by which it is known.
+    /// The position update after its entries, which identifies it.
     before: Mark,
     taken: Taken,
 }
@@ -71,17 +70,17 @@ pub(crate) struct Begun {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Taken {
     entries: u64,
-    /// Of the next entry.
+    /// How many windows of the next entry were applied.
     windows: usize,
 }
 
-/// A late record, as it is put aside.
+/// A late record as it is stored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Aside {
     pub(crate) time: i64,
-    /// The beginnings of the windows that it is missing in.
+    /// The starts of the windows that it missed.
     pub(crate) windows: Vec<i64>,
-    /// The record, or its beginning.
+    /// The record, possibly truncated.
     pub(crate) record: String,
 }
 
@@ -91,16 +90,16 @@ pub(crate) struct Run {
     pub(crate) head: Head,
     machine: Machine,
     disorder_ms: i64,
-    /// How far the record is taken whose entries come now, and how many of them are passed over because they were taken before;
-    /// `None` between two.
+    /// The progress within the current record, and how many of its entries to skip as already applied; `None` between
+    /// records.
     at: Option<(Taken, u64)>,
     keeps_late: bool,
     asides: Vec<Aside>,
-    /// Whether entries were taken since the last commit.
+    /// Whether entries were applied since the last commit.
     has_taken: bool,
 }
 
-/// What is to be committed at once.
+/// The changes of one atomic commit.
 #[derive(Debug)]
 pub(crate) struct Commit {
     pub(crate) changes: Changes,
@@ -125,7 +124,7 @@ impl Head {
 }
 
 impl Run {
-    /// Goes on from what was committed.
+    /// Resumes from committed state.
     pub(crate) fn new(
         rules: Rules,
         keeps_late: bool,
@@ -137,10 +136,10 @@ impl Run {
         Self { head, machine, disorder_ms, at: None, keeps_late, asides: Vec::new(), has_taken: false }
     }
 
-    /// Takes entries, the first first, until there are none left or a commit is due, and says whether one is.
+    /// Applies entries in order until none are left or a commit is due; returns whether one is due.
     ///
     /// # Errors
-    /// Where there are more groups than a worker can hold.
+    /// If there are more groups than a worker can hold.
     pub(crate) fn take(&mut self, entries: &mut VecDeque<Entry>) -> Result<bool, TooMany> {
         while let Some(entry) = entries.front() {
             match entry {
@@ -200,7 +199,7 @@ impl Run {
         Ok(!self.machine.settle() || self.is_full())
     }
 
-    /// How far the record was taken already whose entries come now, and so how many of them are passed over.
+    /// The saved progress of the current record, and how many of its entries to skip.
     fn begun(&self, entries: &VecDeque<Entry>) -> (Taken, u64) {
         if self.head.begun.is_empty() {
             return (Taken::default(), 0);
@@ -210,7 +209,7 @@ impl Run {
         begun.map_or_else(Default::default, |begun| (begun.taken, begun.taken.entries))
     }
 
-    /// Notes how far a record is taken, for who goes on with it after the next commit.
+    /// Saves the progress within the current record, for a restart from the next commit.
     fn leave(&mut self, entries: &VecDeque<Entry>, taken: Taken) {
         self.at = Some((taken, 0));
         if taken == Taken::default() {
@@ -227,7 +226,7 @@ impl Run {
             (Position::Topic(at), Mark::Number(number)) => {
                 self.head.counts.missing += number.saturating_sub(at.next);
             }
-            // All that was told up to here is taken: what is still begun was replaced meanwhile.
+            // All changes up to here were applied, so any record that is still partial has been overwritten.
             (_, Mark::Token(_) | Mark::AllListed) => self.head.begun.clear(),
             _ => {}
         }
@@ -236,14 +235,14 @@ impl Run {
         (self.at, self.has_taken) = (None, true);
     }
 
-    /// Nothing more comes: all windows are complete. They are told with the next commits, until none is due.
+    /// Marks the end of input, which completes all windows. The following commits emit their results.
     pub(crate) fn end(&mut self) {
         self.has_taken = true;
         self.machine.clock.at_least(i64::MAX);
         self.head.has_ended = true;
     }
 
-    /// Time goes on, although no record has said so for `elapsed_ms`.
+    /// Advances the watermark after `elapsed_ms` without a record.
     pub(crate) fn goes_on(&mut self, elapsed_ms: i64) {
         if let Some(latest) = self.machine.clock.latest() {
             self.machine.clock.at_least(latest.saturating_add(elapsed_ms).saturating_sub(self.disorder_ms));
@@ -255,7 +254,7 @@ impl Run {
         self.has_taken || self.machine.has_changes()
     }
 
-    /// What is to be committed now, with the head as it is then. Where that fails this run is given up.
+    /// Takes the next commit and updates the checkpoint for it. If the commit fails, this run must be discarded.
     pub(crate) fn commit(&mut self) -> Commit {
         self.head.clock = self.machine.clock.clone();
         self.head.number += 1;
@@ -263,7 +262,7 @@ impl Run {
         Commit { changes: self.machine.changes(), asides: std::mem::take(&mut self.asides) }
     }
 
-    /// How many groups and windows are held.
+    /// The number of cells in memory.
     pub(crate) fn open_cells(&self) -> usize {
         self.machine.open_cells()
     }
@@ -274,7 +273,7 @@ impl Run {
     }
 }
 
-/// What is passed once the entries before it are taken.
+/// The position update that follows the current record's entries.
 fn next_mark(entries: &VecDeque<Entry>) -> Option<&Mark> {
     entries.iter().find_map(|entry| if let Entry::Passed(mark) = entry { Some(mark) } else { None })
 }

@@ -1,10 +1,10 @@
-//! Results that go where no transaction reaches: to a topic, or to a file. They are committed as on their way, carried there, and then
-//! noted as arrived. Who finds some on their way after a crash carries them once more: a topic knows them by their stamps, and a file
-//! is cut back first to where it was.
+//! Sinks outside the transaction: topics and files. Results are committed to an outbox, delivered, and then deleted from it.
+//! After a crash the outbox is delivered again: a topic deduplicates by stamp, and a file is first truncated to its
+//! committed length.
 //!
-//! What an attempt commits rests on its claim of the task, but a file would take what a late one still writes, and cut off what
-//! another has written since. So whoever writes has the file locked, and makes sure of the claim once it has the lock: the next
-//! attempt waits for the one that is writing, and finds its results on their way.
+//! Commits are fenced by the attempt's claim on its task, but a file is not: a stale attempt could write to it and truncate
+//! newer output. So a writer locks the file and then verifies its claim. The next attempt waits for that lock, and finds the
+//! results in the outbox.
 
 use crate::names::Place;
 use crate::plan::{Drain, Plan};
@@ -19,10 +19,10 @@ use tokio::fs::{File, OpenOptions};
 use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 use tokio::time::sleep;
 
-/// The pause between looks whether another attempt has let go of the file.
+/// The interval between attempts to lock the file.
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
-/// So many messages are published side by side. In one commit no two are of one group and window.
+/// The maximum number of concurrent publishes. No two results of one commit share a group and window.
 const SIDE_BY_SIDE: usize = 16;
 
 /// The file of one part of a job.
@@ -30,7 +30,7 @@ fn path_of(plan: &Plan, file: &str, part: u32) -> String {
     if plan.parts == 1 { file.to_owned() } else { format!("{file}.{part}") }
 }
 
-/// How long the file is already: results are added to it.
+/// The sink file's current length; results are appended after it.
 pub(crate) async fn file_bytes(plan: &Plan, part: u32) -> Result<u64, Trouble> {
     let Drain::File(file) = &plan.drain else { return Ok(0) };
     let path = path_of(plan, file, part);
@@ -42,7 +42,7 @@ pub(crate) async fn file_bytes(plan: &Plan, part: u32) -> Result<u64, Trouble> {
     }
 }
 
-/// A full disk may have room again; a wrong path stays wrong.
+/// A full disk is retryable; an invalid path is not.
 fn sink_error(path: &str) -> impl Fn(std::io::Error) -> Trouble {
     move |error| {
         let why = format!("cannot write {path}: {error}");
@@ -56,8 +56,8 @@ fn sink_error(path: &str) -> impl Fn(std::io::Error) -> Trouble {
     }
 }
 
-/// Opens a file, or `makes` it, and waits until no other attempt has it. It stays locked until it is dropped and what was begun
-/// with it has ended.
+/// Opens a file, creating it if `makes` is set, and waits for its lock. The lock lasts until the file is dropped and its
+/// pending operations have finished.
 async fn locked(path: &str, makes: bool) -> std::io::Result<File> {
     let file =
         OpenOptions::new().write(true).create(makes).truncate(false).open(path).await?.into_std().await;
@@ -74,7 +74,7 @@ async fn locked(path: &str, makes: bool) -> std::io::Result<File> {
     Ok(File::from_std(file))
 }
 
-/// Carries results there that are on their way.
+/// Delivers the results in the outbox.
 pub(crate) async fn carry(
     turn: &Turn,
     plan: &Plan,
@@ -90,7 +90,7 @@ pub(crate) async fn carry(
             let place = (&store.place, head.life);
             let published =
                 results.iter().map(|(number, result)| publish(turn, topic, place, *number, result));
-            // Made before they are polled: who holds a closure over all of them could not be sent to another thread.
+            // Collected first: a future that held the closure would not be `Send`.
             let published: Vec<_> = published.collect();
             stream::iter(published).buffer_unordered(SIDE_BY_SIDE).try_collect::<()>().await?;
         }
@@ -110,7 +110,7 @@ pub(crate) async fn carry(
     store.arrived(head, results.len() as u64).await
 }
 
-/// Publishes a result, once however often this is tried.
+/// Publishes a result idempotently.
 async fn publish(
     turn: &Turn,
     topic: &str,
@@ -123,9 +123,9 @@ async fn publish(
     Ok(())
 }
 
-/// Writes `lines` behind the first `begin` bytes of a file, whatever an earlier attempt has written there; how long it is then.
+/// Truncates the file to `begin` bytes, dropping an earlier attempt's output, and appends `lines`; returns the new length.
 async fn write(mut file: File, begin: u64, lines: Vec<u8>) -> std::io::Result<u64> {
-    // Where somebody has taken something away there is no hole to be left.
+    // Leave no hole if the file was truncated externally.
     let begin = begin.min(file.metadata().await?.len());
     file.set_len(begin).await?;
     file.seek(SeekFrom::Start(begin)).await?;
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
     use tokio::time::timeout;
 
-    /// A file has one writer at a time, and the next cuts off what the one before has written without a commit.
+    /// A file has one writer at a time, and the next truncates its predecessor's uncommitted output.
     #[tokio::test]
     async fn writers_take_turns() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,9 +1,9 @@
-//! What a job has skipped, by reason. It is committed with the job's position, so each record counts once.
+//! Counts of what a job has skipped, by reason. They are committed with the job's position, so each record counts once.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The most reasons that are counted apart; further ones only add to the total.
+/// The maximum number of distinct reasons; further ones only add to the total.
 const REASONS_MAX: usize = 16;
 
 /// How many characters of a reason are kept.

@@ -1,4 +1,4 @@
-//! Where records come from: each source gives the same ones again, in the same order, from any position that was committed.
+//! Record sources. Each replays the same records, in the same order, from any committed position.
 
 mod files;
 mod keys;
@@ -15,13 +15,13 @@ use client::Client;
 use service_work::Trouble;
 use std::time::Duration;
 
-/// So many records are read at once, at most.
+/// The maximum number of records per read.
 pub(crate) const PORTION_RECORDS: usize = 4_096;
 
-/// And so many bytes, and one record more.
+/// The maximum bytes per read, which one record may exceed.
 pub(crate) const PORTION_BYTES: usize = 1 << 20;
 
-/// A source under way.
+/// An open source.
 #[derive(Debug)]
 pub(crate) enum Source {
     Topic(Topic),
@@ -29,18 +29,18 @@ pub(crate) enum Source {
     Files(Files),
 }
 
-/// What was read at once, all of one split.
+/// The result of one read, all from one split.
 #[derive(Debug, Default)]
 pub(crate) struct Portion {
     pub(crate) items: Vec<Item>,
-    /// Whether a batch ends here.
+    /// Whether a batch job's input ends here.
     pub(crate) is_last: bool,
 }
 
 #[derive(Debug)]
 pub(crate) enum Item {
     Record(Record),
-    /// There is one that cannot be taken.
+    /// A record that cannot be read, with the reason.
     Unread(String),
     Passed(Mark),
     HasMore(u32, bool),
@@ -53,12 +53,12 @@ pub(crate) struct Record {
     pub(crate) key: Option<String>,
     /// See [`Clock`](crate::clock::Clock).
     pub(crate) split: u32,
-    /// Its place among others, for records without a time.
+    /// Its sequence number, for records without a timestamp.
     pub(crate) order: i64,
 }
 
 impl Portion {
-    /// Whether nothing new has come.
+    /// Whether the read returned nothing new.
     pub(crate) fn is_idle(&self) -> bool {
         self.items.iter().all(|item| matches!(item, Item::HasMore(..)))
     }
@@ -69,7 +69,7 @@ impl Portion {
     }
 }
 
-/// Where a job begins. A batch takes what is there now.
+/// A job's start position. A batch covers the input that exists now.
 pub(crate) async fn first_position(
     client: &Client,
     origin: &Origin,
@@ -86,7 +86,7 @@ pub(crate) async fn first_position(
     })
 }
 
-/// Where a stream goes on after a batch.
+/// The position at which a stream continues after a batch.
 pub(crate) fn position_after(batch: &Position) -> Position {
     let mut position = batch.clone();
     match &mut position {
@@ -101,7 +101,7 @@ pub(crate) fn position_after(batch: &Position) -> Position {
 }
 
 impl Source {
-    /// Goes on at a position.
+    /// Opens the source at a position.
     pub(crate) fn open(client: &Client, origin: &Origin, position: &Position, is_batch: bool) -> Self {
         match (origin, position) {
             (Origin::Topic(name), Position::Topic(at)) => Self::Topic(Topic::new(client, name, at)),
@@ -113,7 +113,7 @@ impl Source {
         }
     }
 
-    /// What comes next; nothing where nothing has come for so long. Dropping the future loses nothing that was not given.
+    /// Reads the next records; empty after the timeout. Cancel-safe: no unreturned record is lost.
     pub(crate) async fn next(&mut self, patience: Duration) -> Result<Portion, Trouble> {
         match self {
             Self::Topic(topic) => topic.next(patience).await,
@@ -122,7 +122,7 @@ impl Source {
         }
     }
 
-    /// What a batch that has reached its end did not read, as sentences.
+    /// Describes the input that a finished batch skipped.
     pub(crate) async fn skipped(&mut self) -> Result<Vec<String>, Trouble> {
         match self {
             Self::Files(files) => files.skipped().await,
@@ -130,7 +130,8 @@ impl Source {
         }
     }
 
-    /// Whether a source that returns nothing has nothing: it is also silent while the node that serves it is paused or cut off.
+    /// Whether a silent source really has no records: it is also silent while the node that serves it is paused or
+    /// partitioned.
     pub(crate) async fn is_drained(&mut self, client: &Client) -> bool {
         match self {
             Self::Topic(topic) => topic.lag(client).await == Some(0),
@@ -140,7 +141,7 @@ impl Source {
         }
     }
 
-    /// How many records, or bytes of files, are known to wait; `None` where that is not known.
+    /// The number of unread records, or bytes for files; `None` if unknown.
     pub(crate) async fn lag(&mut self, client: &Client) -> Option<u64> {
         match self {
             Self::Topic(topic) => topic.lag(client).await,

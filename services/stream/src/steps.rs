@@ -1,4 +1,4 @@
-//! What becomes of a record before it is counted: the steps of a job's map that need no program.
+//! The built-in map steps, which transform a record before aggregation.
 
 use crate::amount::Amount;
 use crate::datum::Datum;
@@ -7,16 +7,16 @@ use regex_lite::Regex;
 use serde_json::{Map, Value};
 use std::cmp::Ordering;
 
-/// No record is split into more.
+/// The maximum number of records that a split produces.
 pub(crate) const PIECES_MAX: usize = 100_000;
 
-/// A step without a program.
+/// A map step that needs no external program.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
     Filter(Filter),
-    /// Only these fields, each under its name, from where it was.
+    /// Keeps only these fields: each new name with its source field.
     Fields(Vec<(String, String)>),
-    /// A record for each part of a field: of a list, or of a text between separators.
+    /// One record per element of a list, or per part of a separated text.
     Split {
         field: String,
         by: Option<String>,
@@ -24,7 +24,7 @@ pub(crate) enum Step {
     },
 }
 
-/// Which records stay, as in `amount > 10`.
+/// A condition that records must meet, as in `amount > 10`.
 #[derive(Clone, Debug)]
 pub(crate) struct Filter {
     field: String,
@@ -35,14 +35,13 @@ pub(crate) struct Filter {
 enum Test {
     Exists(bool),
     Is(bool, Datum),
-    /// Whether it is so, and whether the same will do.
+    /// The required ordering, and whether equality also passes.
     Beyond(Ordering, bool, Datum),
     Matches(bool, Regex),
 }
 
 impl Filter {
-    /// `state = paid`, `amount >= 10`, `page ~ ^/shop`, `user exists`; `!=` and `!~` for what is not, `missing` for what is not
-    /// there.
+    /// Parses `state = paid`, `amount >= 10`, `page ~ ^/shop` or `user exists`; the negations are `!=`, `!~` and `missing`.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let wrong = || {
             format!(
@@ -75,7 +74,7 @@ impl Filter {
 
     fn keeps(&self, fields: &Fields) -> bool {
         let found = fields.find(&self.field).filter(|value| !value.is_null());
-        // What is too long to be compared is no number and like no value that was written down.
+        // A value that is too long to compare is not a number and equals no literal.
         let datum = || Datum::compared(found).ok().flatten();
         match &self.test {
             Test::Exists(wanted) => found.is_some() == *wanted,
@@ -98,10 +97,10 @@ impl Filter {
 }
 
 impl Step {
-    /// What a record becomes: nothing, itself, or several.
+    /// Maps a record to zero, one or several records.
     ///
     /// # Errors
-    /// Where it becomes too many.
+    /// If a split produces too many.
     pub(crate) fn apply(&self, fields: Fields) -> Result<Vec<Fields>, String> {
         match self {
             Self::Filter(filter) => Ok(if filter.keeps(&fields) { vec![fields] } else { Vec::new() }),
@@ -131,7 +130,7 @@ impl Step {
     }
 }
 
-/// The rest of a record with one part: a part with fields has them beside the rest's.
+/// Combines the rest of a record with one element; an object's fields are merged in.
 fn joined(rest: &Map<String, Value>, name: &str, part: Value) -> Fields {
     let mut fields = rest.clone();
     match part {
@@ -146,7 +145,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// A filter keeps what its sentence says; a number in a text is a number.
+    /// Each filter operator works as documented; numeric text compares as a number.
     #[test]
     fn filters_keep_what_they_say() {
         let order = Fields::of(json!({"state": "paid", "amount": 12, "price": "9", "page": "/shop/1"}));
@@ -172,7 +171,7 @@ mod tests {
         }
     }
 
-    /// A list's parts keep what stood beside the list, and words are parts of a text.
+    /// Split records keep the list's sibling fields, and a text splits into words.
     #[test]
     fn records_are_split() {
         let split = |field: &str, by: Option<&str>, to: &str, record: Value| {

@@ -1,5 +1,5 @@
-//! What an attempt commits: position, cells and results in one transaction, which takes effect only while the attempt holds its task
-//! and nobody has committed since.
+//! Commits an attempt's position, cells and results in one transaction, which takes effect only while the attempt holds its
+//! task and no other attempt has committed since.
 
 use crate::machine::{Cell, CellKey, Changes, Told};
 use crate::names::{self, Layer, Place};
@@ -15,20 +15,20 @@ use service_recipes::to_json;
 use service_work::{Trouble, Turn};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// So many cells are written at once, and so many bytes of them and one cell more, before the commit that they are for.
+/// The maximum cells and bytes per staged write; one cell may exceed the bytes.
 const STAGED_CELLS: usize = 500;
 const STAGED_BYTES: usize = 512 << 10;
 
-/// So many such writes are under way side by side.
+/// The maximum number of concurrent staged writes.
 const SIDE_BY_SIDE: usize = 4;
 
-/// So many groups are looked up side by side.
+/// The maximum number of concurrent group lookups.
 const GROUPS_AT_ONCE: usize = 16;
 
-/// So many keys are removed at once.
+/// The number of keys deleted per transaction.
 const REMOVED_AT_ONCE: usize = 500;
 
-/// So many late records stay of each part, the last ones.
+/// How many of the latest late records each part retains.
 pub(crate) const ASIDES_MAX: u64 = 1_000;
 
 /// See the module.
@@ -37,19 +37,19 @@ pub(crate) struct Store<'t> {
     pub(crate) space: Client,
     plan: &'t Plan,
     pub(crate) place: Place,
-    /// Of the head: whoever has committed since has raised it.
+    /// The checkpoint key's version, which every commit increases.
     version: Version,
-    /// The batch that the layer rests on, as the key says it that holds it.
+    /// The layer's base batch, and the condition that its key is unchanged.
     base: (u64, Expect),
 }
 
-/// Why something was not committed.
+/// The error for a commit whose conditions failed.
 pub(crate) fn overtaken() -> Trouble {
     Trouble::Again("another attempt has committed, or a batch has ended, since this one began".to_owned())
 }
 
 impl<'t> Store<'t> {
-    /// Looks at a layer: where it was committed last, where it ever was.
+    /// Opens a layer and reads its last checkpoint, if any.
     pub(crate) async fn open(
         turn: &'t Turn,
         plan: &'t Plan,
@@ -63,20 +63,21 @@ impl<'t> Store<'t> {
         let place = Place { job: job.to_owned(), part, layer };
         let found = space.get(place.head()).await?;
         let head = found.as_ref().map(|found| serde_json::from_slice(&found.bytes)).transpose();
-        let head =
-            head.map_err(|error| Trouble::Never(format!("position is none: {}: {error}", place.head())))?;
+        let head = head.map_err(|error| {
+            Trouble::Never(format!("invalid stored checkpoint:{}: {error}", place.head()))
+        })?;
         let version = found.map_or(Version(0), |found| found.version);
         Ok((Self { turn, space, plan, place, version, base }, head))
     }
 
-    /// Takes a layer over: whatever an earlier attempt has sent takes no more effect. Its cells are those that were committed.
+    /// Fences off earlier attempts' pending writes, and loads the committed cells.
     pub(crate) async fn take_over(&mut self, head: &Head) -> Result<BTreeMap<CellKey, Cell>, Trouble> {
-        // Raises the head's version, on which all that is written rests.
+        // Increases the checkpoint's version, on which every write is conditional.
         self.finish(self.begin(), head).await?;
         self.load(head).await
     }
 
-    /// The batch that this layer rests on.
+    /// The number of this layer's base batch.
     pub(crate) fn base(&self) -> u64 {
         self.base.0
     }
@@ -90,13 +91,13 @@ impl<'t> Store<'t> {
         }
     }
 
-    /// The same, and while nobody else has committed.
+    /// Like `guarded`, and also conditional on the checkpoint's version.
     fn begin(&self) -> Transaction {
         let mine = if self.version == Version(0) { Expect::Absent } else { Expect::Version(self.version) };
         self.guarded().when(self.place.head(), mine)
     }
 
-    /// The cells that were committed. Those that were written for a commit which never came are removed.
+    /// Loads the committed cells, and deletes those staged for a commit that never happened.
     async fn load(&mut self, head: &Head) -> Result<BTreeMap<CellKey, Cell>, Trouble> {
         let prefix = self.place.cells();
         let records = self.space.scan(Range::prefix(&prefix)).collect(usize::MAX).await?;
@@ -109,7 +110,7 @@ impl<'t> Store<'t> {
         Ok(view::committed(&records, &prefix, head.number))
     }
 
-    /// Commits what a run has come to, whole or not at all.
+    /// Writes a run's commit atomically.
     pub(crate) async fn write(&mut self, commit: Commit, head: &mut Head) -> Result<(), Trouble> {
         let Commit { changes, asides } = commit;
         let told = self.with_base(&changes).await?;
@@ -131,7 +132,7 @@ impl<'t> Store<'t> {
         self.finish(transaction, head).await
     }
 
-    /// Commits the head alone, with what `transaction` has beside it.
+    /// Adds the checkpoint to `transaction` and commits it.
     async fn finish(&mut self, transaction: Transaction, head: &Head) -> Result<(), Trouble> {
         commit(transaction.space(crate::SPACE).put(self.place.head(), to_json(head))).await?;
         self.version.0 += 1;
@@ -142,7 +143,7 @@ impl<'t> Store<'t> {
         transaction.put(self.place.cell(key, cell.place), to_json(&(number, cell)))
     }
 
-    /// Writes cells for a commit that is still to come: until then those count that were there before.
+    /// Stages cells for an upcoming commit; until then the previous values count.
     async fn stage(&self, cells: &[(CellKey, Cell)], number: u64) -> Result<(), Trouble> {
         let mut writes = Vec::new();
         let (mut write, mut count, mut bytes) = (self.begin(), 0, 0);
@@ -171,7 +172,7 @@ impl<'t> Store<'t> {
         put.delete(self.place.aside(first))
     }
 
-    /// Results that are due, put together with what the batch before has come to for the same groups and windows.
+    /// Merges the due results with the base batch's for the same groups and windows.
     async fn with_base(&self, changes: &Changes) -> Result<Vec<Told>, Trouble> {
         let is_based = matches!(self.place.layer, Layer::Since(1..));
         if !is_based || changes.told.is_empty() || self.plan.drain == Drain::Nowhere {
@@ -198,7 +199,7 @@ impl<'t> Store<'t> {
             for reply in found.by_ref().take(2) {
                 if let Reply::Value(Some(value)) = reply? {
                     let row: view::Row = serde_json::from_slice(&value.bytes)
-                        .map_err(|error| Trouble::Never(format!("result of a batch is none: {error}")))?;
+                        .map_err(|error| Trouble::Never(format!("invalid stored batch result: {error}")))?;
                     latest = latest.into_iter().chain([row]).max_by_key(|(number, _)| *number);
                 }
             }
@@ -209,7 +210,7 @@ impl<'t> Store<'t> {
         Ok(due)
     }
 
-    /// Sessions that the batch holds together may be several since, and one since may hold several of the batch's together.
+    /// One session of the batch may span several later ones, and the reverse.
     async fn with_sessions(
         &self,
         below: &Place,
@@ -230,7 +231,7 @@ impl<'t> Store<'t> {
             };
             let (span, revision, is_complete) = ((start, cell.until), last.revision, last.is_complete);
             let whole = Told { group, span, revision, is_complete, partials: Some(cell.partials) };
-            // What was a result by itself is part of this one.
+            // Withdraw the results that have merged into this one.
             told.extend(begins.range(start + 1..cell.until).map(|begin| Told {
                 span: (*begin, cell.until),
                 partials: None,
@@ -241,12 +242,12 @@ impl<'t> Store<'t> {
         Ok(told)
     }
 
-    /// Has results go where the job says, or on their way there.
+    /// Adds the results to the transaction: as sink keys, or as outbox entries.
     fn tell(&self, transaction: Transaction, told: Vec<Told>, head: &mut Head) -> Transaction {
         match &self.plan.drain {
             Drain::Nowhere => transaction,
             Drain::Keys { space, prefix } => {
-                // A later one of the same key holds.
+                // The last result for a key wins.
                 let mut keys = BTreeMap::new();
                 for Told { group, span, partials, .. } in told {
                     let result = partials.map(|partials| result::result(self.plan, &group, span, &partials));
@@ -281,7 +282,7 @@ impl<'t> Store<'t> {
         fields
     }
 
-    /// Results on their way to a topic or a file, in their order.
+    /// Reads the outbox, in order.
     pub(crate) async fn outbox(&self, head: &Head) -> Result<Vec<(u64, Vec<u8>)>, Trouble> {
         let (first, next) = head.outbox;
         if first == next {
@@ -291,7 +292,7 @@ impl<'t> Store<'t> {
         Ok((first..next).zip(records.into_iter().map(|record| record.value.to_vec())).collect())
     }
 
-    /// Notes that results have arrived.
+    /// Deletes delivered results from the outbox.
     pub(crate) async fn arrived(&mut self, head: &mut Head, count: u64) -> Result<(), Trouble> {
         let (first, _) = head.outbox;
         head.outbox.0 += count;
@@ -300,7 +301,7 @@ impl<'t> Store<'t> {
         self.finish(transaction, head).await
     }
 
-    /// Has a batch's result take the place of the one before, and of what came since that.
+    /// Makes this batch the base, replacing the previous batch and the layer on top of it.
     pub(crate) async fn becomes_base(&self) -> Result<(), Trouble> {
         let Layer::Batch(number) = self.place.layer else { return Ok(()) };
         let Place { job, part, .. } = &self.place;
@@ -319,7 +320,7 @@ impl<'t> Store<'t> {
                 for prefix in [place.cells(), place.asides(), place.outbox()] {
                     self.remove_while_claimed(&prefix).await?;
                 }
-                // Last, so that what was left is found again.
+                // Delete this last, so that a retry finds any leftovers.
                 commit(self.guarded().delete(place.head())).await?;
             }
         }
@@ -341,7 +342,7 @@ async fn commit(transaction: Transaction) -> Result<(), Trouble> {
     if transaction.commit().await?.held { Ok(()) } else { Err(overtaken()) }
 }
 
-/// Removes all keys that begin so.
+/// Deletes all keys with a prefix.
 pub(crate) async fn remove(space: &Client, prefix: &str) -> Result<(), Error> {
     let mut pages = space.scan(Range { page_records: REMOVED_AT_ONCE as u32, ..Range::prefix(prefix) });
     while let Some(page) = pages.next_page().await? {

@@ -1,4 +1,4 @@
-//! What a batch has come to and what came since, put together when somebody looks.
+//! The merged view of a batch's results and those of later records, computed on read.
 
 use crate::machine::{Cell, CellKey, Stage};
 use crate::names::{Layer, Place, base, cell_of};
@@ -7,14 +7,14 @@ use crate::window::Window;
 use client::{Client, Error, Range, Record};
 use std::collections::BTreeMap;
 
-/// No more cells are put together for one look.
+/// The maximum number of cells read for one view.
 pub(crate) const LOOK_MAX: usize = 200_000;
 
-/// A cell as it is kept: with the number of the commit that it was written for.
+/// A stored cell, with the number of the commit it was written for.
 pub(crate) type Row = (u64, Cell);
 
-/// The cells among `records`, whose keys begin with `prefix`: each as it was written for a commit, up to `number`. What is later was
-/// written for a commit that has not come yet.
+/// The latest version of each cell in `records`, whose keys start with `prefix`, up to commit `number`. Later versions are
+/// staged and not yet committed.
 pub(crate) fn committed(records: &[Record], prefix: &str, number: u64) -> BTreeMap<CellKey, Cell> {
     let mut latest: BTreeMap<CellKey, Row> = BTreeMap::new();
     for record in records {
@@ -30,7 +30,7 @@ pub(crate) fn committed(records: &[Record], prefix: &str, number: u64) -> BTreeM
     latest.into_iter().map(|(key, (_, cell))| (key, cell)).collect()
 }
 
-/// What a layer has come to, or only some groups of it, by the beginning of their text.
+/// Reads a layer's checkpoint and its cells, for the groups that start with `groups`.
 pub(crate) async fn cells(
     space: &Client,
     place: &Place,
@@ -38,7 +38,7 @@ pub(crate) async fn cells(
 ) -> Result<BTreeMap<CellKey, Cell>, Error> {
     let prefix = place.cells();
     let records = space.scan(Range::prefix(format!("{prefix}{groups}"))).collect(2 * LOOK_MAX).await?;
-    // Read last: all that is committed by then counts, and nothing that was read is taken for less.
+    // Read the checkpoint last, so that it covers every committed cell in the scan.
     let head = read_checkpoint(space, place).await?;
     Ok(head.map(|head| committed(&records, &prefix, head.number)).unwrap_or_default())
 }
@@ -48,13 +48,13 @@ pub(crate) async fn read_checkpoint(space: &Client, place: &Place) -> Result<Opt
     Ok(space.get(place.head()).await?.and_then(|head| serde_json::from_slice(&head.bytes).ok()))
 }
 
-/// The batch on whose result a part rests; 0 for none.
+/// The number of a part's base batch; 0 for none.
 pub(crate) async fn base_of(space: &Client, job: &str, part: u32) -> Result<u64, Error> {
     let found = space.get(base(job, part)).await?;
     Ok(found.and_then(|found| std::str::from_utf8(&found.bytes).ok()?.parse().ok()).unwrap_or_default())
 }
 
-/// Puts cells of several layers together. Of sessions those become one that would have been one.
+/// Merges the cells of several layers, joining sessions that touch.
 pub(crate) fn together(
     window: Window,
     layers: impl IntoIterator<Item = (CellKey, Cell)>,
@@ -80,7 +80,7 @@ pub(crate) fn together(
     joined.into_iter().collect()
 }
 
-/// The layers that a part's view consists of.
+/// The layers that make up a part's view.
 pub(crate) fn layers(base: u64) -> impl Iterator<Item = Layer> {
     let batch = (base > 0).then_some(Layer::Batch(base));
     batch.into_iter().chain([Layer::Since(base)])
@@ -99,7 +99,7 @@ mod tests {
         cells.into_iter().map(|((_, from), mut cell)| (from, cell.until, cell.partials.remove(0))).collect()
     }
 
-    /// The same window of two layers is one, and so are sessions that touch, also where one holds two others together.
+    /// Equal windows of two layers merge, as do sessions that touch, even if one bridges two others.
     #[test]
     fn layers_become_one() {
         let all = [cell("a", 0, 10, 1), cell("a", 10, 20, 2), cell("b", 0, 10, 4), cell("a", 10, 20, 8)];

@@ -1,21 +1,21 @@
-//! Which windows of time a record falls into.
+//! Assigns records to event-time windows.
 
-/// How records are gathered by their time.
+/// The kind of windowing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Window {
-    /// Not at all: totals that go on for ever.
+    /// No windows: running totals.
     None,
-    /// Windows of `size` ms that begin every `every` ms. Where both are the same each record is in one.
+    /// Windows of `size` ms that start every `every` ms; tumbling if both are equal.
     Every { size: i64, every: i64 },
-    /// One for records that follow each other within `gap` ms.
+    /// Session windows: records at most `gap` ms apart share one.
     Session { gap: i64 },
 }
 
-/// From when, and until when: what happens at the end itself is in it no more.
+/// A window's start (inclusive) and end (exclusive).
 pub(crate) type Span = (i64, i64);
 
 impl Window {
-    /// The windows of a time, the earliest first. Of a session it is what one record makes alone.
+    /// The windows that contain `time`, earliest first. For sessions, the window of this record alone.
     pub(crate) fn around(self, time: i64) -> Vec<Span> {
         match self {
             Self::None => vec![(0, i64::MAX)],

@@ -8,7 +8,7 @@ use service_work::{Known, State};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How often the tasks are read without a change: workers come and go unannounced.
+/// How often the tasks are polled without a change, because workers join and leave without an event.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn wait(jobs: &Jobs, begun: &Begun, signals: Signals) -> Result<(), Failure> {
@@ -19,7 +19,7 @@ pub(super) async fn wait(jobs: &Jobs, begun: &Begun, signals: Signals) -> Result
     why.map_or(Ok(()), |why| Err(Failure::Failed(format!("{name} {why}"))))
 }
 
-/// Returns once the batch is over: with the reason, unless it is done.
+/// Returns once the batch has ended, with the reason if it did not succeed.
 async fn follow(jobs: &Jobs, begun: &Begun) -> Result<Option<String>, client::Error> {
     let mut notice = DelayNotice::default();
     loop {

@@ -1,4 +1,4 @@
-//! A stream, cut by crashes, comes to what a batch comes to.
+//! A stream that is interrupted by crashes gives the same results as a batch.
 
 use super::*;
 use crate::aggregate::{Aggregate, Partial};
@@ -13,14 +13,14 @@ use std::collections::BTreeMap;
 
 const RESULTS: [&str; 6] = ["count", "sum n", "distinct n", "first id", "last id", "top 3 n id"];
 
-/// What a person would see at the end: for each group and window its end and its result.
+/// The final output: the end and result of each group and window.
 type Results = BTreeMap<CellKey, (i64, Vec<Partial>)>;
 
-/// What outlives a crash.
+/// The state that survives a crash.
 #[derive(Clone, Default)]
 struct Kept {
     head: Option<Head>,
-    /// In two places each, with the number of the commit that they were written for.
+    /// Two slots per cell, each with the number of the commit it was written for.
     cells: BTreeMap<(CellKey, bool), (u64, Cell)>,
     results: Results,
     revisions: BTreeMap<CellKey, u32>,
@@ -40,7 +40,7 @@ fn rules(window: Window, disorder_ms: i64, lateness_ms: i64) -> Rules {
 }
 
 impl Kept {
-    /// The cells that were committed; others that were written go.
+    /// The committed cells; staged ones are dropped.
     fn cells(&mut self) -> BTreeMap<CellKey, Cell> {
         let number = self.head.as_ref().map_or(0, |head| head.number);
         self.cells.retain(|_, (of, _)| *of <= number);
@@ -53,7 +53,7 @@ impl Kept {
         latest.into_iter().map(|(key, (_, cell))| (key, cell)).collect()
     }
 
-    /// Commits, or dies on the way where `dies` says so; whether it did not.
+    /// Commits, or crashes midway if `dies` returns true; returns whether it committed.
     fn commit(&mut self, run: &mut Run, mut dies: impl FnMut() -> bool) -> bool {
         let Commit { changes, asides } = run.commit();
         if !changes.is_staged && dies() {
@@ -131,7 +131,7 @@ fn messages(random: &mut StdRng, mut left: usize) -> Vec<usize> {
     messages
 }
 
-/// Runs over the records, with a crash now and then where `random` is given: what was not committed by then is lost.
+/// Processes the records, with occasional crashes that lose uncommitted state if `random` is given.
 fn run(rules: &Rules, records: &[Read], messages: &[usize], random: Option<&mut StdRng>) -> Kept {
     run_from(Position::Topic(TopicAt::default()), rules, records, messages, random)
 }
@@ -158,7 +158,7 @@ fn run_from(
             run.end();
         }
         loop {
-            // A portion ends where something is passed.
+            // A source batch ends at a position update.
             let most = random.as_mut().map_or(usize::MAX, |random| random.random_range(0..5));
             let (mut some, mut passed) = (VecDeque::new(), 0);
             while passed < most
@@ -213,8 +213,8 @@ fn records(random: &mut StdRng) -> Vec<Read> {
         .collect()
 }
 
-/// As long as records are no more out of order than was said, a stream that crashes again and again comes to exactly what a batch
-/// comes to, whatever the windows and however little a commit holds.
+/// While disorder stays within its bound, a stream that crashes repeatedly gives exactly a batch's results, for any windows
+/// and commit limits.
 #[test]
 fn a_stream_equals_a_batch() {
     for seed in 0..400 {
@@ -233,7 +233,7 @@ fn a_stream_equals_a_batch() {
     }
 }
 
-/// A source that gives its records in another order each time, as keys do, has each count once all the same.
+/// Each record counts once, even if the source replays them in another order, as keys do.
 #[test]
 fn order_may_change_with_each_crash() {
     for seed in 0..200 {
@@ -247,7 +247,7 @@ fn order_may_change_with_each_crash() {
     }
 }
 
-/// What comes too late is put aside with the windows that it is missing in: these records and the results together are the batch's.
+/// Late records are stored with the windows they missed; together with the results they equal the batch.
 #[test]
 fn late_records_are_accounted_for() {
     let mut late = 0;
@@ -283,7 +283,7 @@ fn late_records_are_accounted_for() {
     assert!(late > 1_000, "records were late: {late}");
 }
 
-/// What is told of an open window as it changes is never more than what there is, and ends as the batch.
+/// Early results of an open window never exceed its contents, and the last one equals the batch's.
 #[test]
 fn changes_are_told() {
     for seed in 0..50 {
@@ -295,7 +295,7 @@ fn changes_are_told() {
     }
 }
 
-/// Of results that are over only so many stay, the latest.
+/// Only the most recent final results are retained.
 #[test]
 fn old_results_go() {
     let records: Vec<Read> = (0..100).map(|id| event(id, id as i64 * 10, 0, 1)).collect();

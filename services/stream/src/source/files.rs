@@ -1,7 +1,7 @@
-//! Files that may grow, each line a record. A line counts once it has ended.
+//! Tails files, one record per line. A line counts once it is terminated.
 //!
-//! A file is known by its inode and its first bytes, so that one that is renamed goes on where it was, and a new one of the same name
-//! begins at its beginning. Positions count the bytes of the file, also where it is decoded from UTF-16 or UTF-32.
+//! A file is identified by its inode and first bytes, so a renamed file keeps its position and a new file of the same name
+//! is read from its start. Positions are byte offsets in the file, even if it is decoded from UTF-16 or UTF-32.
 
 mod listing;
 
@@ -18,7 +18,7 @@ use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio::time::{Instant, sleep};
 
-/// How files begin that are compressed.
+/// The magic bytes of compressed formats.
 const COMPRESSIONS: [(&[u8], &str); 5] = [
     (b"\x1f\x8b\x08", "gzip"),
     (b"\x28\xb5\x2f\xfd", "zstd"),
@@ -27,16 +27,16 @@ const COMPRESSIONS: [(&[u8], &str); 5] = [
     (b"PK\x03\x04", "zip"),
 ];
 
-/// The longest line, in bytes; longer ones are passed over.
+/// The maximum line length, in bytes; longer lines are skipped.
 const LINE_BYTES_MAX: usize = 1 << 20;
 
-/// How often is looked whether files have grown, or there are new ones.
+/// How often files are checked for growth and new files.
 const PACE: Duration = Duration::from_millis(200);
 
-/// So long a file is read on once its name is gone.
+/// How long a file is still read after its name has disappeared.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// A file is known by so many of its first bytes, or those that it had when it was found.
+/// The length of the prefix that identifies a file, or less if it was shorter when found.
 const FIRST_BYTES: u64 = 256;
 
 /// See the module.
@@ -45,7 +45,7 @@ pub(crate) struct Files {
     patterns: Vec<String>,
     files: BTreeMap<u32, Growing>,
     is_closed: bool,
-    /// The one that was read last: the others have their turn first.
+    /// The file read last; the others are read first next time.
     last: u32,
     looked: Option<Instant>,
 }
@@ -53,23 +53,23 @@ pub(crate) struct Files {
 #[derive(Debug)]
 struct Growing {
     at: FileAt,
-    /// How long it was when it was looked at last.
+    /// Its length at the last scan.
     bytes: u64,
     open: Option<File>,
     encoding: TextEncoding,
-    /// What has compressed it. Such a file is skipped.
+    /// Its compression format. Compressed files are skipped.
     compression: Option<&'static str>,
-    /// What was read of a line that has not ended yet.
+    /// The bytes of an unterminated line.
     begun: Vec<u8>,
-    /// How much of it is left out, where it is too long.
+    /// How many bytes of an overlong line were discarded.
     left_out: u64,
-    /// Whether the others were told that they need not wait for it.
+    /// Whether it was reported as drained, so that it does not hold the watermark back.
     is_read: bool,
-    /// Since when no pattern means it any more.
+    /// Since when no pattern has matched it.
     gone: Option<Instant>,
 }
 
-/// What a file begins with, as a number.
+/// A checksum of a file's first bytes.
 async fn fingerprint(path: &str, bytes: u64) -> Result<u32, Trouble> {
     let mut first = Vec::new();
     let file = File::open(path).await.map_err(file_error(path))?;
@@ -83,7 +83,7 @@ async fn begun(found: &MatchedFile) -> Result<FileAt, Trouble> {
     Ok(FileAt { path: found.path.clone(), inode: found.inode, first, next: 0, until: None })
 }
 
-/// What a batch reads: files as long as they are.
+/// A batch's start position: the matching files, bounded by their current lengths.
 pub(super) async fn as_they_are(patterns: &[String]) -> Result<FilesAt, Trouble> {
     let (mut files, mut skipped) = (BTreeMap::new(), ReasonCounts::default());
     let all = look(patterns, &mut skipped).await?;
@@ -122,7 +122,7 @@ impl Files {
             if let Some((number, file)) = next {
                 self.last = *number;
                 file.read(*number, &mut portion).await?;
-                // The middle of a long line says nothing yet.
+                // The middle of a long line yields no items.
                 if portion.items.is_empty() {
                     continue;
                 }
@@ -136,7 +136,7 @@ impl Files {
         }
     }
 
-    /// Sees which files have grown, are new, or have gone.
+    /// Rescans for files that have grown, appeared or disappeared.
     async fn look(&mut self, portion: &mut Portion) -> Result<(), Trouble> {
         let mut found = look(&self.patterns, &mut ReasonCounts::default()).await?;
         let mut gone = Vec::new();
@@ -158,7 +158,7 @@ impl Files {
                     file.at.path = path;
                     file.gone = None;
                 }
-                // A batch needs nothing more of it.
+                // The batch has read all it needs from this file.
                 None if file.at.until.is_some_and(|until| file.read_to() >= until) => {
                     if !file.is_read {
                         file.is_read = true;
@@ -178,7 +178,7 @@ impl Files {
             portion.items.push(Item::HasMore(number, false));
             portion.items.push(Item::Passed(Mark::Gone { file: number }));
         }
-        // All of them before any is read: none of their records is late because another file was read first.
+        // Announce all files before reading any, so that no record is late because another file was read first.
         for (number, file) in &mut self.files {
             if file.read_to() < file.end() && (file.is_read || self.looked.is_none()) {
                 file.is_read = false;
@@ -199,7 +199,7 @@ impl Files {
         Ok(())
     }
 
-    /// The files that the patterns skip, and the last lines that have not ended.
+    /// Describes the files that the patterns skip, and unterminated last lines.
     pub(super) async fn skipped(&self) -> Result<Vec<String>, Trouble> {
         let (mut files, mut lines) = (ReasonCounts::default(), ReasonCounts::default());
         look(&self.patterns, &mut files).await?;
@@ -224,7 +224,7 @@ impl Files {
     }
 }
 
-/// Files that have not changed since need not be read again.
+/// The file's fingerprint, from the cache if it is open and has not shrunk or moved.
 async fn fingerprint_of(file: &Growing, found: &MatchedFile, bytes: u64) -> Result<u32, Trouble> {
     match file.bytes > 0 && found.bytes >= file.bytes && found.path == file.at.path && file.open.is_some() {
         true => Ok(file.at.first.1),
@@ -248,7 +248,7 @@ impl Growing {
         }
     }
 
-    /// Whether the end that was read is within a line.
+    /// Whether the last read ended within a line.
     fn has_open_line(&self) -> bool {
         self.left_out > 0 || !self.encoding.decode(&self.begun).is_ok_and(|text| text.is_empty())
     }
@@ -257,16 +257,16 @@ impl Growing {
         self.at.until.map_or(self.bytes, |until| until.min(self.bytes))
     }
 
-    /// How far it was read, with the line that has not ended.
+    /// The read offset, including an unterminated line.
     fn read_to(&self) -> u64 {
         self.at.next + self.left_out + self.begun.len() as u64
     }
 
-    /// Whether a file that is not among those `found` is still to be read: it may have got another name, and who writes there goes on
-    /// until it opens the next one.
+    /// Whether to keep reading a file that is not in `found`: it may have been rotated, and its writer continues until it
+    /// opens the next file.
     async fn lingers(&mut self, found: &[MatchedFile]) -> Result<bool, Trouble> {
         let Some(open) = &self.open else { return Ok(false) };
-        // It was emptied.
+        // It was truncated.
         if found.iter().any(|found| found.inode == self.at.inode) {
             return Ok(false);
         }
@@ -279,7 +279,7 @@ impl Growing {
         self.read_to() < self.end() || !self.is_read
     }
 
-    /// Reads on, up to what a portion holds.
+    /// Reads up to one source batch.
     async fn read(&mut self, number: u32, portion: &mut Portion) -> Result<(), Trouble> {
         let from = self.read_to();
         let wanted = self.end().saturating_sub(from).min(PORTION_BYTES as u64);
@@ -315,7 +315,7 @@ impl Growing {
         Ok(())
     }
 
-    /// Fails a batch. A stream goes on, since log rotation puts compressed copies beside the files that it follows.
+    /// Fails a batch. A stream continues, since log rotation puts compressed copies beside the files that it follows.
     fn skip_compressed(
         &mut self,
         number: u32,
@@ -335,7 +335,7 @@ impl Growing {
         Ok(())
     }
 
-    /// Makes records of the lines that end in what was read.
+    /// Splits the bytes read into line records.
     fn split(&mut self, number: u32, piece: &[u8], portion: &mut Portion) {
         let mut buffer = std::mem::take(&mut self.begun);
         buffer.extend_from_slice(piece);

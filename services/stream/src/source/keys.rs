@@ -1,11 +1,13 @@
-//! The values of keys with a prefix, each a record. Keys are events here: whoever writes one once has it counted once.
+//! A source whose records are the values of keys with a prefix. Keys are treated as events: a key that is written once
+//! counts once.
 //!
-//! Each shard counts its changes by revisions, and all of a shard up to the one that is noted were taken. At first, and where a watch
-//! has forgotten changes, keys are listed twice: once to learn how far their shards are, so that a second list has all that was written
-//! up to there, and then to take those that are new. What changes meanwhile is told by a watch that began before.
+//! The position holds, for each shard, the revision up to which changes were processed. At the start, and after a watch was
+//! compacted, the keys are listed twice: first to learn each shard's revision, so that the second listing has everything
+//! written up to it, and then to read the new keys. A watch that started earlier delivers concurrent changes.
 //!
-//! Shards have no order among each other, and names say nothing of time: the watermark stands still until what is told at once was
-//! taken. A list goes through the shards one by one, while they change: it is done only once the watch has told what it has passed by.
+//! Shards have no common order, and key order says nothing about time, so the watermark is held until a whole set of changes
+//! is processed. A listing visits the shards one by one while they change; it is complete only once the watch has delivered
+//! what it missed.
 
 use super::{Item, PORTION_BYTES, PORTION_RECORDS, Portion, Record};
 use crate::position::{KeysAt, Listing, Mark};
@@ -18,10 +20,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// What holds the watermark while records come in no order of time: a split without any.
+/// A split without records, which holds the watermark while records arrive out of time order.
 const HOLD: u32 = 1;
 
-/// An answer with so many changes is one of several: there is more to catch up with.
+/// A watch reply with this many changes means that more are pending.
 const MANY: usize = 256;
 
 /// How long a node may take to show that it serves watches.
@@ -34,7 +36,7 @@ pub(crate) struct Keys {
     prefix: String,
     seen: BTreeMap<u32, u64>,
     stage: Stage,
-    /// Whether the listing's end is that of all.
+    /// Whether the input ends with the listing.
     is_batch: bool,
 }
 
@@ -70,7 +72,7 @@ impl Keys {
             Stage::Following(_) if self.is_batch => Ok(Portion { items: Vec::new(), is_last: true }),
             Stage::Following(watch) => {
                 let Ok(told) = timeout(patience, watch.next()).await else {
-                    // All that there was is taken.
+                    // The source is drained.
                     return Ok(Portion { items: vec![Item::HasMore(HOLD, false)], is_last: false });
                 };
                 let told = told?;
@@ -90,7 +92,7 @@ impl Keys {
         matches!(self.stage, Stage::Following(_)) && matches!(probe.await, Ok(Ok(_)))
     }
 
-    /// How far the shards are.
+    /// Starts a listing: gets a watch token and each shard's latest revision.
     async fn look(&self) -> Result<Listing, Error> {
         let token = self.client.watch(watched(&self.prefix)).await?.token().to_owned();
         let cluster = self.client.cluster().await?;
@@ -107,7 +109,7 @@ impl Keys {
     async fn list(&mut self, mut listing: Listing) -> Result<Portion, Trouble> {
         let after = listing.after.as_ref().map(|key| STANDARD.decode(key));
         let after =
-            after.transpose().map_err(|error| Trouble::Never(format!("position is none: {error}")))?;
+            after.transpose().map_err(|error| Trouble::Never(format!("invalid stored position: {error}")))?;
         let range = Range {
             after: after.map(Bytes::from),
             page_records: PORTION_RECORDS as u32,
@@ -155,7 +157,7 @@ impl Keys {
             *seen = revision.0;
             let mark = Mark::Changed { shard: shard.0, revision: revision.0 };
             match told {
-                // A value that was replaced at once is not told; the one that took its place is.
+                // The watch omits a value that was replaced at once; it delivers the replacement.
                 Some(told) if kind == ChangeKind::Put => {
                     portion.push(value(&key, told, revision.0), mark);
                 }

@@ -1,4 +1,4 @@
-//! A topic that is kept: its messages have numbers without a gap.
+//! A source that reads a durable topic, whose messages have consecutive numbers.
 
 use super::{Item, PORTION_BYTES, PORTION_RECORDS, Portion, Record};
 use crate::position::{Mark, TopicAt};
@@ -10,10 +10,10 @@ use service_work::Trouble;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long messages gather after the first: those of one page come together.
+/// How long to wait for more messages after the first; those of one page arrive together.
 const GATHERING: Duration = Duration::from_millis(2);
 
-/// How long the first message of a topic that has some may take.
+/// The timeout for the first message of a non-empty topic.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// See the module.
@@ -25,7 +25,7 @@ pub(crate) struct Topic {
     until: Option<u64>,
 }
 
-/// What `GET /v1/pubsub` answers.
+/// The response of `GET /v1/pubsub`.
 #[derive(Deserialize)]
 struct All {
     kept: Vec<Kept>,
@@ -40,16 +40,16 @@ struct Kept {
 
 async fn all(client: &Client) -> Result<All, Trouble> {
     let answer = look_anywhere(client, "/v1/pubsub").await;
-    let answer = answer.map_err(|error| Trouble::Again(format!("no node tells of topics: {error}")))?;
+    let answer = answer.map_err(|error| Trouble::Again(format!("cannot list topics: {error}")))?;
     serde_json::from_slice(&answer).map_err(|error| Trouble::Again(error.to_string()))
 }
 
-/// Whether the cluster keeps a topic's messages: those of others are gone once they were heard.
+/// Whether a topic is durable; other topics do not store their messages.
 pub(crate) async fn is_kept(client: &Client, name: &str) -> Result<bool, Trouble> {
     Ok(all(client).await?.settings.keys().any(|pattern| means(pattern, name)))
 }
 
-/// Whether a pattern, as `orders.*` or `orders.>`, means a topic.
+/// Whether a pattern such as `orders.*` or `orders.>` matches a topic.
 fn means(pattern: &str, name: &str) -> bool {
     let mut names = name.split('.');
     for word in pattern.split('.') {
@@ -68,14 +68,14 @@ async fn messages(client: &Client, name: &str) -> Result<u64, Trouble> {
     Ok(kept.into_iter().find(|kept| kept.topic == name).map_or(0, |kept| kept.messages))
 }
 
-/// The number of the last message that there is; 0 where there is none.
+/// The number of the topic's last message; 0 if it is empty.
 pub(super) async fn newest(client: &Client, name: &str) -> Result<u64, Trouble> {
     if messages(client, name).await? == 0 {
         return Ok(0);
     }
     let mut subscription = client.subscribe(name).from(1);
     let Ok(first) = timeout(PATIENCE, subscription.next()).await else {
-        // Either they were too old and have gone meanwhile, or this worker or its node was paused.
+        // Either the messages have expired meanwhile, or this worker or its node was paused.
         return match messages(client, name).await? {
             0 => Ok(0),
             _ => Err(Trouble::Again(format!(
@@ -84,7 +84,7 @@ pub(super) async fn newest(client: &Client, name: &str) -> Result<u64, Trouble> 
         };
     };
     let first = number(name, &first?)?;
-    // The first may go before they are counted, but none is counted that does not exist.
+    // The first message may expire before the count is read, but the result never exceeds the last existing message.
     Ok(first + messages(client, name).await?.max(1) - 1)
 }
 
@@ -137,7 +137,7 @@ impl Topic {
 mod tests {
     use super::*;
 
-    /// Patterns mean what they mean to subscribers.
+    /// Patterns match the same topics as they do for subscribers.
     #[test]
     fn patterns_mean_topics() {
         for (pattern, name, is_meant) in [

@@ -1,4 +1,4 @@
-//! Finds the files that a source's patterns match, and notes those that it skips.
+//! Finds the files that a source's patterns match, and counts those that it skips.
 
 use crate::skipped::ReasonCounts;
 use regex_lite::Regex;
@@ -8,10 +8,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use tokio::fs;
 
-/// No job reads more files: all of them are in its position.
+/// The maximum number of files per job; its position lists all of them.
 const FILES_MAX: usize = 1_000;
 
-/// A file that is there.
+/// An existing file that a pattern matches.
 pub(super) struct MatchedFile {
     pub(super) path: String,
     pub(super) inode: u64,
@@ -23,7 +23,7 @@ pub(super) fn file_error(path: impl AsRef<Path>) -> impl Fn(io::Error) -> Troubl
     move |error| Trouble::Again(format!("cannot read {}: {error}", path.as_ref().display()))
 }
 
-/// The files that patterns mean, in the order of their names.
+/// The files that match the patterns, sorted by path.
 pub(super) async fn look(
     patterns: &[String],
     skipped: &mut ReasonCounts,
@@ -65,7 +65,7 @@ fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 
-/// `*` and `?` stand for what is in a name, never for a slash.
+/// Expands a glob. `*` and `?` never match a slash.
 async fn matching(pattern: &str, skipped: &mut ReasonCounts) -> Result<Vec<PathBuf>, Trouble> {
     let mut found = vec![PathBuf::from(if pattern.starts_with('/') { "/" } else { "" })];
     let mut has_wildcard = false;
@@ -105,7 +105,7 @@ async fn matching(pattern: &str, skipped: &mut ReasonCounts) -> Result<Vec<PathB
     }
     let mut matches = Vec::new();
     for path in found {
-        // `*/a.log` does not ask for that file in every folder.
+        // `*/a.log` does not require that file in every folder.
         if !has_wildcard || !fs::symlink_metadata(&path).await.is_err_and(|error| is_absent(&error)) {
             matches.push(path);
         }

@@ -1,4 +1,4 @@
-//! Files as programs write them: piece by piece, renamed, emptied and made anew.
+//! Files as programs write them: in chunks, renamed, truncated and recreated.
 
 use super::*;
 use std::io::Write;
@@ -11,7 +11,7 @@ fn add(path: &Path, text: impl AsRef<[u8]>) {
     file.unwrap().write_all(text.as_ref()).unwrap();
 }
 
-/// Reads what there is, and goes on with `at`. Files have their turns, so that their lines are put in order here.
+/// Reads all available lines and advances `at`. The lines are sorted, because files are read in turn.
 async fn lines(patterns: &[String], at: &mut FilesAt) -> Vec<String> {
     let mut position = crate::position::Position::Files(at.clone());
     let (mut files, mut lines) = (Files::new(patterns, at), Vec::new());
@@ -62,7 +62,7 @@ async fn lines_are_read_once() {
     assert_eq!(at.files.len(), 2);
 }
 
-/// A line that is too long is passed over as a whole, and said to be.
+/// An overlong line is skipped entirely and reported.
 #[tokio::test]
 async fn long_lines_are_passed_over() {
     let folder = tempfile::tempdir().unwrap();
