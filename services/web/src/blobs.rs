@@ -1,5 +1,5 @@
-//! What files hold, in the cluster: by its sum, in pieces that are spread over all shards. What is there under a sum never changes, so
-//! that any replica may tell it, and a node may keep what it was asked for.
+//! Content-addressed file storage, in chunks spread over all shards. Content under a hash never changes, so any replica can
+//! serve it and nodes can cache it.
 
 use bytes::Bytes;
 use client::{Client, Consistency, Error};
@@ -9,29 +9,29 @@ use service_recipes::to_hex;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, HashMap};
 
-/// The length of a piece, in bytes.
+/// The chunk size, in bytes.
 pub(crate) const PIECE_BYTES: usize = 512 << 10;
 
-/// A node keeps so much of what it was asked for, in bytes.
+/// The size of a node's chunk cache, in bytes.
 const KEPT_BYTES_MAX: usize = 256 << 20;
 
-/// So many pieces are on their way at once.
+/// The most chunk writes in flight.
 const PIECES_AT_ONCE: usize = 8;
 
-/// All pieces are below this.
+/// The key prefix of all chunks.
 pub(crate) const BLOBS: &str = "blobs/";
 
-/// What stands for what a file holds.
+/// The content hash, in hexadecimal.
 pub(crate) fn sum(hasher: Sha256) -> String {
     to_hex(&hasher.finalize())
 }
 
-/// A piece's key.
+/// A chunk's key.
 pub(crate) fn key(hash: &str, piece: u64) -> String {
     format!("{BLOBS}{hash}/{piece:08}")
 }
 
-/// Writes the pieces of `bytes`, whose sum is `hash`.
+/// Writes the chunks of `bytes` under `hash`.
 pub(crate) async fn store(client: &Client, hash: &str, bytes: &[u8]) -> Result<(), Error> {
     let pieces = (0..).zip(bytes.chunks(PIECE_BYTES).chain(bytes.is_empty().then_some(&[][..])));
     let put = |(piece, bytes)| {
@@ -42,17 +42,18 @@ pub(crate) async fn store(client: &Client, hash: &str, bytes: &[u8]) -> Result<(
     stream::iter(putting).buffer_unordered(PIECES_AT_ONCE).try_collect::<Vec<_>>().await.map(drop)
 }
 
-/// Pieces that were asked for, the latest of them.
+/// An LRU cache of chunks.
 #[derive(Debug, Default)]
 struct Kept {
-    /// By the sum of the whole, then by their numbers: each with when it was last noted.
+    /// By hash and chunk number, each with its last recorded use.
     pieces: HashMap<String, BTreeMap<u64, (Bytes, u64)>>,
     order: BTreeMap<u64, (String, u64)>,
     bytes: usize,
     turn: u64,
 }
 
-/// What was noted within so many turns is new enough: noting it each time would cost more than the answer.
+/// A chunk's recency is updated only after this many accesses to the cache; updating on every hit would cost more than the
+/// hit.
 const NOTED_TURNS: u64 = 1_000;
 
 impl Kept {
@@ -88,7 +89,7 @@ impl Kept {
     }
 }
 
-/// See the module.
+/// Reads chunks through the cache.
 #[derive(Debug)]
 pub(crate) struct Blobs {
     client: Client,
@@ -100,7 +101,7 @@ impl Blobs {
         Self { client, kept: Mutex::default() }
     }
 
-    /// A piece; `None` where it is nowhere.
+    /// Reads a chunk; `None` if it does not exist.
     pub(crate) async fn piece(&self, hash: &str, piece: u64) -> Result<Option<Bytes>, Error> {
         if let Some(bytes) = self.kept.lock().get(hash, piece) {
             return Ok(Some(bytes));
@@ -118,7 +119,7 @@ impl Blobs {
         Ok(Some(found.bytes))
     }
 
-    /// All pieces together.
+    /// Reads a whole blob.
     pub(crate) async fn whole(&self, hash: &str) -> Result<Option<Vec<u8>>, Error> {
         let mut whole = Vec::new();
         for piece in 0.. {
@@ -136,7 +137,7 @@ impl Blobs {
 mod tests {
     use super::*;
 
-    /// What was asked for last is kept, within the bound.
+    /// The cache evicts the least recently used chunk at its limit.
     #[test]
     fn the_oldest_goes() {
         let mut kept = Kept::default();

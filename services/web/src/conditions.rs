@@ -1,23 +1,23 @@
-//! What a browser knows already, and which part of a file it wants (RFC 9110, sections 13 and 14).
+//! Conditional and range requests (RFC 9110, sections 13 and 14).
 
 use crate::site::File;
 use service_http1::Request;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// How a file is answered.
+/// The result of evaluating a request's conditions and range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
     Whole,
-    /// From a byte on, so many.
+    /// A byte range.
     Part {
         from: u64,
         bytes: u64,
     },
-    /// The browser has it.
+    /// The client's copy is current.
     Unchanged,
-    /// It has no such part.
+    /// The range is not satisfiable.
     OutOfRange,
-    /// It is no longer the file that the request insists on.
+    /// A precondition does not hold.
     PreconditionFailed,
 }
 
@@ -31,18 +31,18 @@ fn seconds(date: &str) -> Option<u64> {
     Some(time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs())
 }
 
-/// A tag without the mark that it stands for something alike.
+/// An ETag without its weak prefix.
 fn opaque(tag: &str) -> &str {
     tag.trim().trim_start_matches("W/")
 }
 
-/// The tag of a file as it was compressed: to browsers that is another file.
+/// The ETag of a file's gzip representation.
 pub(crate) fn compressed(etag: &str) -> String {
     format!("{}-gzip\"", etag.trim_end_matches('"'))
 }
 
 impl Answer {
-    /// What the request wants of the file.
+    /// Evaluates the request's conditions and range against the file.
     pub(crate) fn to(request: &Request<'_, '_>, file: &File) -> Self {
         let is_same = |tag: &str| {
             let tag = opaque(tag);
@@ -67,7 +67,7 @@ impl Answer {
             return Self::Unchanged;
         }
         let Some(range) = text(request, "range") else { return Self::Whole };
-        // A part of something else would not fit to what the browser has.
+        // A range of a different version would not fit the client's copy.
         let fits = text(request, "if-range").is_none_or(|known| match known.starts_with('"') {
             true => known == file.etag,
             false => seconds(known) == Some(file.modified),
@@ -75,7 +75,7 @@ impl Answer {
         if fits { Self::part(range, file.bytes) } else { Self::Whole }
     }
 
-    /// The part that `range` names. Several are answered with the whole, as anything that is not understood.
+    /// Parses `range`. Multiple or invalid ranges select the whole file.
     fn part(range: &str, bytes: u64) -> Self {
         let Some((first, last)) = range.strip_prefix("bytes=").and_then(|range| range.split_once('-')) else {
             return Self::Whole;

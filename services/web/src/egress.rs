@@ -71,7 +71,7 @@ const FORBIDDEN: Refusal = Refusal {
     why: "the origin's address is not public, and services.web.proxy_allow does not list it",
 };
 
-/// See the module.
+/// Resolves origins and filters their addresses.
 pub(crate) struct Egress {
     allow: ProxyAllow,
     /// `None` without a cluster.

@@ -1,4 +1,4 @@
-//! A site in a folder on this machine, as it is at each moment.
+//! Serves a site directly from a local folder.
 
 use crate::routing::{Resolution, resolve};
 use crate::rule_file::is_rule_file;
@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-/// See the module.
+/// A local folder and its rules.
 #[derive(Debug)]
 pub(crate) struct Folder {
-    /// Without links on the way.
+    /// The canonical path.
     root: PathBuf,
     rules: Rules,
 }
@@ -30,7 +30,7 @@ impl Folder {
     /// The site in the folder `root`.
     ///
     /// # Errors
-    /// Where there is no such folder, or a rule file cannot be read.
+    /// If the folder does not exist, or a rule file cannot be read.
     pub(crate) fn open(root: &Path, warnings: &mut Warnings) -> Result<Self, String> {
         let root = root.canonicalize().map_err(|error| format!("cannot open {}: {error}", root.display()))?;
         if !root.is_dir() {
@@ -39,7 +39,7 @@ impl Folder {
         Ok(Self { rules: Rules::read(&root, warnings)?, root })
     }
 
-    /// What answers a request. Looks at the disk.
+    /// Resolves a request. Reads the disk.
     pub(crate) fn find(&self, visitor: &Visitor<'_>) -> Resolution {
         resolve(&self.rules, visitor, &|path| self.file(path).map(Arc::new))
     }

@@ -1,4 +1,4 @@
-//! Removes what no site needs any more, on one node at a time. Who publishes keeps it from that, as it keeps others from publishing.
+//! Deletes unreferenced chunks, on one node at a time. A lock makes collection and publishing mutually exclusive.
 
 use crate::blobs::{BLOBS, Blobs};
 use crate::publish::{PUBLISHING, sums};
@@ -13,7 +13,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How often is looked for it.
+/// The collection interval.
 const PACE: Duration = Duration::from_secs(3_600);
 
 /// This key exists for [`PACE`] of cluster time after a collection. A timer would start over with each pause or takeover of the task.
@@ -22,7 +22,7 @@ const COLLECTED: &str = "garbage/collected";
 /// How often the task checks whether a collection is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// So many pieces are removed in one transaction.
+/// Chunks deleted per transaction.
 const AT_ONCE: usize = 100;
 
 #[derive(Deserialize)]
@@ -36,7 +36,7 @@ struct Listed {
     key: String,
 }
 
-/// See the module.
+/// Collects garbage periodically.
 pub(crate) async fn collect(host: Host) -> Result<(), Failure> {
     loop {
         sleep(CHECK_INTERVAL).await;
@@ -46,7 +46,7 @@ pub(crate) async fn collect(host: Host) -> Result<(), Failure> {
         let removed = once(&host).await?;
         host.space().transaction().put_for(COLLECTED, "", PACE).commit().await?;
         if removed > 0 {
-            tracing::info!(removed, "pieces of files were removed that no site has any more");
+            tracing::info!(removed, "deleted unreferenced file chunks");
         }
     }
 }
@@ -55,10 +55,10 @@ async fn once(host: &Host) -> Result<usize, Failure> {
     let client = host.space();
     let held = RwLock::new(&client, PUBLISHING).write().await?;
     let needed = needed(&client).await?;
-    let own = host.listed().await?.ok_or("this node does not know itself")?;
+    let own = host.listed().await?.ok_or("this node is not in the cluster's node list")?;
     let (mut cursor, mut removed) = (None::<String>, 0);
     loop {
-        // The client's own listing would bring what the keys hold.
+        // The client's scan would also fetch the values.
         let from = cursor.map(|cursor| format!("&cursor={}", utf8_percent_encode(&cursor, NON_ALPHANUMERIC)));
         let path = format!(
             "/v1/spaces/{}/kv?prefix={BLOBS}&keys-only&limit=1000{}",
@@ -73,7 +73,7 @@ async fn once(host: &Host) -> Result<usize, Failure> {
         let garbage: Vec<String> =
             page.keys.into_iter().map(|listed| listed.key).filter(|key| !is_needed(key)).collect();
         for keys in garbage.chunks(AT_ONCE) {
-            // Where this node was cut off, somebody may publish again.
+            // If this node was cut off, a publisher may hold the lock by now.
             let removal = client.transaction().while_alive(held.lease());
             keys.iter().fold(removal, |removal, key| removal.delete(key)).commit().await?;
         }
@@ -86,7 +86,7 @@ async fn once(host: &Host) -> Result<usize, Failure> {
     }
 }
 
-/// The sums of all that a site has, or had in a version that is kept.
+/// The hashes that current sites and retained versions reference.
 async fn needed(client: &Client) -> Result<HashSet<String>, Failure> {
     let (blobs, mut needed) = (Blobs::new(client.clone()), HashSet::new());
     for prefix in [SITES, VERSIONS] {
@@ -96,7 +96,7 @@ async fn needed(client: &Client) -> Result<HashSet<String>, Failure> {
                 continue;
             }
             let sums = sums(&blobs, &published).await?;
-            // Nothing is removed on a guess.
+            // Delete nothing if a manifest is unreadable.
             needed.extend(sums.ok_or("a site's list of files cannot be read")?);
         }
     }

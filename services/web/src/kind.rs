@@ -1,4 +1,4 @@
-//! What files hold, by the ends of their names, as browsers are told it.
+//! Maps file extensions to content types.
 
 const UNKNOWN: &str = "application/octet-stream";
 

@@ -1,12 +1,12 @@
 //! A web server on every node, for static sites: published into the cluster as a whole, or served out of a folder.
 //!
 //! ```text
-//!   flotilla web publish ──▶ pieces of files, by their sums ──▶ one transaction: hosts show the new site
-//!                                                                        │ heard by every node
-//!   browser ──▶ head ──▶ host, path, rules ──▶ file ──▶ conditions ──▶ pieces, from memory or the cluster
+//!   flotilla web publish ──▶ file chunks, keyed by hash ──▶ one transaction: hosts show the new site
+//!                                                                        │ watched by every node
+//!   browser ──▶ head ──▶ host, path, rules ──▶ file ──▶ conditions ──▶ chunks, from memory or the cluster
 //!                                 └──▶ a redirect, or the response of another origin
 //! ```
-//! A request sees one version of a site. What a node remembers of it are pieces that never change under their sums.
+//! A request sees one version of a site. Nodes cache immutable, content-addressed chunks.
 
 mod blobs;
 mod conditions;
@@ -64,7 +64,7 @@ pub fn service() -> impl Service {
 #[derive(Clone, Copy, Debug)]
 pub struct Web;
 
-/// The space in which sites are, which is also the service's name.
+/// The service's name, and the space that stores sites.
 pub const SPACE: &str = "web";
 
 const PROXY_ALLOW: CustomSetting = CustomSetting::new::<ProxyAllow>(
@@ -143,7 +143,7 @@ async fn visit(
         Visit::new(&source, &proxy, &answered, connection, peer).run().await
     };
     match served.await {
-        // Browsers leave when they have what they want.
+        // Browsers disconnect once they have what they need.
         Err(error) if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe) => {
             Ok(())
         }

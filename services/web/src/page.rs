@@ -1,4 +1,4 @@
-//! What people see of sites: in the console, and by `flotilla web`.
+//! The console page and the `flotilla web` command.
 
 use crate::egress::{Egress, ProxyAllow};
 use crate::folder::Folder;
@@ -23,10 +23,10 @@ use tokio::time::{sleep, timeout};
 pub(crate) const ABOUT: &str = "Publish and list web sites\n\n`publish FOLDER`, `back HOST` and `remove HOST` change a site; \
                                 `serve FOLDER` serves it from this machine.";
 
-/// Where a folder is served unless told otherwise.
+/// The default address for serving a folder.
 const LISTEN: &str = "127.0.0.1:8000";
 
-/// So many connections to a folder are open at once, and each for so long.
+/// The connection limit and connection lifetime when serving a folder.
 const CONNECTIONS_MAX: usize = 1_024;
 const VISIT_TIME: Duration = Duration::from_secs(3_600);
 
@@ -90,7 +90,7 @@ pub(crate) fn serve_folder(
         loop {
             let place = places.clone().acquire_owned().await?;
             let Ok((stream, address)) = listener.accept().await else {
-                // The system has no room for another connection.
+                // The system cannot accept another connection.
                 sleep(Duration::from_millis(100)).await;
                 continue;
             };
@@ -101,8 +101,8 @@ pub(crate) fn serve_folder(
                 // Browsers keep connections that they do not need.
                 match timeout(VISIT_TIME, Visit::new(&source, &proxy, &answered, stream, peer).run()).await {
                     Ok(Ok(())) => {}
-                    Ok(Err(error)) => tracing::debug!(%error, "a browser left"),
-                    Err(_) => tracing::debug!("a connection was open for long enough"),
+                    Ok(Err(error)) => tracing::debug!(%error, "client disconnected"),
+                    Err(_) => tracing::debug!("connection reached its maximum lifetime"),
                 }
                 drop(place);
             });

@@ -8,7 +8,7 @@ use std::ops::Range;
 /// The most `*` and placeholders in one pattern.
 pub(crate) const WILDCARDS_MAX: usize = 32;
 
-/// See the module.
+/// A parsed source pattern.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pattern {
     /// `None` matches every host.

@@ -1,4 +1,4 @@
-//! Has another origin answer a request, for a rule with status 200 and an absolute target.
+//! Proxies a request to another origin, for a rule with status 200 and an absolute target.
 //!
 //! [`service_http1::proxy`] streams both bodies. Every request has a connection of its own, to an address that [`Egress`] has
 //! just checked. A request is never sent twice, and the origin's redirects go to the browser.
@@ -41,7 +41,7 @@ const TIMED_OUT: Refusal = Refusal { status: 504, why: "the origin did not answe
 const OVERLOADED: Refusal = Refusal { status: 503, why: "this node proxies too many requests" };
 const BROKEN_BODY: Refusal = Refusal { status: 400, why: "the request's body is incomplete or malformed" };
 
-/// See the module.
+/// A node's reverse proxy for site rules.
 pub(crate) struct Proxy {
     egress: Egress,
     requests: Semaphore,

@@ -1,5 +1,4 @@
-//! How sites get into the cluster, and out of it again. What files hold is brought first, piece by piece; then one transaction has all
-//! hosts show the new site, or none.
+//! Publishes, rolls back and removes sites. File chunks are uploaded first; one transaction then switches all hosts.
 
 use crate::blobs::{Blobs, PIECE_BYTES, key, store, sum};
 use crate::folder::modified;
@@ -24,22 +23,22 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::time::Duration;
 
-/// Held by those who publish, against who cleans up.
+/// The lock that publishers share and garbage collection takes exclusively.
 pub(crate) const PUBLISHING: &str = "publishing";
 
-/// A file up to this length is read at once, and compressed where that helps, in bytes.
+/// A file up to this many bytes is read into memory, and compressed if that helps.
 const AT_ONCE_MAX: u64 = 32 << 20;
 
 /// Shorter files are not worth compressing.
 const COMPRESSED_MIN: usize = 256;
 
-/// For how long a publisher that is not heard from still keeps others from cleaning up.
+/// The TTL of a publisher's lock.
 const HOLD: Duration = Duration::from_secs(30);
 
-/// A host as it stands in keys.
+/// Normalizes a host name for use in keys.
 ///
 /// # Errors
-/// Where it is none.
+/// If the name is invalid.
 fn host(name: &str) -> Result<String, Failure> {
     let is_of_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte);
     let is_port = name.rsplit_once(':').is_some_and(|(host, _)| !host.contains(':') && !host.contains('['));
@@ -49,10 +48,10 @@ fn host(name: &str) -> Result<String, Failure> {
     }
 }
 
-/// Brings what files hold to the cluster.
+/// Uploads file contents to the cluster.
 struct Carrier<'a> {
     client: &'a Client,
-    /// What is there already, and stays.
+    /// Hashes that are already stored.
     known: HashSet<String>,
     brought: u64,
 }
@@ -69,7 +68,7 @@ impl Carrier<'_> {
         Ok(hash)
     }
 
-    /// The same for a file that is too long to be read at once: it is read twice, and must not change meanwhile.
+    /// Uploads a file too large for memory. It is read twice and must not change meanwhile.
     async fn bring_long(&mut self, place: &Path) -> Result<String, Failure> {
         let (mut hasher, mut file) = (Sha256::new(), File::open(place)?);
         while let Some(piece) = next_piece(&mut file)? {
@@ -125,7 +124,7 @@ fn compressed(bytes: &[u8]) -> io::Result<Vec<u8>> {
     encoder.finish()
 }
 
-/// The way to published sites, by a client of their space.
+/// Manages published sites through a client of their space.
 pub(crate) struct Publisher {
     client: Client,
 }
@@ -135,7 +134,7 @@ impl Publisher {
         Self { client }
     }
 
-    /// Has `hosts` show the site in the folder `root` from one moment on; what was done, for people.
+    /// Atomically publishes the folder `root` for `hosts`, and returns a summary.
     pub(crate) async fn publish(&self, root: &Path, hosts: &[String]) -> Result<String, Failure> {
         let hosts = hosts.iter().map(|name| host(name)).collect::<Result<BTreeSet<String>, Failure>>()?;
         let mut warnings = Warnings::default();
@@ -144,7 +143,7 @@ impl Publisher {
         if files.is_empty() && rules.redirects.to_text().is_empty() {
             return Err(format!("{} has no files to publish", root.display()).into());
         }
-        // Nobody cleans up what is not part of a site yet.
+        // The lock protects chunks that no site references yet from garbage collection.
         let held = RwLock::new(&self.client, PUBLISHING).ttl(HOLD).read().await?;
         let mut carrier = Carrier { client: &self.client, known: self.known().await?, brought: 0 };
         let mut manifest = Manifest { files: BTreeMap::new(), rules: rules.to_stored() };
@@ -164,7 +163,7 @@ impl Publisher {
         Ok(said)
     }
 
-    /// Sums of what is shown now, which stays where it is.
+    /// The hashes of the published sites, which need no upload.
     async fn known(&self) -> Result<HashSet<String>, Failure> {
         let (mut known, blobs) = (HashSet::new(), Blobs::new(self.client.clone()));
         for record in self.client.scan(Range::prefix(SITES)).collect(usize::MAX).await? {
@@ -176,7 +175,7 @@ impl Publisher {
         Ok(known)
     }
 
-    /// Has a host show an earlier version again: the latest with other content, unless one is named.
+    /// Rolls a host back to `version`, or to the latest version with different content.
     pub(crate) async fn back(&self, name: &str, version: Option<u64>) -> Result<String, Failure> {
         let (host, versions) = (host(name)?, Versions::new(&self.client));
         // Without the lock, the version could be dropped and its files collected while this process is paused.
@@ -191,7 +190,7 @@ impl Publisher {
         restored
     }
 
-    /// Has a host show nothing any more.
+    /// Removes a host's site.
     pub(crate) async fn remove(&self, name: &str) -> Result<String, Failure> {
         let host = host(name)?;
         match self.client.delete(format!("{SITES}{host}")).await {
@@ -201,7 +200,7 @@ impl Publisher {
         }
     }
 
-    /// What each host shows.
+    /// Lists each host's site.
     pub(crate) async fn sites(&self) -> Result<Vec<Shown>, Error> {
         let sites = scan_prefix(&self.client, SITES).await?;
         let shown = sites.iter().filter_map(|record| {
@@ -213,7 +212,7 @@ impl Publisher {
     }
 }
 
-/// What a host shows.
+/// A host's published site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "Site")]
 pub(crate) struct Shown {
@@ -223,7 +222,7 @@ pub(crate) struct Shown {
     pub(crate) bytes: u64,
 }
 
-/// The sums of all that a site consists of, its manifest included; `None` where that is not there.
+/// All hashes of a site, including its manifest's; `None` if the manifest is missing.
 pub(crate) async fn sums(blobs: &Blobs, published: &Published) -> Result<Option<Vec<String>>, Failure> {
     let Some(manifest) = blobs.whole(&published.manifest).await? else { return Ok(None) };
     let Manifest { files, .. } = serde_json::from_slice(&manifest)?;

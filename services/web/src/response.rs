@@ -10,7 +10,7 @@ use service_http1::{HeadWriter, Refusal, Request, reason_phrase};
 /// Unless the site says otherwise, browsers ask each time whether a file has changed.
 const CACHE_CONTROL: &str = "public, max-age=0, must-revalidate";
 
-/// The bytes that are sent behind a head.
+/// The byte range of a file that follows a response head.
 #[derive(Clone, Debug)]
 pub(crate) struct Part {
     pub(crate) content: Content,

@@ -8,7 +8,7 @@ use crate::warnings::Warnings;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-/// See the module.
+/// A site's redirect and header rules.
 #[derive(Debug, Default)]
 pub(crate) struct Rules {
     pub(crate) redirects: Redirects,

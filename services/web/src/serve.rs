@@ -1,4 +1,4 @@
-//! A connection that asks for files, request by request.
+//! Serves the requests of one HTTP connection.
 
 use crate::blobs::PIECE_BYTES;
 use crate::folder::Folder;
@@ -21,10 +21,10 @@ use tokio::io::{
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-/// A body up to this length is copied behind its head, which costs less than saying where both are.
+/// A body up to this length is copied after its head, which is cheaper than a vectored write.
 const COPIED_MAX: u64 = 16 << 10;
 
-/// A file on a disk is read in such pieces, in bytes.
+/// The read size for files on disk, in bytes.
 const DISK_BYTES: usize = 64 << 10;
 
 /// Where sites come from.
@@ -41,18 +41,18 @@ pub(crate) struct Peer {
     pub(crate) is_encrypted: bool,
 }
 
-/// What becomes of a request.
+/// What the connection does next.
 enum Step {
     /// The head is in the buffer; a part of a file may follow, and then another request.
     Answer(Option<Part>, bool),
-    /// The folder must be looked at first, for the request with this head.
+    /// The request with this head must be resolved in the folder first.
     Look(Arc<Folder>, Vec<u8>),
     /// Another origin answers. The request's body is still to be read.
     Proxy(Box<OriginRequest>),
     More,
 }
 
-/// The time as browsers are told it, worked out once a second.
+/// The `Date` header, formatted once a second.
 struct Clock {
     text: String,
     at: Option<Instant>,
@@ -73,7 +73,7 @@ impl Clock {
     }
 }
 
-/// See the module.
+/// One client connection.
 pub(crate) struct Visit<'a, S> {
     source: &'a Source,
     proxy: &'a Proxy,
@@ -98,7 +98,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> Visit<'a, S> {
         Self { source, proxy, answered, peer, reader: Wire::new(reader), writer, out: Vec::new(), clock }
     }
 
-    /// Answers one request after the other, until the browser has no more.
+    /// Serves requests until the client closes the connection.
     pub(crate) async fn run(mut self) -> io::Result<()> {
         let (mut resolved, mut since) = (None, None);
         loop {
@@ -127,7 +127,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> Visit<'a, S> {
         }
     }
 
-    /// Reads what has arrived, and writes the answer's head where it is a request. `resolved` is what the folder has for it.
+    /// Parses buffered input and, for a complete request, writes the response head. `resolved` is the folder's result for
+    /// it.
     fn step(&mut self, resolved: Option<Resolution>) -> Step {
         self.out.clear();
         let mut room = slots();
@@ -158,7 +159,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> Visit<'a, S> {
                 refuse(&mut self.out, refusal)
             }
             _ => {
-                // A body that was not read cannot be told from the next request.
+                // An unread body is indistinguishable from the next request.
                 let goes_on = request.keeps_alive && request.framing == Framing::Empty;
                 Step::Answer(
                     write_head(&request, &resolved, self.clock.date(), goes_on, &mut self.out),
@@ -184,7 +185,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> Visit<'a, S> {
                 let mut buffer = vec![0; DISK_BYTES];
                 while bytes > 0 {
                     match file.read(&mut buffer).await? {
-                        // It has become shorter: the browser must notice.
+                        // The file shrank; abort so that the client notices.
                         0 => return Err(io::ErrorKind::UnexpectedEof.into()),
                         read => {
                             self.writer.write_all(&buffer[..read]).await?;
@@ -212,7 +213,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> Visit<'a, S> {
         Ok(())
     }
 
-    /// Writes a piece, with the head before it where that is still to be said.
+    /// Writes a chunk, preceded by the head if that is unsent.
     async fn write(&mut self, piece: Bytes) -> io::Result<()> {
         if self.out.len() as u64 + piece.len() as u64 <= COPIED_MAX {
             self.out.extend_from_slice(&piece);
@@ -225,7 +226,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> Visit<'a, S> {
     }
 }
 
-/// What a folder has for the request with this head. The blocking thread reads the head again, since a request borrows its buffer.
+/// Resolves the request with this head in a folder. The blocking thread parses the head again, since a request borrows its
+/// buffer.
 async fn look(folder: Arc<Folder>, head: Vec<u8>, peer: Peer) -> io::Result<Resolution> {
     let find = move || {
         let mut room = slots();
@@ -242,11 +244,11 @@ fn check_is_read(request: &Request<'_, '_>) -> Result<(), Refusal> {
     match (request.framing, request.method) {
         (Framing::Empty, "GET" | "HEAD") => Ok(()),
         (Framing::Empty, _) => Err(Refusal { status: 405, why: "files can only be read" }),
-        _ => Err(Refusal { status: 413, why: "nothing is taken here" }),
+        _ => Err(Refusal { status: 413, why: "request bodies are not accepted" }),
     }
 }
 
-/// Answers a request that is none, and ends the connection: what follows it cannot be told from it.
+/// Rejects a request and closes the connection, since the next request's start is unknown.
 fn refuse(out: &mut Vec<u8>, refusal: Refusal) -> Step {
     write_refusal(refusal, true, out);
     Step::Answer(None, false)

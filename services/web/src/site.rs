@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 /// The last second that an HTTP date can express, at the end of the year 9999.
 const DATE_MAX: u64 = 253_402_300_799;
 
-/// All that is published of a site, as it is stored.
+/// The stored list of a site's files and rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     /// By their paths from the site's root, which begin with a slash.
@@ -30,7 +30,7 @@ impl Manifest {
 /// A file, as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
-    /// Of what it holds: SHA-256 in hexadecimal digits.
+    /// The content's SHA-256, in hexadecimal.
     pub(crate) hash: String,
     pub(crate) bytes: u64,
     /// Its `Last-Modified`, in seconds since 1970.
@@ -50,7 +50,7 @@ pub(crate) struct Compressed {
 /// Where a file's bytes are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Content {
-    /// In the cluster, by their sum.
+    /// In the cluster, by hash.
     Stored(String),
     Disk(PathBuf),
 }

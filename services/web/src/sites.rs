@@ -17,19 +17,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// What is published under each host: its version is the number that people see.
+/// The key prefix of each host's site. A key's version is the site's version number.
 pub(crate) const SITES: &str = "{web}/sites/";
 
-/// The host whose site answers for all that have none.
+/// The fallback host for hosts without a site.
 pub(crate) const ANY: &str = "*";
 
-/// The pause before a site is looked for again that is not whole yet.
+/// The delay before an incomplete site is loaded again.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// What a host's key holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Published {
-    /// The sum of the manifest.
+    /// The manifest's hash.
     pub(crate) manifest: String,
     pub(crate) files: u64,
     pub(crate) bytes: u64,
@@ -50,7 +50,7 @@ struct Site {
     rules: Rules,
 }
 
-/// See the module.
+/// A node's cache of published sites.
 #[derive(Debug)]
 pub(crate) struct Sites {
     pub(crate) blobs: Blobs,
@@ -58,7 +58,7 @@ pub(crate) struct Sites {
     sites: RwLock<Arc<HashMap<String, Arc<Site>>>>,
 }
 
-/// What a record of a host's says, and its version.
+/// Decodes a host's record and its version.
 pub(crate) fn read(record: &Record) -> Option<(u64, Published)> {
     Some((record.version.0, serde_json::from_slice(&record.value).ok()?))
 }
@@ -87,7 +87,7 @@ impl Sites {
         hosts
     }
 
-    /// Readies each site that is published: requests see all of it or all of the one before.
+    /// Loads each published site and switches to it atomically.
     pub(crate) async fn keep(&self) -> Result<(), Failure> {
         let mut changes = self.published.changes();
         loop {
@@ -103,7 +103,7 @@ impl Sites {
                 if known.is_none() {
                     tracing::info!(host, version, is_there = site.is_some(), "a site was published");
                 }
-                // As long as not all of it is there, the one before goes on.
+                // The previous version is served until the new one has loaded.
                 is_whole &= site.is_some();
                 if let Some(site) = site.or_else(|| before.get(&host).cloned()) {
                     sites.insert(host, site);
@@ -139,7 +139,7 @@ impl Sites {
         Ok(Some(Site { published: published.clone(), files, rules }))
     }
 
-    /// What answers a request.
+    /// Resolves a request.
     pub(crate) fn find(&self, visitor: &Visitor<'_>) -> Resolution {
         let sites = self.sites.read().clone();
         let named = sites.get(name_of(visitor.request.host)).or_else(|| sites.get(&*visitor.host));

@@ -17,13 +17,13 @@ use tokio::time::sleep;
 /// Each site that a host has shown, by its number.
 pub(crate) const VERSIONS: &str = "{web}/versions/";
 
-/// So many of them are kept.
+/// How many versions are retained.
 const VERSIONS_KEPT: u64 = 5;
 
-/// The pause before hosts are looked at again that others have changed meanwhile.
+/// The delay before a retry after a conflict.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// See the module. The caller holds the lock that keeps garbage collection away.
+/// The hosts' version histories. The caller holds the lock that blocks garbage collection.
 pub(crate) struct Versions<'a> {
     client: &'a Client,
     blobs: Blobs,
@@ -42,7 +42,7 @@ impl<'a> Versions<'a> {
         Self { client, blobs: Blobs::new(client.clone()) }
     }
 
-    /// Has `hosts` show the content of `manifest`, all from one moment on. Returns their versions in the same order.
+    /// Atomically publishes `manifest` for `hosts`. Returns their versions in the same order.
     pub(crate) async fn show(
         &self,
         hosts: &BTreeSet<String>,

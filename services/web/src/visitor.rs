@@ -1,4 +1,4 @@
-//! What rules may ask about a request beside its path, and the `Vary` header that tells caches what they asked.
+//! The request properties that rules can test, and the `Vary` header that lists them for caches.
 //!
 //! The server has no GeoIP database. All of this comes from the request, so a condition is never access control.
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, DirEntry};
 use std::path::{Path, PathBuf};
 
-/// No site has more files, nor more folders.
+/// The most files, and the most folders, of a site.
 const FILES_MAX: usize = 100_000;
 
 /// How the backup, swap and recovery files of editors and merge tools end.
@@ -93,8 +93,8 @@ mod tests {
     use std::os::unix::net::UnixListener;
     use std::process::Command;
 
-    /// Hidden files, backups and special files stay at home, a linked folder is published under both names, and a link that leads
-    /// out is refused by its name.
+    /// Hidden files, backups and special files are skipped, a linked folder is published under both names, and a link that
+    /// leads outside is rejected by name.
     #[test]
     fn a_folder_is_walked() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,11 +1,11 @@
-//! What a publisher is told about the rules and files that are left out of a site.
+//! Warnings about the rules and files that are left out of a site.
 
 use std::fmt;
 
 /// The most ordinary warnings that are listed; the rest are counted.
 const LISTED_MAX: usize = 200;
 
-/// See the module.
+/// A bounded list of warnings.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Warnings {
     listed: Vec<String>,
