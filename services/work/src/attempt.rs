@@ -1,4 +1,4 @@
-//! One attempt at a task from its claim to its end, as a worker makes it.
+//! Runs one attempt at a task on a worker, from its claim to its end.
 
 use crate::claim::{self, Claim, Ending};
 use crate::clock::WorkerClock;
@@ -22,24 +22,24 @@ use tokio::sync::{OnceCell, watch};
 use tokio::task::{AbortHandle, JoinError, JoinHandle};
 use tokio::time::{sleep, timeout};
 
-/// How long a hand has to end what it has started, once its attempt is over: less than what a lease has left then.
+/// The grace period for an executor to stop its work after cancellation: less than the lease has left by then.
 const ENDING_TIME: Duration = Duration::from_millis(1_200);
 
-/// The pause before it is made sure once more whether a task is lost that seems to be.
+/// The delay before checking again whether a claim is lost.
 const LOOK_PAUSE: Duration = Duration::from_millis(300);
 
-/// How often others are told how far an attempt is.
+/// How often an attempt publishes its progress.
 const TELLING_PACE: Duration = Duration::from_secs(1);
 
-/// The pause before a task is tried again; it doubles with each attempt.
+/// The backoff before a task is retried; it doubles with each attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// What a worker's attempts have in common.
+/// The state that a worker's attempts share.
 pub(crate) struct Bench {
-    /// The way into the cluster that hands are given.
+    /// The client that executors get.
     pub(crate) client: Client,
-    /// The same to the space of tasks.
+    /// A client for the space of tasks.
     pub(crate) space: Client,
     pub(crate) name: String,
     pub(crate) hands: BTreeMap<&'static str, Arc<dyn Hand>>,
@@ -47,20 +47,20 @@ pub(crate) struct Bench {
     pub(crate) tenures: Tenures,
     /// How many slots are in use.
     pub(crate) running: AtomicUsize,
-    /// The longest value that the cluster takes, once that is known.
+    /// The cluster's maximum value size, once known.
     pub(crate) value_bytes_max: OnceCell<usize>,
     /// Cluster time, from the first attempt on.
     pub(crate) clock: OnceCell<Arc<WorkerClock>>,
-    /// `None` where no hand needs a folder.
+    /// `None` if no executor needs a folder.
     pub(crate) workshop: Option<Workshop>,
-    /// What people's programs find in theirs.
+    /// The environment of users' programs.
     pub(crate) environment: Arc<Environment>,
-    /// Whether attempts are to end, for the worker does.
+    /// Whether the worker is shutting down, which stops its attempts.
     pub(crate) stop: watch::Sender<bool>,
 }
 
 impl Bench {
-    /// An empty log, in pieces that the cluster takes.
+    /// An empty log whose chunks fit the cluster's value size limit.
     async fn journal(&self) -> Result<Journal, Error> {
         let ask = || async { Ok(self.client.cluster().await?.limits.value_bytes_max) };
         Ok(Journal::new(*self.value_bytes_max.get_or_try_init(ask).await?))
@@ -75,7 +75,7 @@ impl Bench {
     }
 }
 
-/// Ends a task where it waits when it is not wanted any more.
+/// Aborts a tokio task when dropped.
 struct Wanted(AbortHandle);
 
 impl Drop for Wanted {
@@ -84,10 +84,10 @@ impl Drop for Wanted {
     }
 }
 
-/// Tries to claim a task, and does it.
+/// Tries to claim a task, and runs it.
 ///
 /// # Errors
-/// Where the cluster did not take what became of it: another worker will have the task.
+/// If the outcome could not be stored; another worker will then get the task.
 pub(crate) async fn attempt(bench: &Bench, free: &Free) -> Result<(), Error> {
     let (journal, clock) = (bench.journal().await?, bench.clock().await?);
     let near = free.place.open();
@@ -99,7 +99,8 @@ pub(crate) async fn attempt(bench: &Bench, free: &Free) -> Result<(), Error> {
     let room = match bench.workshop.as_ref().map(Workshop::room).transpose() {
         Ok(room) => room,
         Err(error) => {
-            let ending = Ending::Again(format!("worker has no room for its files: {error}"), PAUSE_MAX);
+            let ending =
+                Ending::Again(format!("the worker cannot create the attempt's folder: {error}"), PAUSE_MAX);
             return claim.end(&bench.space, &ending, &Value::Null, None).await;
         }
     };
@@ -128,15 +129,15 @@ pub(crate) async fn attempt(bench: &Bench, free: &Free) -> Result<(), Error> {
         Ok(ended) => Some(ending(ended, turn.attempt())),
         Err(cause) => {
             tell.send_replace(Some(cause));
-            // What it comes to now is that of an attempt that was told to end.
+            // The result is now that of a cancelled attempt.
             let ended = timeout(ENDING_TIME, &mut work).await;
             let has_ended = ended.is_ok();
             if !has_ended {
-                // Dropped, it ends what it has started at once.
+                // Dropping the future kills its work at once.
                 work.abort();
                 drop(timeout(LOOK_PAUSE, &mut work).await);
             }
-            tracing::debug!(task = turn.order().name, ?cause, has_ended, "an attempt is over");
+            tracing::debug!(task = turn.order().name, ?cause, has_ended, "an attempt was stopped");
             match cause {
                 Cause::Lost => None,
                 Cause::Late if let Ok(Ok(Err(Trouble::Never(why)))) = ended => {
@@ -197,7 +198,7 @@ async fn store_backlog(bench: &Bench, turn: &Turn) -> Result<Option<LogWrite>, E
     }
 }
 
-/// Has the cluster know something, however long it does not answer. Once the lease is lost, it knows by that.
+/// Retries a request until it succeeds, fails permanently, or the lease is lost, which itself releases the task.
 async fn surely<T, F: Future<Output = Result<T, Error>>>(
     tenure: &Tenure,
     tell: impl Fn() -> F,
@@ -214,14 +215,16 @@ async fn surely<T, F: Future<Output = Result<T, Error>>>(
     }
 }
 
-/// Has the hand work in a task of its own: one that keeps its thread does not keep others from being told.
+/// Spawns the executor as a separate task, so that one that blocks its thread does not delay progress reports.
 fn begin(bench: &Bench, turn: &Turn, tenure: Arc<Tenure>) -> JoinHandle<Result<Value, Trouble>> {
     let hand = bench.hands.get(&*turn.order().kind).cloned();
     let (turn, space) = (turn.clone(), bench.space.clone());
     let shelf = bench.workshop.as_ref().map(Workshop::shelf);
     let folder = turn.folder().to_owned();
     let work = async move {
-        let Some(hand) = hand else { return Err(Trouble::Again("the worker has no hand for it".to_owned())) };
+        let Some(hand) = hand else {
+            return Err(Trouble::Again("the worker has no executor for this kind of task".to_owned()));
+        };
         if let Some(shelf) = shelf {
             for file in &turn.order().files {
                 shelf.lay(&space, file, turn.folder()).await?;
@@ -246,7 +249,7 @@ fn ending(ended: Result<Result<Value, Trouble>, JoinError>, attempt: u32) -> End
         Ok(Ok(result)) => Ending::Over(State::Done { result }),
         Ok(Err(Trouble::Never(why))) => Ending::Over(State::Failed { why }),
         Ok(Err(Trouble::Again(why))) => Ending::Again(why, pause(attempt)),
-        Err(error) => Ending::Again(format!("the worker's hand panicked: {error}"), pause(attempt)),
+        Err(error) => Ending::Again(format!("the worker's executor panicked: {error}"), pause(attempt)),
     }
 }
 
@@ -255,11 +258,11 @@ fn pause(attempt: u32) -> Duration {
 }
 
 async fn stopped(bench: &Bench) {
-    // An error would say that the worker is gone, which is the same.
+    // An error means that the worker is gone, which also stops the attempt.
     drop(bench.stop.subscribe().wait_for(|stop| *stop).await);
 }
 
-/// Resolves when somebody has called the task off, or has it.
+/// Resolves when the task has been cancelled or another worker has claimed it.
 async fn taken_away(bench: &Bench, claim: &Claim) {
     let mut changes = bench.queue.changes();
     loop {
@@ -267,7 +270,7 @@ async fn taken_away(bench: &Bench, claim: &Claim) {
             match claim.holds(&bench.space).await {
                 Ok(true) => {}
                 Ok(false) => return,
-                Err(error) => tracing::debug!(%error, "cannot see whose a task is"),
+                Err(error) => tracing::debug!(%error, "cannot check the claim on a task"),
             }
             sleep(LOOK_PAUSE).await;
         } else if changes.changed().await.is_err() {
@@ -276,12 +279,12 @@ async fn taken_away(bench: &Bench, claim: &Claim) {
     }
 }
 
-/// Tells others now and then how far the attempt is, and what it says.
+/// Periodically publishes the attempt's progress and output.
 async fn tell_on(bench: &Bench, turn: &Turn) -> std::convert::Infallible {
     loop {
         sleep(TELLING_PACE).await;
         if let Err(error) = publish(bench, turn).await {
-            tracing::debug!(task = turn.order().name, %error, "what an attempt tells is not kept yet");
+            tracing::debug!(task = turn.order().name, %error, "cannot store an attempt's progress and output yet");
         }
     }
 }
@@ -298,9 +301,9 @@ async fn publish(bench: &Bench, turn: &Turn) -> Result<(), Error> {
     }
     match turn.claim().tell(&bench.space, progress.as_ref(), last.as_ref()).await {
         Ok(()) => turn.confirm_write(),
-        // It would not be taken a second later either, and the log has to go on.
+        // A retry would be rejected too, and the log must continue.
         Err(Error::Rejected { message, .. }) if progress.is_some() => {
-            turn.say(&format!("what the attempt tells of itself is not kept: {message}"));
+            turn.say(&format!("the cluster rejected the attempt's progress: {message}"));
         }
         Err(error) => return Err(error),
     }
@@ -314,7 +317,7 @@ async fn publish(bench: &Bench, turn: &Turn) -> Result<(), Error> {
 mod tests {
     use super::*;
 
-    /// What a hand returns decides whether its task is over, and pauses grow within their bounds.
+    /// An executor's result decides whether its task is retried, and the backoff grows within its bounds.
     #[test]
     fn endings() {
         let over = ending(Ok(Err(Trouble::Never("no".into()))), 1);

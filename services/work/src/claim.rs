@@ -1,5 +1,5 @@
-//! What a worker says to the cluster about a task: that it takes it, what it hears from it, and how it ended. Each is one
-//! transaction that rests on what the worker believes, and may therefore be sent again where no answer came.
+//! A worker's writes for a task: claiming it, reporting progress, and recording its end. Each is one conditional
+//! transaction, so it can be resent if no reply arrives.
 
 use crate::clock::WorkerClock;
 use crate::journal::LogWrite;
@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The pause after a transaction of which it is not known what became.
+/// The delay after a transaction whose outcome is unknown.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// A task that this worker has.
+/// This worker's claim on a task.
 #[derive(Clone, Debug)]
 pub(crate) struct Claim {
     pub(crate) place: Place,
@@ -28,7 +28,7 @@ pub(crate) struct Claim {
     pub(crate) key: String,
     pub(crate) expect: Expect,
     pub(crate) clock: Arc<WorkerClock>,
-    /// What the key holds.
+    /// The value of the claim's key.
     own: String,
 }
 
@@ -36,12 +36,12 @@ pub(crate) struct Claim {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Ending {
     Over(State),
-    /// It may be tried again after a pause.
+    /// It may be retried after a delay.
     Again(String, Duration),
 }
 
-/// Commits what `transaction` makes, however often it takes to know what became of it; whether it held the last time. It must be
-/// idempotent, or not hold any more once it has taken effect.
+/// Commits `transaction`, retrying until the outcome is known, and returns whether its conditions held the last time. It
+/// must be idempotent, or its conditions must fail once it has taken effect.
 async fn settled(transaction: impl Fn() -> Transaction) -> Result<bool, Error> {
     loop {
         match transaction().commit().await {
@@ -52,7 +52,7 @@ async fn settled(transaction: impl Fn() -> Transaction) -> Result<bool, Error> {
     }
 }
 
-/// Takes a task with a lease, where it is still free.
+/// Claims a task with a lease, if it is still free.
 pub(crate) async fn take(
     client: &Client,
     free: &Free,
@@ -69,7 +69,7 @@ pub(crate) async fn take(
     let (since_ms, cluster_ms) = (time.wall_ms(), Some(time.latest_ms()));
     let begun = Begun { attempt, worker: worker.to_owned(), since_ms, cluster_ms };
     let (next, key) = (Open { attempt, left, ..open.clone() }, place.part(Part::Running));
-    // What this worker has written is told from what another has, which may have been as fast.
+    // The random value distinguishes this claim from a concurrent one by another worker.
     let own = to_json(&Holder { worker: worker.to_owned(), lease: lease.0, draw: rand::random() });
     settled(|| {
         let free = client.transaction().when(place.open(), *expect).when(place.taken(), Expect::Absent);
@@ -96,7 +96,7 @@ pub(crate) async fn take(
     }))
 }
 
-/// Says that a task has failed whose last attempt was lost with its worker.
+/// Marks a task as failed whose last attempt was lost with its worker.
 pub(crate) async fn bury(
     client: &Client,
     Free { place, open, expect }: &Free,
@@ -117,15 +117,15 @@ pub(crate) async fn bury(
     settled(transaction).await.map(drop)
 }
 
-/// Writes how a task was over, and removes what is only there until then.
+/// Writes a task's final record, and deletes its temporary keys.
 pub(crate) fn finish(transaction: Transaction, place: &Place, record: &Record) -> Transaction {
     let written = transaction.put(place.part(Part::Record), to_json(record));
     let gone = [Part::Begun, Part::Progress, Part::Running].map(|part| place.part(part));
     gone.iter().fold(written.delete(place.open()).delete(place.taken()), Transaction::delete)
 }
 
-/// Writes that a task was called off, where `running` is the claim as it was found. Nothing that rests on a claim takes effect any more
-/// once that has changed; it stays until its worker has ended what it has begun, and has nobody else begin as long.
+/// Writes a task's cancellation; `running` is the claim as it was read. Rewriting the claim fences off the attempt's writes.
+/// The claim remains until its worker has stopped the work, and keeps other workers from starting until then.
 pub(crate) fn call_off(
     transaction: Transaction,
     place: &Place,
@@ -144,7 +144,7 @@ pub(crate) fn call_off(
 }
 
 impl Claim {
-    /// Gives the task up once nothing that the attempt has begun goes on, unless others have it.
+    /// Releases the claim after the attempt has stopped, unless another worker holds it.
     pub(crate) async fn leave(&self, client: &Client) -> Result<(), Error> {
         loop {
             let found = client.get(&self.key).await?;
@@ -162,7 +162,7 @@ impl Claim {
         Ok(found.is_some_and(|found| Value::unchanged(Some(&found)) == self.expect))
     }
 
-    /// Writes what the attempt has told. What it has said is kept also where the task is lost: people want to know why.
+    /// Writes the attempt's progress and output. Output is stored even if the claim is lost, because it may explain why.
     pub(crate) async fn tell(
         &self,
         client: &Client,
@@ -179,7 +179,7 @@ impl Claim {
         if let Some(progress) = progress {
             held = held.put(self.place.part(Part::Progress), to_json(progress));
         }
-        // What was said may be written twice: the same under the same number.
+        // Writing output twice is harmless: the same chunk goes under the same number.
         if !settled(|| held.clone()).await? && piece.is_some() {
             let known = client.transaction().when(self.place.part(Part::Record), Expect::Present);
             settled(|| write(known.clone())).await?;
@@ -187,8 +187,8 @@ impl Claim {
         Ok(())
     }
 
-    /// Says how the attempt ended, where the task is still this worker's, and writes the end of its log in any case. Where the cluster
-    /// does not take what came of it, because it is too long, say, the task has failed for that reason.
+    /// Records the attempt's outcome if the claim still holds, and the rest of its log in any case. If the cluster rejects
+    /// the result, for example as too large, the task fails with that reason.
     pub(crate) async fn end(
         &self,
         client: &Client,
@@ -242,7 +242,7 @@ impl Claim {
                     .put(place.part(Part::Record), to_json(&record))
                     .delete(&self.key)
                     .delete(place.taken()),
-                // The key goes by the cluster's own time, and then the task is free.
+                // The key expires by cluster time, which frees the task.
                 Some(pause) => held
                     .put(place.part(Part::Record), to_json(&record))
                     .delete(&self.key)

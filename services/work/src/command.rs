@@ -17,7 +17,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The commands. A worker runs the `hands` that are made for its `--lend` address.
+/// The commands. A worker runs the executors that `hands` creates for its `--lend` address.
 pub(crate) fn all(hands: impl FnOnce(&str) -> Vec<Arc<dyn Hand>> + 'static) -> Vec<CliCommand> {
     let worker = async |args| worker::run(args, hands).await;
     vec![
@@ -26,7 +26,7 @@ pub(crate) fn all(hands: impl FnOnce(&str) -> Vec<Arc<dyn Hand>> + 'static) -> V
     ]
 }
 
-/// Reads a file that is to be sent with a task: its bytes, and whether it is executable.
+/// Reads a file to upload with a task: its bytes, and whether it is executable.
 pub async fn read_file(path: &Path) -> Result<(Bytes, bool), Failure> {
     let unreadable = |error| Failure::Failed(format!("cannot read {}: {error}", path.display()));
     let bytes = tokio::fs::read(path).await.map_err(unreadable)?;

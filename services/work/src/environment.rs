@@ -1,19 +1,19 @@
-//! What people's programs find in their environment: what the worker has in its own, but for the token by which nodes know it.
+//! The environment of users' programs: the worker's own, without its access token.
 //!
-//! That keeps a program from using the token unawares, and from printing it into a log that others read. It is no wall: whoever may
-//! hand in programs is the worker's user, and reads what that user can read.
+//! This keeps a program from using the token by accident, or printing it to a log that others read. It is not a security
+//! boundary: submitted programs run as the worker's user, and can read what that user can.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::process::Command;
 
-/// Where a process has the token that it shows to nodes, or the name of its file.
+/// The variables that hold the access token or the name of its file.
 const TOKEN: [&str; 2] = ["FLOTILLA_TOKEN", "FLOTILLA_TOKEN_FILE"];
 
-/// See the module.
+/// The environment variables that a worker gives to programs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Environment {
-    /// How programs' variables differ from the worker's own; `None` where they have none of that name.
+    /// Overrides of the worker's own variables; `None` removes a variable.
     variables: BTreeMap<OsString, Option<OsString>>,
 }
 
@@ -25,17 +25,17 @@ impl Default for Environment {
 }
 
 impl Environment {
-    /// Has programs find `value` in the variable `name`.
+    /// Sets the variable `name` to `value`.
     pub fn set(&mut self, name: impl Into<OsString>, value: impl Into<OsString>) {
         self.variables.insert(name.into(), Some(value.into()));
     }
 
-    /// Has programs find in the variable `name` what the worker has there, whatever it is.
+    /// Passes on the worker's own value of `name`.
     pub fn share(&mut self, name: impl Into<OsString>) {
         self.variables.remove(&name.into());
     }
 
-    /// Has a program that is to be started find all that.
+    /// Applies the overrides to a command.
     pub fn surround(&self, program: &mut Command) {
         for (name, value) in &self.variables {
             match value {
@@ -50,7 +50,7 @@ impl Environment {
 mod tests {
     use super::*;
 
-    /// Programs have the worker's token only where its operator says so, or another one instead.
+    /// Programs get a token only if the operator passes one on.
     #[test]
     fn tokens_are_shared_on_purpose() {
         let differs = |environment: &Environment| {

@@ -3,7 +3,7 @@
 
 use client::{Client, Error, Expect, Transaction, Value, Version};
 
-/// A key as a decision found it.
+/// A condition that a key is unchanged since it was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
     space: String,
@@ -22,7 +22,7 @@ impl Fence {
         client.transaction().space(&self.space).when(&self.key, self.expect).space(space)
     }
 
-    /// Tells whether the fence still holds, for example after a transaction with further conditions did not commit.
+    /// Checks whether the fence still holds, for example after a transaction with further conditions did not commit.
     ///
     /// # Errors
     /// [`Error::VersionMismatch`] if the key has changed; otherwise as any read.

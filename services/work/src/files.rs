@@ -1,13 +1,13 @@
-//! Files that go along with orders: each kept once by its digest, in pieces over all shards, as long as a job needs it.
+//! Files uploaded for tasks. Each is stored once by its digest, in chunks across all shards, while a job needs it.
 //!
 //! | Key | Holds |
 //! |---|---|
-//! | `sent/{DIGEST}` | how long the file is, where its pieces are, and when it was sent or needed last |
+//! | `sent/{DIGEST}` | how long the file is, where its chunks are, and when it was sent or needed last |
 //! | `uses/{DIGEST}/KEY` | that it is needed as long as that key is there: a job's, or a holder's |
-//! | `files/DIGEST/LIFE/PIECE` | a piece |
+//! | `files/DIGEST/LIFE/PIECE` | a chunk |
 //!
-//! A file that was removed and sent again has another life, so that whoever removes the pieces of the first one never takes those of
-//! the second.
+//! A file that is removed and uploaded again gets a new generation (`LIFE`), so deleting the old chunks never touches the
+//! new ones.
 
 use crate::names;
 use crate::order::{Order, Sent};
@@ -18,21 +18,21 @@ use service_recipes::{bad_request, from_json, to_hex, to_json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 
-/// The longest file, in bytes: nodes keep it in memory.
+/// The maximum file size, in bytes: nodes keep files in memory.
 pub(crate) const FILE_BYTES_MAX: usize = 64 << 20;
 
-/// The length of a piece, unless the cluster takes no such values.
+/// The chunk size, unless the cluster's value limit is lower.
 const PIECE_BYTES: usize = 512 << 10;
 
-/// So many pieces are on their way at once.
+/// The number of chunks in flight at once.
 const PIECES_AT_ONCE: usize = 4;
 
-/// How long a file stays that no job needs yet: its sender is about to hand something in.
+/// The grace period of a file that no job needs yet: its uploader is about to submit a task.
 const PATIENCE_MS: u64 = 600_000;
 
 pub(crate) const SENT: &str = "sent/";
 
-/// What `sent/` holds.
+/// A file's metadata, stored under `sent/`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Head {
     bytes: u64,
@@ -42,7 +42,7 @@ struct Head {
     /// The same in cluster time; older releases do not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cluster_ms: Option<u64>,
-    /// In which life the pieces are; `None` until all of them are there, which are then in that of the head's own revision.
+    /// The chunks' generation; `None` during the upload, when the generation is this record's own revision.
     life: Option<u64>,
 }
 
@@ -69,7 +69,7 @@ fn uses(digest: &str) -> String {
     format!("uses/{{{digest}}}/")
 }
 
-/// What says that a file is needed as long as the key `of` is there.
+/// The key that marks a file as needed while the key `of` exists.
 pub(crate) fn use_key(digest: &str, of: &str) -> String {
     format!("{}{of}", uses(digest))
 }
@@ -78,7 +78,7 @@ fn digest_of(bytes: &[u8]) -> String {
     to_hex(&Sha256::digest(bytes))
 }
 
-/// Has the cluster keep a file, unless it does already.
+/// Uploads a file, unless the cluster already has it.
 pub(crate) async fn send(
     client: &Client,
     name: &str,
@@ -99,7 +99,7 @@ pub(crate) async fn send(
     loop {
         let found = client.get(&key).await?;
         let head = found.as_ref().and_then(|found| from_json::<Head>(&found.bytes));
-        // Whoever has begun to send the same writes the same pieces: the first who has all there says so.
+        // Concurrent uploads of the same file write the same chunks; the first to finish marks it complete.
         let (begun, expect, life) = match (found, head) {
             (Some(found), Some(head)) if head.life.is_none() && head.pieces == pieces.len() => {
                 (head, Value::unchanged(Some(&found)), found.revision.0)
@@ -134,7 +134,7 @@ pub(crate) async fn send(
     }
 }
 
-/// Has the files of orders stay as long as their job is there.
+/// Retains the tasks' files while their job exists.
 pub(crate) async fn need(client: &Client, orders: &[Order]) -> Result<(), Error> {
     let needed: BTreeSet<(&str, String)> = orders
         .iter()
@@ -146,7 +146,7 @@ pub(crate) async fn need(client: &Client, orders: &[Order]) -> Result<(), Error>
     Ok(())
 }
 
-/// Has a file stay as long as the key `of` is there.
+/// Retains a file while the key `of` exists.
 pub(crate) async fn stay(client: &Client, digest: &str, of: &str) -> Result<(), Error> {
     let (key, own) = (head_key(digest), use_key(digest, of));
     loop {
@@ -155,7 +155,7 @@ pub(crate) async fn stay(client: &Client, digest: &str, of: &str) -> Result<(), 
         let Some(head) = head.filter(|head| head.life.is_some()) else {
             return Err(bad_request(format!("file was not sent, or is gone since: {digest}")));
         };
-        // Whoever is about to remove the file notices that it has changed.
+        // Rewrite the metadata, so that a concurrent removal fails its condition.
         let head = to_json(&Head::new(head.bytes, head.pieces, head.life, client.fresh_time().await?));
         let unchanged = client.transaction().when(&key, Value::unchanged(found.as_ref()));
         match unchanged.put(&key, head).put(&own, "").commit().await {
@@ -166,7 +166,7 @@ pub(crate) async fn stay(client: &Client, digest: &str, of: &str) -> Result<(), 
     }
 }
 
-/// Reads a file; `None` where it is not there any more.
+/// Downloads a file; `None` if it no longer exists.
 pub(crate) async fn fetch(client: &Client, digest: &str) -> Result<Option<Vec<u8>>, Error> {
     let found = client.get(head_key(digest)).await?;
     let head = found.and_then(|found| from_json::<Head>(&found.bytes));
@@ -205,7 +205,7 @@ pub(crate) async fn sweep(client: &Client) -> Result<(), Error> {
         let unchanged = Expect::Exactly { version: found.version, revision: found.revision };
         match client.delete_if(&key, unchanged).await {
             Ok(_) => {}
-            // Somebody needs it since.
+            // A job has referenced it meanwhile.
             Err(Error::VersionMismatch { .. } | Error::NotFound) => continue,
             Err(error) => return Err(error),
         }
@@ -221,7 +221,7 @@ pub(crate) async fn sweep(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether somebody who is still there needs the file; uses by others are removed.
+/// Whether an existing job or holder references the file. Deletes stale references.
 async fn is_needed(client: &Client, digest: &str) -> Result<bool, Error> {
     let uses = uses(digest);
     let mut is_needed = false;
@@ -233,7 +233,7 @@ async fn is_needed(client: &Client, digest: &str) -> Result<bool, Error> {
         let unchanged = Expect::Exactly { version: used.version, revision: used.revision };
         match client.delete_if(&used.key, unchanged).await {
             Ok(_) | Err(Error::NotFound) => {}
-            // It is handed in again at this moment.
+            // The job is being resubmitted concurrently.
             Err(Error::VersionMismatch { .. }) => is_needed = true,
             Err(error) => return Err(error),
         }
@@ -245,7 +245,7 @@ async fn is_needed(client: &Client, digest: &str) -> Result<bool, Error> {
 mod tests {
     use super::*;
 
-    /// A file is known by what the whole world calls its SHA-256.
+    /// A file's digest is its standard SHA-256.
     #[test]
     fn digests_are_those_of_others() {
         assert_eq!(digest_of(b"abc"), "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");

@@ -1,8 +1,7 @@
-//! A job's tasks in memory: as a list tells of them, or as they change while somebody waits for that.
+//! An in-memory view of a job's tasks, built from a scan and kept current by a watch.
 //!
-//! Who waits is told from a copy that one task for each job keeps up to date by a watch, so that thousands of tasks are not read
-//! anew whenever one has changed. The copy lags behind a list by as long as news takes: nobody is told from one that has not heard
-//! of what they have seen.
+//! Waiters read a cache that one background task per job updates, so that thousands of tasks are not read again on every
+//! change. The cache lags by the watch's latency, so it is used only once it has caught up with what the waiter has seen.
 
 use crate::names::{self, Part};
 use crate::order::Known;
@@ -19,27 +18,27 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
-/// The pause after a failure, and between looks for a space that is not there yet.
+/// The delay after a failure, and between checks for a space that does not exist yet.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// How long a job goes on being followed for nobody: who waits for a change waits for the next one, too.
+/// How long a job stays cached without waiters: a waiter usually comes back for the next change.
 const LINGER: Duration = Duration::from_secs(2);
 
-/// Changes come in crowds: so long they are gathered for each task of the job, all of which are told then.
+/// Changes arrive in bursts. They are batched for this long per task of the job, because every reply lists all tasks.
 const GATHERING_TIME: Duration = Duration::from_micros(20);
 
-/// How long a copy may be behind what somebody has seen; then a list is asked.
+/// How long the cache may lag behind what a waiter has seen before a scan is used instead.
 const LAG_MAX: Duration = Duration::from_secs(1);
 
 /// The tasks of one job.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Tasks {
     tasks: BTreeMap<String, Parts>,
-    /// Everything up to this revision of the job's shard is in here.
+    /// The view includes all changes up to this revision of the job's shard.
     revision: u64,
 }
 
-/// What is known of a task, each with the revision at which it was so.
+/// A task's keys, each with its revision.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Parts {
     record: Option<(u64, Record)>,
@@ -87,7 +86,7 @@ impl Parts {
 }
 
 impl Tasks {
-    /// What a list of all keys below [`names::states`] tells.
+    /// Builds the view from a scan of [`names::states`].
     pub(crate) fn listed(job: &str, found: &[Found]) -> Self {
         let mut tasks = Self::default();
         for Found { key, value, revision, .. } in found {
@@ -103,7 +102,7 @@ impl Tasks {
         }
     }
 
-    /// Takes changes in. A list may have been ahead of those that are told after it.
+    /// Applies changes, except those that the scan already included.
     fn learn(&mut self, job: &str, changes: &[Change]) {
         for Change { kind, key, revision, value, .. } in changes {
             let Some((part, name)) = part_of(job, key) else { continue };
@@ -113,7 +112,7 @@ impl Tasks {
             }
             match (kind, value) {
                 (ChangeKind::Put, Some(value)) => self.put(job, key, revision.0, value),
-                // Replaced since, which is told as well.
+                // Overwritten since; that change follows.
                 (ChangeKind::Put, None) => {}
                 (ChangeKind::Delete, _) => {
                     self.revision = self.revision.max(revision.0);
@@ -128,7 +127,7 @@ impl Tasks {
         }
     }
 
-    /// All of them, by their names.
+    /// All tasks, sorted by name.
     pub(crate) fn known(&self) -> Vec<Known> {
         self.tasks.values().filter_map(Parts::known).collect()
     }
@@ -143,10 +142,10 @@ pub(crate) async fn list(client: &Client, job: &str) -> Result<Tasks, Error> {
     Ok(Tasks::listed(job, &scan_prefix(client, &names::states(job)).await?))
 }
 
-/// What is heard of a job: nothing at first, and an error once it cannot be followed any more.
+/// A job's cached tasks: `None` at first, and an error once the watch has failed permanently.
 type Heard = Result<Option<Tasks>, Error>;
 
-/// The jobs for whose changes somebody waits. Clones are the same; with the last one, all are left.
+/// The caches of the jobs that have waiters. Clones share them; dropping the last clone stops all watches.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Following(Arc<Mutex<BTreeMap<String, Followed>>>);
 
@@ -163,7 +162,7 @@ impl Drop for Followed {
 }
 
 impl Following {
-    /// The tasks of a job once they differ from those that were `seen`.
+    /// Returns a job's tasks once they differ from `seen`.
     pub(crate) async fn changed(
         &self,
         client: &Client,
@@ -184,9 +183,9 @@ impl Following {
             }
             match timeout(patience, heard.changed()).await {
                 Ok(Ok(())) => sleep(GATHERING_TIME * u32::try_from(count).unwrap_or(u32::MAX)).await,
-                // Where nobody waited for long, it is followed anew.
+                // The watch stopped for lack of waiters; restart it.
                 Ok(Err(_)) => heard = self.follow(client, job),
-                // All that was seen may be gone, of which nothing is heard.
+                // The tasks may have been deleted, in which case the cache never reaches their revision.
                 Err(_) => {
                     let known = list(client, job).await?.known();
                     if known != seen {
@@ -217,7 +216,7 @@ impl Following {
     }
 }
 
-/// Resolves once nobody has listened for a while.
+/// Resolves once the cache has had no receivers for a while.
 async fn unheard(tell: &watch::Sender<Heard>) {
     let mut looks = 0;
     while looks < 2 {
@@ -226,7 +225,7 @@ async fn unheard(tell: &watch::Sender<Heard>) {
     }
 }
 
-/// Keeps what is heard up to date, until something is wrong with that.
+/// Keeps the cache current until a permanent error occurs.
 async fn follow(client: &Client, job: &str, tell: &watch::Sender<Heard>) -> Error {
     loop {
         let Err(error) = follow_once(client, job, tell).await;
@@ -238,7 +237,9 @@ async fn follow(client: &Client, job: &str, tell: &watch::Sender<Heard>) -> Erro
                     is_news
                 });
             }
-            error if error.retryable() => tracing::debug!(job, %error, "a job's changes are not heard of"),
+            error if error.retryable() => {
+                tracing::debug!(job, %error, "cannot watch a job's tasks; retrying")
+            }
             error => return error,
         }
         sleep(PAUSE).await;
@@ -250,7 +251,7 @@ async fn follow_once(client: &Client, job: &str, tell: &watch::Sender<Heard>) ->
     let mut is_listed = false;
     loop {
         if !is_listed {
-            // What changes from the watch's beginning on is told by it.
+            // The watch reports all changes since it was opened.
             let tasks = list(client, job).await?;
             drop(tell.send_replace(Ok(Some(tasks))));
         }
@@ -286,7 +287,7 @@ mod tests {
         }
     }
 
-    /// Key by key, a task's life is told without a step back, and what a list was ahead of is no news.
+    /// A task's state never regresses as its keys change, and changes that a scan included are ignored.
     #[test]
     fn a_life_is_told() {
         let place = Place::new("a", "b");

@@ -1,4 +1,4 @@
-//! What a worker can do.
+//! The interface by which workers execute tasks.
 
 use crate::turn::Turn;
 use client::{Code, Error};
@@ -9,35 +9,36 @@ use std::sync::Arc;
 /// Where a worker serves its files to other workers by default: only workers on the same machine reach it.
 pub const LOOPBACK: &str = "127.0.0.1:0";
 
-/// The [extension](service_host::Service::extension) by which a service adds kinds of tasks to every worker. It makes the hands
-/// of one worker, which other workers reach at the given address.
+/// The [extension](service_host::Service::extension) by which a service adds kinds of tasks to every worker. It creates the
+/// executors of one worker, which other workers reach at the given address.
 pub type HandFactory = fn(&str) -> Vec<Arc<dyn Hand>>;
 
-/// Does tasks of one kind.
+/// Executes tasks of one kind.
 pub trait Hand: Send + Sync + 'static {
-    /// The kind, as orders name it.
+    /// The kind, as named in task specifications.
     fn kind(&self) -> &'static str;
 
-    /// Whether attempts need a folder, and the files of their orders in it. A worker none of whose hands does makes none.
+    /// Whether attempts need a folder with their task's files. A worker creates no folders if none of its executors needs
+    /// one.
     fn needs_folder(&self) -> bool {
         true
     }
 
-    /// Makes one attempt at a task; what it returns is the task's result. Once [`Turn::over`] has resolved it has a moment to end
-    /// what it has started, and is dropped then.
+    /// Runs one attempt and returns the task's result. After [`Turn::over`] resolves, the future has a short grace period to
+    /// stop its work, and is then dropped.
     fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>>;
 }
 
-/// Why an attempt failed, for people, and whether another one may help.
+/// Why an attempt failed, and whether a retry may help.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// Another attempt may do better.
+    /// A retry may succeed.
     Again(String),
     /// It would fail again.
     Never(String),
 }
 
-/// Whether the cluster will refuse the same request again, until an operator changes a token or a limit.
+/// Whether the cluster will reject the same request again, until an operator changes a token or a limit.
 pub fn is_permanent(error: &Error) -> bool {
     matches!(
         error,
@@ -70,7 +71,7 @@ impl From<std::io::Error> for Trouble {
 mod tests {
     use super::*;
 
-    /// A request that the cluster will always refuse fails the task at once, and one that it may accept later does not.
+    /// A permanent rejection fails the task at once; a transient one does not.
     #[test]
     fn permanent_rejections_are_not_retried() {
         let trouble = |code| Trouble::from(Error::Rejected { code, message: "the reason".to_owned() });

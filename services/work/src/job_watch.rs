@@ -35,7 +35,7 @@ impl JobWatch {
         JobSubscription { watch: self.clone(), job: job.to_owned(), changes }
     }
 
-    /// Watches the jobs whose names begin with `prefix`, until the cluster refuses that.
+    /// Watches the jobs whose names begin with `prefix`, until a permanent error occurs.
     pub async fn follow(&self, client: &Client, prefix: &str) -> Error {
         let space = client.space(SPACE);
         loop {

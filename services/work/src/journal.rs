@@ -1,7 +1,8 @@
-//! An attempt's output on its way from the worker to the cluster: cut into [pieces](crate::piece), of which the newest are kept.
+//! Buffers an attempt's output on its way to the cluster, in [chunks](crate::piece) of which the newest are kept.
 //!
-//! A piece never changes once it is sealed, so a write may be repeated. Pieces are written in order, and old ones are deleted only after
-//! their successors are stored: whenever the worker dies, a reader can tell how much is missing. The journal never blocks the program.
+//! A sealed chunk never changes, so a write may be repeated. Chunks are written in order, and old ones are deleted only
+//! after their successors are stored: whenever the worker dies, a reader can tell how much is missing. The buffer never
+//! blocks the program.
 
 use crate::names::{self, Place};
 use crate::piece::{ENTRY_OVERHEAD_BYTES_MAX, Encoder, OutputFragment, OutputSize, Stream};
@@ -10,16 +11,17 @@ use client::Transaction;
 use std::collections::VecDeque;
 use std::mem::take;
 
-/// How much of an attempt's output is kept, both streams together: the newest pieces that hold at least this many bytes.
+/// How much of an attempt's output is kept, both streams together: the newest chunks that hold at least this many bytes.
 pub(crate) const OUTPUT_BYTES_MAX: u64 = 2 << 20;
 
-/// The most that these pieces take with their headers and keys. Only very short lines that are printed one at a time reach it.
+/// The size limit of these chunks with their headers and keys. Only very short lines that are printed one at a time reach
+/// it.
 const STORED_BYTES_MAX: u64 = 16 << 20;
 
-/// What a piece's key counts towards [`STORED_BYTES_MAX`].
+/// What a chunk's key counts towards [`STORED_BYTES_MAX`].
 const KEY_BYTES: u64 = 64;
 
-/// The longest piece, where the cluster's value limit allows it.
+/// The maximum chunk size, if the cluster's value limit allows it.
 const PIECE_BYTES_MAX: usize = 256 << 10;
 
 /// A longer line takes several entries.
@@ -28,7 +30,7 @@ const ENTRY_BYTES_MAX: usize = 16 << 10;
 /// The most keys that one write changes.
 const WRITE_KEYS_MAX: usize = 64;
 
-/// See the module.
+/// The worker's buffer for one attempt's log.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     piece_bytes_max: usize,
@@ -37,13 +39,13 @@ pub(crate) struct Journal {
     /// How many entries there are, and the output in them.
     entries: u64,
     totals: OutputSize,
-    /// The piece that is being filled, and the number of entries that precede it.
+    /// The chunk that is being filled, and the number of entries that precede it.
     open: Encoder,
     sealed_entries: u64,
-    /// The sealed pieces that are kept, oldest first, and the sum of their `stored_bytes`.
+    /// The sealed chunks that are kept, oldest first, and the sum of their `stored_bytes`.
     pieces: VecDeque<SealedPiece>,
     stored_bytes: u64,
-    /// Pieces that went into the outbox and are no longer kept.
+    /// Chunks that went into the outbox and are no longer kept.
     obsolete: Vec<u64>,
     /// Writes that the cluster has not confirmed, in order.
     outbox: VecDeque<LogWrite>,
@@ -60,14 +62,14 @@ struct Tail {
 #[derive(Debug)]
 struct SealedPiece {
     first_entry: u64,
-    /// The output that precedes the next piece.
+    /// The output that precedes the next chunk.
     end_bytes: u64,
     stored_bytes: u64,
     /// `None` once it has gone into the outbox.
     value: Option<Bytes>,
 }
 
-/// Changes to a log that fit one transaction. Pieces are named by their first entry.
+/// Changes to a log that fit one transaction. Chunks are named by their first entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogWrite {
     pub(crate) puts: Vec<(u64, Bytes)>,
@@ -75,7 +77,8 @@ pub(crate) struct LogWrite {
 }
 
 impl Journal {
-    /// An empty journal for a cluster with this value limit. A piece takes half of it: the last shares a batch with the task's record.
+    /// An empty buffer for a cluster with this value limit. A chunk takes half of it: the last shares a batch with the
+    /// task's record.
     pub(crate) fn new(value_bytes_max: usize) -> Self {
         let piece_bytes_max = (value_bytes_max / 2).clamp(2 * ENTRY_OVERHEAD_BYTES_MAX, PIECE_BYTES_MAX);
         Self { piece_bytes_max, ..Self::default() }
@@ -149,7 +152,7 @@ impl Journal {
         }
     }
 
-    /// Ends the open piece, and drops the pieces that it makes too old.
+    /// Seals the open chunk, and drops the chunks that exceed the limits.
     fn seal(&mut self) {
         let value = take(&mut self.open).value;
         if value.is_empty() {

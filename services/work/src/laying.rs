@@ -1,6 +1,7 @@
-//! A worker's folder: one for each attempt, with the files that its order names, and a copy of each file that was needed lately.
+//! A worker's folder: a subfolder for each attempt with its task's files, and a cache of recently used files.
 //!
-//! A worker that was killed leaves its folder behind. The next one that works beside it removes it: whoever lives has a lock in theirs.
+//! A killed worker leaves its folder behind. The next worker that starts beside it removes it; live workers hold a lock in
+//! theirs.
 
 use crate::files;
 use crate::hand::Trouble;
@@ -17,16 +18,16 @@ use tokio::fs;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
-/// What begins the name of a worker's own folder.
+/// The prefix of a worker folder's name.
 const PREFIX: &str = ".flotilla-worker-";
 
-/// The file in it that is locked as long as the worker lives.
+/// The file in it that the worker keeps locked while it runs.
 const LOCK: &str = "flotilla.lock";
 
-/// How much of files is kept for the next attempt, in bytes.
+/// The size limit of the file cache, in bytes.
 const SHELF_BYTES_MAX: u64 = 1 << 30;
 
-/// See the module. Dropped, it removes the folder.
+/// A worker's folder, which is removed on drop.
 #[derive(Debug)]
 pub(crate) struct Workshop {
     folder: TempDir,
@@ -34,11 +35,11 @@ pub(crate) struct Workshop {
     _lock: File,
 }
 
-/// An attempt's folder. Dropped, it is removed.
+/// An attempt's folder, which is removed on drop.
 #[derive(Debug)]
 pub(crate) struct Room(TempDir);
 
-/// Files as they came, by their digests.
+/// A cache of downloaded files, by digest.
 #[derive(Debug)]
 pub(crate) struct Shelf {
     folder: PathBuf,
@@ -47,10 +48,10 @@ pub(crate) struct Shelf {
 }
 
 impl Workshop {
-    /// Makes a worker's folder in `among`.
+    /// Creates a worker's folder in `among`.
     pub(crate) fn open(among: &Path) -> io::Result<Self> {
         std::fs::create_dir_all(among)?;
-        // One at a time: a folder that has no lock yet is not to be taken for one that was left behind.
+        // Serialise workers' starts, so that a folder that has no lock yet is not mistaken for an abandoned one.
         let door = File::create(among.join(format!("{PREFIX}door")))?;
         door.lock()?;
         sweep(among);
@@ -71,7 +72,7 @@ impl Workshop {
     }
 }
 
-/// Removes what workers have left that live no more.
+/// Removes the folders of dead workers.
 fn sweep(among: &Path) {
     let Ok(found) = std::fs::read_dir(among) else { return };
     for folder in found.filter_map(Result::ok).map(|entry| entry.path()) {
@@ -93,7 +94,7 @@ impl Room {
         self.0.path()
     }
 
-    /// Removes it with all that is in it.
+    /// Removes the folder with its contents.
     pub(crate) async fn clear(self) {
         let path = self.0.path().to_owned();
         match spawn_blocking(move || self.0.close()).await {
@@ -104,7 +105,7 @@ impl Room {
 }
 
 impl Shelf {
-    /// Lays a file into an attempt's folder: a copy, since programs may change what is theirs.
+    /// Copies a file into an attempt's folder; a copy, because programs may modify their files.
     pub(crate) async fn lay(&self, client: &Client, file: &Sent, into: &Path) -> Result<(), Trouble> {
         let Sent { name, digest, is_executable, .. } = file;
         file.check().map_err(|error| Trouble::Never(error.to_string()))?;
@@ -134,7 +135,7 @@ impl Shelf {
 mod tests {
     use super::*;
 
-    /// A worker's folder goes with it, or with the next worker where it could not; those of the living stay.
+    /// A worker's folder is removed on exit, or by the next worker after a crash; live workers' folders stay.
     #[test]
     fn folders_of_the_dead_go() {
         let among = tempfile::tempdir().unwrap();

@@ -1,22 +1,22 @@
-//! Tasks that workers do: claimed by one at a time, done again when a worker is lost.
+//! A task queue for workers: one worker claims a task at a time, and another retries it if that worker is lost.
 //!
 //! # The problem
-//! Programs are to run on whichever machine has time for them, each once as far as anybody can see, although workers die, are cut
-//! off, or are paused and wake up in the belief that a task is still theirs.
+//! Programs must run on whichever machine has capacity, and take effect once in the cluster, even though workers die, are
+//! partitioned, or wake from a pause and assume that they still hold a task.
 //!
 //! # Vocabulary
-//! A **task** is an [`Order`] and what has become of it; a **job** is all tasks that were handed in under one name. A **worker** is a
-//! process with **hands**, one for each kind of task that it can do, and **slots**, one for each that it does at the same time. An
-//! **attempt** is one worker's turn at a task; its **claim** is a key that goes with the worker's lease.
+//! A **task** is an [`Order`] and its state; a **job** is all tasks that were submitted under one name. A **worker** is a
+//! process with **executors**, one for each kind of task that it runs, and **slots**, one for each concurrent task. An
+//! **attempt** is one execution of a task; its **claim** is a key attached to the worker's lease.
 //!
 //! # How a task gets done
 //! ```text
-//!   hand in ──▶ record, open ──▶ all workers hear of it ──▶ one claims it ──▶ hand works ──▶ record with the result
+//!   submit  ──▶ record, open ──▶ all workers receive it ──▶ one claims it ──▶  executor  ──▶ record with the result
 //!                  ▲                                            │ lease ends: claim gone        │ failed: a pause,
 //!                  └────────────────────────────────────────────┴──────────────────────────────┘ until attempts are used up
 //! ```
-//! Every arrow is one transaction in the job's shard, and what a worker writes about a task rests on its claim: once that is gone,
-//! nothing that it still sends takes effect. [`Turn::transaction`] lends the same condition to whatever else an attempt writes.
+//! Every arrow is one transaction in the job's shard. A worker's writes for a task are conditional on its claim, so none
+//! takes effect once the claim is gone. [`Turn::transaction`] applies the same condition to an attempt's other writes.
 //!
 //! # Example
 //! ```no_run
@@ -35,8 +35,8 @@
 //! ```
 //!
 //! # What is missing
-//! - A worker that is ended by SIGKILL leaves its programs running. They lose their tasks with its lease.
-//! - Tasks do not wait for others: whoever hands them in does.
+//! - A worker that is killed by SIGKILL leaves its programs running. They lose their tasks when its lease expires.
+//! - Tasks have no dependencies: the submitter must wait between them.
 
 mod attempt;
 mod claim;
@@ -94,5 +94,5 @@ pub use turn::{Cause, Turn};
 pub use workdir::WORKDIR_VARIABLE;
 pub use worker::{Worker, WorkerConfig};
 
-/// The space in which tasks are, which is also the service's name.
+/// The space that stores tasks, which is also the service's name.
 pub const SPACE: &str = "work";

@@ -1,37 +1,37 @@
-//! Where what belongs to a task is kept. All keys of a job are in one shard, which its name in braces says.
+//! The key layout of tasks. All keys of a job are in one shard, which the job's name in braces selects.
 //!
-//! | Key | Is there | Holds |
+//! | Key | Exists | Holds |
 //! |---|---|---|
-//! | `jobs/{job}` | from the first order on | when that was |
+//! | `jobs/{job}` | from the first task on | its submission time |
 //! | `states/{job}/begun/NAME` | from the first attempt on | the last attempt |
-//! | `states/{job}/progress/NAME` | while an attempt tells of itself | what it told |
-//! | `states/{job}/record/NAME` | always | the order, and how it ended |
+//! | `states/{job}/progress/NAME` | once an attempt reports progress | its progress |
+//! | `states/{job}/record/NAME` | always | the specification and the outcome |
 //! | `states/{job}/running/NAME` | while a worker's lease lives | the claim, on which rests what the worker writes; another version of it once the task is called off, until that worker has ended what it had begun |
 //! | `queue/{job}/open/NAME` | until the task is over | what workers need to know to choose it |
 //! | `queue/{job}/taken/NAME` | as long as the claim, and while the task pauses | nothing |
-//! | `holders/{name}` | as long as somebody needs files without a job | nothing |
-//! | `logs/{job}/NAME/ATTEMPT/LINE` | until the job is forgotten | a [piece](crate::piece) of output, from that entry on |
+//! | `holders/{name}` | as long as a holder needs files without a job | nothing |
+//! | `logs/{job}/NAME/ATTEMPT/LINE` | until the job is forgotten | a [chunk](crate::piece) of output, from that entry on |
 //!
-//! What begins with `tasks/` is the service host's. Workers hear of `queue/` alone, and who waits for a job of `states/{job}/`. Changes of one transaction are told in the order of the
-//! keys' names or in that in which they were asked for: in both, a task is over before its claim is gone.
+//! Keys under `tasks/` belong to the service host. Workers watch only `queue/`, and a job's waiters watch `states/{job}/`. A
+//! watch reports a transaction's changes in key order or in request order; in both, a task ends before its claim is deleted.
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
-/// Names may hold slashes, which end a part of a key.
+/// Names may contain slashes, which separate the parts of a key.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'/').add(b'%');
 
 pub(crate) const JOBS: &str = "jobs/";
 pub(crate) const QUEUE: &str = "queue/";
 pub(crate) const WORKERS: &str = "workers/";
 
-/// A task's place.
+/// Identifies a task, and builds its keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Place {
     pub(crate) job: String,
     pub(crate) name: String,
 }
 
-/// What is told of a task beside its order.
+/// The kinds of keys that hold a task's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
     Begun,
@@ -53,7 +53,7 @@ impl Part {
     }
 }
 
-/// That somebody who is no job needs files.
+/// The key of a holder, which retains files without a job.
 pub(crate) fn holder(name: &str) -> String {
     format!("holders/{{{name}}}")
 }
@@ -68,7 +68,7 @@ pub(crate) fn job_of(key: &[u8]) -> Option<String> {
     Some(key.strip_prefix(JOBS)?.strip_prefix('{')?.strip_suffix('}')?.to_owned())
 }
 
-/// What begins all that is told of a job's tasks.
+/// The prefix of the state keys of a job's tasks.
 pub(crate) fn states(job: &str) -> String {
     format!("states/{{{job}}}/")
 }
@@ -84,21 +84,21 @@ pub(crate) fn job_and_part(key: &[u8]) -> Option<(&str, Part)> {
     Some((job, part_of(rest.as_bytes())?.0))
 }
 
-/// What begins keys of a job, all but [`job`] itself, in the order in which they are removed: then nobody claims a task any more, what
-/// is still sent by workers takes no effect, and nothing comes to be that was removed already.
+/// The prefixes of all of a job's keys except [`job`] itself, in deletion order. This order first stops new claims, then
+/// fences off workers' writes, so that no deleted key is created again.
 pub(crate) fn all(job: &str) -> [String; 4] {
     let (states, running) = (states(job), Part::Running.word());
     [format!("{QUEUE}{{{job}}}/"), format!("{states}{running}/"), states, format!("logs/{{{job}}}/")]
 }
 
-/// The part and the name that a key below [`states`] stands for, without what begins it.
+/// Parses the kind and task name of a key below [`states`], given without that prefix.
 pub(crate) fn part_of(rest: &[u8]) -> Option<(Part, String)> {
     let (word, name) = str::from_utf8(rest).ok()?.split_once('/')?;
     let part = Part::ALL.into_iter().find(|part| part.word() == word)?;
     Some((part, decoded(name)?))
 }
 
-/// The task that a key below [`QUEUE`] stands for, and whether the key says that it is taken.
+/// Parses a key below [`QUEUE`] into its task, and whether it is the `taken` key.
 pub(crate) fn queued(key: &[u8]) -> Option<(Place, bool)> {
     let rest = str::from_utf8(key).ok()?.strip_prefix(QUEUE)?.strip_prefix('{')?;
     let (job, rest) = rest.split_once("}/")?;
@@ -131,18 +131,18 @@ impl Place {
         format!("{QUEUE}{{{}}}/taken/{}", self.job, encoded(&self.name))
     }
 
-    /// What begins the keys of all attempts' logs.
+    /// The prefix of all attempts' logs.
     pub(crate) fn logs(&self) -> String {
         format!("logs/{{{}}}/{}/", self.job, encoded(&self.name))
     }
 
-    /// What begins the keys of an attempt's log; the number of a piece's first line follows, see [`piece`].
+    /// The prefix of an attempt's log; the number of a chunk's first line follows, see [`piece`].
     pub(crate) fn log(&self, attempt: u32) -> String {
         format!("{}{attempt:04}/", self.logs())
     }
 }
 
-/// The end of the key of a piece of a log that begins with this line.
+/// The key suffix of the log chunk that starts with this line.
 pub(crate) fn piece(line: u64) -> String {
     format!("{line:012}")
 }
@@ -151,7 +151,7 @@ pub(crate) fn piece(line: u64) -> String {
 mod tests {
     use super::*;
 
-    /// Whatever the names hold, keys lead back to them, and one task's log is never a part of another's.
+    /// Keys parse back to any names, and one task's log prefix never covers another's.
     #[test]
     fn keys_lead_back() {
         let place = Place::new("a/b c", "x/0001/ü%2F");
@@ -167,7 +167,7 @@ mod tests {
         assert_eq!((queued(b"queue/x"), part_of(b"other/a"), job_of(b"jobs/a")), (None, None, None));
     }
 
-    /// Who hears of the end of a task key by key never sees it without its worker and not over.
+    /// A watcher that applies changes key by key never sees a finishing task as unclaimed and unfinished.
     #[test]
     fn tasks_are_over_before_their_claims_are_gone() {
         let place = Place::new("a", "b");

@@ -1,4 +1,4 @@
-//! What is asked of workers, and what is known of it.
+//! A task's specification and its status.
 
 use client::Error;
 use schemars::JsonSchema;
@@ -7,47 +7,47 @@ use serde_json::Value;
 use service_recipes::bad_request;
 use std::path::{Component, Path};
 
-/// The longest name of a job or a task, in bytes.
+/// The maximum length of a job's or task's name, in bytes.
 const NAME_BYTES_MAX: usize = 256;
 
-/// The longest order, in bytes as JSON: all workers' claims read it.
+/// The maximum size of a specification as JSON, in bytes: every claim reads it.
 const ORDER_BYTES_MAX: usize = 256 << 10;
 
-/// The most attempts at one task.
+/// The maximum number of attempts at one task.
 const ATTEMPTS_MAX: u32 = 1_000;
 
-/// How often a task is tried unless its order says otherwise.
+/// The default number of attempts.
 const ATTEMPTS: u32 = 3;
 
-/// Why an attempt failed whose worker's lease ended.
+/// The failure reason of an attempt whose worker's lease expired.
 pub(crate) const WORKER_LOST: &str = "the worker was lost";
 
 /// How the reason starts for an attempt that exceeded its time limit.
 pub(crate) const TIMED_OUT: &str = "timed out: ";
 
-/// A task, known by the job that it belongs to and its own name there. Handing in the same twice is one task.
+/// The specification of a task, identified by its job and its name. Submitting it twice creates one task.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Order {
     /// The job: any text without braces and control characters.
     #[serde(default)]
     pub job: String,
-    /// The task's own name in the job, of the same kind.
+    /// The task's name within the job, with the same rules.
     pub name: String,
-    /// Which [`Hand`](crate::Hand) does it.
+    /// The kind of [`Hand`](crate::Hand) that runs it.
     pub kind: String,
-    /// What it is to do, as that hand reads it.
+    /// The parameters for that executor.
     pub what: Value,
-    /// Files that lie in the attempt's folder when it begins.
+    /// Files to place in the attempt's folder before it starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<Sent>,
-    /// How many attempts may begin, those included whose worker was lost.
+    /// The maximum number of attempts, including those whose worker was lost.
     #[serde(default = "attempts")]
     pub attempts_max: u32,
-    /// How long one attempt may take, in ms.
+    /// The timeout of one attempt, in ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_max_ms: Option<u64>,
-    /// The one worker that may do it, by name.
+    /// The name of the only worker that may run it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on: Option<String>,
 }
@@ -61,45 +61,45 @@ fn attempts() -> u32 {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "File")]
 pub struct Sent {
-    /// Where it lies in the attempt's folder.
+    /// Its path in the attempt's folder.
     pub name: String,
     /// The SHA-256 of its bytes, in hexadecimal.
     pub digest: String,
-    /// Its length.
+    /// Its size in bytes.
     pub bytes: u64,
-    /// Whether it is a program.
+    /// Whether it is executable.
     #[serde(default)]
     pub is_executable: bool,
 }
 
-/// A task as it stands.
+/// A task with its current state.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[schemars(rename = "Task")]
 pub struct Known {
-    /// What was asked.
+    /// Its specification.
     pub order: Order,
-    /// What has become of it.
+    /// Its state.
     #[serde(flatten)]
     pub state: State,
-    /// Whether a worker still has to end what it had begun: the task was called off a moment ago. Nobody else begins it before.
+    /// Whether the task was cancelled and its worker is still stopping it. No other worker starts it until then.
     pub is_ending: bool,
-    /// The number of the last attempt that has begun; 0 before the first.
+    /// The number of the last started attempt; 0 before the first.
     pub attempt: u32,
-    /// What the attempt has told of itself last.
+    /// The attempt's last reported progress.
     pub progress: Value,
-    /// Why the last attempt that failed did.
+    /// The reason of the last failed attempt.
     pub why: Option<String>,
-    /// When it was handed in, in ms since 1970.
+    /// When it was submitted, in ms since 1970.
     pub since_ms: u64,
-    /// When it was over.
+    /// When it ended.
     pub until_ms: Option<u64>,
-    /// The job's shard's revision at the last change that this shows.
+    /// The shard's revision at the last change that this includes.
     #[serde(skip)]
     pub(crate) revision: u64,
     /// See [`attempt_started_ms`](Self::attempt_started_ms).
     #[serde(skip)]
     pub(crate) attempt_started_ms: Option<u64>,
-    /// Whether the task waits because its last attempt lost its worker, which no record says.
+    /// Whether the task waits because its last attempt lost its worker, which no record stores.
     #[serde(skip)]
     pub(crate) is_abandoned: bool,
 }
@@ -129,42 +129,42 @@ impl Known {
     }
 }
 
-/// What has become of a task.
+/// The state of a task.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "state", rename_all = "lowercase")]
 pub enum State {
-    /// No worker has it.
+    /// No worker has claimed it.
     Waiting,
-    /// A worker does it.
+    /// A worker is running it.
     Running {
         /// The worker's name.
         worker: String,
-        /// When this attempt began, in ms since 1970.
+        /// When this attempt started, in ms since 1970.
         #[serde(rename = "running_since_ms")]
         since_ms: u64,
     },
     /// It is done.
     Done {
-        /// What its hand has made of it.
+        /// The executor's result.
         result: Value,
     },
-    /// It will not be tried again.
+    /// It failed and will not be retried.
     Failed {
         /// Why the last attempt failed.
         #[serde(rename = "failure")]
         why: String,
     },
-    /// It was called off.
+    /// It was cancelled.
     Cancelled,
 }
 
 impl State {
-    /// Whether nothing more happens to the task by itself.
+    /// Whether the state is final.
     pub fn is_over(&self) -> bool {
         matches!(self, Self::Done { .. } | Self::Failed { .. } | Self::Cancelled)
     }
 
-    /// One word for it.
+    /// The state's name.
     pub fn word(&self) -> &'static str {
         match self {
             Self::Waiting => "waiting",
@@ -177,7 +177,7 @@ impl State {
 }
 
 impl Order {
-    /// An order that names no files, no time and no worker.
+    /// A task without files, a timeout or a specific worker.
     pub fn new(
         job: impl Into<String>,
         name: impl Into<String>,
@@ -196,7 +196,7 @@ impl Order {
         }
     }
 
-    /// Refuses what no worker could do.
+    /// Validates the specification.
     pub(crate) fn check(&self) -> Result<(), Error> {
         check_name("job", &self.job)?;
         check_name("task", &self.name)?;
@@ -220,7 +220,7 @@ impl Order {
 }
 
 impl Sent {
-    /// Refuses a name that leads out of the attempt's folder, and a digest that is none.
+    /// Rejects a name that escapes the attempt's folder, and an invalid digest.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let is_plain = |part: Component<'_>| matches!(part, Component::Normal(_));
         let (path, name) = (Path::new(&self.name), &self.name);
@@ -229,13 +229,13 @@ impl Sent {
         }
         let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
         if self.digest.len() != 64 || !self.digest.bytes().all(is_digit) {
-            return Err(bad_request(format!("digest is no SHA-256 in hexadecimal: {:?}", self.digest)));
+            return Err(bad_request(format!("digest is not a SHA-256 in hexadecimal: {:?}", self.digest)));
         }
         Ok(())
     }
 }
 
-/// Braces say in which shard a key is, and control characters could not be read by people.
+/// Braces select a key's shard, and control characters are unreadable.
 pub(crate) fn check_name(what: &str, name: &str) -> Result<(), Error> {
     let is_bad = |letter: char| letter.is_control() || matches!(letter, '{' | '}');
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(is_bad) {
@@ -254,7 +254,7 @@ mod tests {
         Sent { name: name.to_owned(), digest: "0".repeat(64), bytes: 0, is_executable: false }
     }
 
-    /// An order is refused where its names could not be kept, or a file would lie outside the attempt's folder.
+    /// A task is rejected if its names are invalid, or a file would be outside the attempt's folder.
     #[test]
     fn bad_orders_are_refused() {
         let good = Order::new("words", "map/1", "program", json!({}));
@@ -277,7 +277,7 @@ mod tests {
         sent("lib/words.py").check().unwrap();
     }
 
-    /// What people send by HTTP needs no more than a name, a kind and what to do.
+    /// A task submitted over HTTP needs only a name, a kind and its parameters.
     #[test]
     fn orders_are_read() {
         let order: Order =

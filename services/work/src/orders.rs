@@ -1,4 +1,4 @@
-//! The handle by which tasks are handed in, looked at and called off.
+//! The client that submits, reads and cancels tasks.
 
 use crate::SPACE;
 use crate::claim::{bury, call_off};
@@ -22,20 +22,20 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// One transaction takes so many tasks, and so many bytes of them.
+/// The limits of one transaction, in tasks and in bytes.
 const TASKS_AT_ONCE: usize = 200;
 const BYTES_AT_ONCE: usize = 512 << 10;
 
-/// So many keys are removed at once.
+/// The number of keys deleted per transaction.
 const KEYS_AT_ONCE: usize = 500;
 
-/// So many tasks are called off side by side.
+/// The number of tasks cancelled concurrently.
 const SIDE_BY_SIDE: usize = 16;
 
-/// The pause after a transaction of which it is not known what became.
+/// The delay after a transaction whose outcome is unknown.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Tasks, as those who need them done see them. Clones are cheap and the same.
+/// A client for the task queue. Clones are cheap and equivalent.
 #[derive(Clone, Debug)]
 pub struct Orders {
     root: Client,
@@ -44,28 +44,28 @@ pub struct Orders {
     fence: Option<Fence>,
 }
 
-/// A job.
+/// A job's name and submission time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Job {
     /// Its name.
     pub name: String,
-    /// When its first task was handed in, in ms since 1970.
+    /// When its first task was submitted, in ms since 1970.
     pub since_ms: u64,
 }
 
-/// A worker that is there.
+/// A registered worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Present {
     /// Its name.
     pub name: String,
-    /// How many tasks it does at the same time.
+    /// How many tasks it runs concurrently.
     pub slots: usize,
-    /// The kinds of tasks that it can do.
+    /// The kinds of tasks that it runs.
     pub kinds: BTreeSet<String>,
 }
 
 impl Orders {
-    /// The tasks of a cluster, whatever space `client` has its keys in.
+    /// A client for the cluster's tasks, regardless of the space of `client`.
     pub fn new(client: &Client) -> Self {
         Self {
             root: client.clone(),
@@ -107,11 +107,11 @@ impl Orders {
         }
     }
 
-    /// Hands tasks in. Those that were handed in before, by job and name, stay as they are.
+    /// Submits tasks. Those whose job and name already exist are left unchanged.
     ///
     /// # Errors
-    /// [`Error::Rejected`] where an order makes no sense or names a file that was not sent; otherwise some may have been handed in:
-    /// do it again.
+    /// [`Error::Rejected`] if a task is invalid or names a file that was not uploaded; after other errors some may have been
+    /// submitted, so retry.
     pub async fn hand_in(&self, orders: &[Order]) -> Result<(), Error> {
         orders.iter().try_for_each(Order::check)?;
         match self.hand_in_once(orders).await {
@@ -128,7 +128,7 @@ impl Orders {
             return Ok(());
         }
         let time = self.root.time().await?;
-        // First, so that files are not taken for those of a job that is gone.
+        // Create the job's key first, so that its files do not look unreferenced.
         for job in orders.iter().map(|order| &*order.job).collect::<BTreeSet<_>>() {
             let absent = self.transaction().when(names::job(job), Expect::Absent);
             self.commit_idempotent(absent.put(names::job(job), time.wall_ms().to_string())).await?;
@@ -141,7 +141,7 @@ impl Orders {
             let (place, record, open) =
                 (Place::new(&order.job, &order.name), to_json(&record), to_json(&record.open()));
             let length = record.len() + open.len();
-            // Tasks of one job are one commit, those of several would be more.
+            // One transaction per job keeps each commit in a single shard.
             if order.job != job || some.len() == TASKS_AT_ONCE || bytes + length > BYTES_AT_ONCE {
                 self.add(std::mem::take(&mut some)).await?;
                 (bytes, job) = (0, &order.job);
@@ -152,7 +152,8 @@ impl Orders {
         self.add(some).await
     }
 
-    /// Hands one task in at a moment at which `expect` holds of a key in some space; whether it is handed in then, be it before.
+    /// Submits one task if `expect` holds for a key in some space. Returns whether the task exists afterwards, even from an
+    /// earlier call.
     ///
     /// # Errors
     /// As [`hand_in`](Self::hand_in).
@@ -185,9 +186,9 @@ impl Orders {
         }
     }
 
-    /// Adds tasks that are not there yet.
+    /// Creates the tasks that do not exist yet.
     async fn add(&self, mut tasks: Vec<(Place, String, String)>) -> Result<(), Error> {
-        // The same twice would be two changes of one key.
+        // A duplicate would change one key twice.
         let mut seen = BTreeSet::new();
         tasks.retain(|(place, ..)| seen.insert(place.clone()));
         while !tasks.is_empty() {
@@ -213,7 +214,7 @@ impl Orders {
         Ok(())
     }
 
-    /// All tasks of a job, by their names.
+    /// All tasks of a job, sorted by name.
     ///
     /// # Errors
     /// As any read.
@@ -237,31 +238,31 @@ impl Orders {
         Ok(Tasks::listed(job, &found.collect::<Vec<_>>()).known().pop())
     }
 
-    /// Waits until something differs from what was `seen`, however long that takes; all tasks then.
+    /// Waits, without a timeout, until the tasks differ from `seen`, and returns all of them.
     ///
     /// # Errors
-    /// Where the cluster refuses to tell.
+    /// If the cluster rejects the watch.
     pub async fn changed(&self, job: &str, seen: &[Known]) -> Result<Vec<Known>, Error> {
         check_name("job", job)?;
         self.following.changed(&self.space, job, seen).await
     }
 
-    /// Calls a task off, or all of a job where none is named. Those that are over stay as they are. What workers have begun ends soon
+    /// Cancels a task, or all tasks of a job if `name` is `None`. Finished tasks are unchanged. Running attempts stop soon
     /// after: see [`Known::is_ending`].
     ///
     /// # Errors
-    /// Where some may not have been called off: do it again.
+    /// If some tasks may not have been cancelled; retry.
     pub async fn cancel(&self, job: &str, name: Option<&str>) -> Result<(), Error> {
         let places = self.places(job, name).await?.into_iter().map(Ok);
         let at_ms = self.root.time().await?.wall_ms();
         stream::iter(places).try_for_each_concurrent(SIDE_BY_SIDE, |place| self.call_off(place, at_ms)).await
     }
 
-    /// Has tasks of a job that have failed or were called off be tried anew; one of that name in any case, once it is over. None begins
-    /// before its last attempt has ended.
+    /// Retries a job's failed and cancelled tasks, or the named task however it ended. No task starts before its last
+    /// attempt has stopped.
     ///
     /// # Errors
-    /// Where some may not be tried: do it again.
+    /// If some tasks may not have been reopened; retry.
     pub async fn again(&self, job: &str, name: Option<&str>) -> Result<(), Error> {
         let places = self.places(job, name).await?.into_iter().map(Ok);
         let reopen = |place| self.reopen(place, name.is_some());
@@ -299,7 +300,7 @@ impl Orders {
         bury(&self.space, &free, self.root.time().await?.wall_ms()).await
     }
 
-    /// The tasks of a job, or the one of that name.
+    /// The ids of a job's tasks, or of the named one.
     async fn places(&self, job: &str, name: Option<&str>) -> Result<Vec<Place>, Error> {
         check_name("job", job)?;
         match name {
@@ -325,7 +326,7 @@ impl Orders {
         .await
     }
 
-    /// What some keys hold; nothing where there is no space for them yet.
+    /// Reads several keys; all are `None` if the space does not exist yet.
     async fn values<const COUNT: usize>(
         &self,
         keys: &[String; COUNT],
@@ -341,7 +342,7 @@ impl Orders {
         Ok(values)
     }
 
-    /// Makes of a task's record what `change` says, and has workers know.
+    /// Updates a task's record with `change`, and its queue keys to match.
     async fn change(
         &self,
         place: &Place,
@@ -353,7 +354,7 @@ impl Orders {
             let [found, begun, running] = self.values(&keys).await?;
             let record =
                 found.as_ref().and_then(|found| from_json::<Record>(&found.bytes)).ok_or(Error::NotFound)?;
-            // The number of the last attempt is known there until the task is over.
+            // Until the task ends, only the `begun` key has the last attempt's number.
             let attempt = begun.and_then(|begun| from_json::<Begun>(&begun.bytes));
             let attempt = attempt.map_or(0, |begun| begun.attempt).max(record.attempt);
             let Some(next) = change(&Record { attempt, ..record }) else { return Ok(()) };
@@ -368,7 +369,7 @@ impl Orders {
             match self.commit(transaction).await {
                 Ok(changed) if changed.held => return Ok(()),
                 Ok(_) => {}
-                // Of a worker that has just lost its lease, the claim goes in a moment.
+                // The worker's lease has just expired, so its claim is about to disappear.
                 Err(Error::Indeterminate { .. } | Error::Rejected { code: Code::LeaseEnded, .. }) => {
                     sleep(RETRY_PAUSE).await;
                 }
@@ -377,23 +378,23 @@ impl Orders {
         }
     }
 
-    /// Forgets a job with all that is known of it. What is still under way is called off.
+    /// Deletes a job with all its data, and cancels its running tasks.
     ///
     /// # Errors
-    /// Where something may be left: do it again.
+    /// If some data may remain; retry.
     pub async fn forget(&self, job: &str) -> Result<(), Error> {
         check_name("job", job)?;
         for prefix in names::all(job) {
             self.remove(&prefix).await?;
         }
-        // Last, so that what was left is found again.
+        // Delete the job's key last, so that an interrupted deletion can be repeated.
         or_empty(self.commit(self.transaction().delete(names::job(job))).await.map(drop))
     }
 
-    /// Forgets one task of a job with its logs, once it is over; before that it stays.
+    /// Deletes one task of a job with its logs, if the task has ended.
     ///
     /// # Errors
-    /// Where something may be left: do it again.
+    /// If some data may remain; retry.
     pub async fn forget_one(&self, job: &str, name: &str) -> Result<(), Error> {
         check_name("job", job)?;
         let place = Place::new(job, name);
@@ -404,7 +405,7 @@ impl Orders {
             return Ok(());
         }
         self.remove(&place.logs()).await?;
-        // Last, so that what was left is found again. All else went when it was over.
+        // Delete the record last, so that an interrupted deletion can be repeated. The other keys went when the task ended.
         let unchanged = self.transaction().when(&keys[0], Value::unchanged(found.as_ref()));
         self.commit_idempotent(unchanged.delete(&keys[0])).await
     }
@@ -423,7 +424,7 @@ impl Orders {
         Ok(())
     }
 
-    /// What an attempt has said, after the line of that number; from the first that is kept where it is 0.
+    /// An attempt's log lines after number `after`; 0 returns all that are kept.
     ///
     /// # Errors
     /// As any read.
@@ -442,7 +443,7 @@ impl Orders {
         self.output_from(task, attempt, OutputPosition::default()).await
     }
 
-    /// The same from an earlier [`Output::next`] on. No more follows once `task` shows that the attempt has ended.
+    /// Like `output`, from an earlier [`Output::next`] on. No more follows once `task` shows that the attempt has ended.
     ///
     /// # Errors
     /// As any read.
@@ -457,10 +458,10 @@ impl Orders {
         Ok(Output::decode(&pieces, from, attempt_state(task, attempt)))
     }
 
-    /// Has the cluster keep a file for orders that are handed in within ten minutes. The same bytes are kept once.
+    /// Uploads a file for tasks that are submitted within ten minutes. Identical content is stored once.
     ///
     /// # Errors
-    /// [`Error::Rejected`] where it is too long, or the name leads out of a folder.
+    /// [`Error::Rejected`] if the file is too large, or its name escapes the folder.
     pub async fn send(&self, name: &str, bytes: Bytes, is_executable: bool) -> Result<Sent, Error> {
         match files::send(&self.space, name, &bytes, is_executable).await {
             Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
@@ -471,10 +472,10 @@ impl Orders {
         }
     }
 
-    /// Has files stay until [`let_go`](Self::let_go) of that name, also where no job needs them: for orders that come later.
+    /// Retains files for later tasks until [`let_go`](Self::let_go) is called with that name, even if no job needs them.
     ///
     /// # Errors
-    /// [`Error::Rejected`] where a file was not sent, or is gone since.
+    /// [`Error::Rejected`] if a file was not uploaded, or has been removed.
     pub async fn hold(&self, name: &str, files: &[Sent]) -> Result<(), Error> {
         check_name("holder", name)?;
         let holder = names::holder(name);
@@ -485,20 +486,20 @@ impl Orders {
         Ok(())
     }
 
-    /// Has `transaction` let go of some of the files that are held under that name: who holds them again at the same time finds that out
-    /// by what else it changes. The keys that come next are in the space of tasks.
+    /// Adds the release of some files held under that name to `transaction`. A concurrent holder must detect this through
+    /// the transaction's other writes. Keys added afterwards are in the space of tasks.
     pub fn let_go_of(transaction: Transaction, name: &str, files: &[&Sent]) -> Transaction {
         let holder = names::holder(name);
-        // The same twice would be two changes of one key.
+        // A duplicate would change one key twice.
         let digests: BTreeSet<&str> = files.iter().map(|file| &*file.digest).collect();
         let uses = digests.into_iter().map(|digest| files::use_key(digest, &holder));
         uses.fold(transaction.space(SPACE), Transaction::delete)
     }
 
-    /// Lets go of all files that were held under that name.
+    /// Releases all files held under that name.
     ///
     /// # Errors
-    /// Where they may still be held.
+    /// If they may still be held.
     pub async fn let_go(&self, name: &str) -> Result<(), Error> {
         match self.space.delete(names::holder(name)).await {
             Ok(_) | Err(Error::NotFound | Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(()),
@@ -526,7 +527,7 @@ impl Orders {
         Ok(found.is_some())
     }
 
-    /// The workers that are there.
+    /// The registered workers.
     ///
     /// # Errors
     /// As any read.

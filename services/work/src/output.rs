@@ -1,4 +1,5 @@
-//! Reads an attempt's stored [pieces](crate::piece) back: as exact bytes with an account of what is missing, or as lines of text.
+//! Reads an attempt's stored [chunks](crate::piece) back: as exact bytes with an account of what is missing, or as lines of
+//! text.
 
 #[cfg(test)]
 mod tests;
@@ -40,10 +41,10 @@ pub struct Output {
     pub next: OutputPosition,
 }
 
-/// A place in an attempt's output. The default is the start.
+/// A position in an attempt's output. The default is the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputPosition {
-    /// The first piece that may hold unread entries. A version 1 writer may extend its last piece.
+    /// The first chunk that may hold unread entries. A version 1 writer may extend its last chunk.
     piece: u64,
     /// The entries and bytes that were read or reported as truncated.
     entries: u64,
@@ -167,7 +168,7 @@ pub(crate) enum AttemptState {
     Lost,
 }
 
-/// The stored pieces that may hold output from `from` on, each with the number of its first entry.
+/// The stored chunks that may hold output from `from` on, each with the number of its first entry.
 pub(crate) async fn fetch(
     client: &Client,
     place: &Place,
@@ -201,7 +202,7 @@ pub(crate) fn lines(pieces: &[(u64, Bytes)], after: u64, attempt: AttemptState) 
             number = piece::preceding(value).map_or(entries_before, |preceding| preceding.lines);
             (entries, unfinished) = (entries_before, Default::default());
         }
-        // Pieces of version 1 may overlap.
+        // Chunks of version 1 may overlap.
         for entry in
             piece::entries(value).skip(usize::try_from(entries - entries_before).unwrap_or(usize::MAX))
         {

@@ -28,14 +28,14 @@ pub fn output_section(output: &Output) -> Markup {
     }
 }
 
-/// Buttons, each of which posts to a path below the job's, or its task's.
+/// Renders buttons that post to paths below the job's or the task's.
 fn deeds(job: &str, task: Option<&str>, deeds: &[(&str, &str)]) -> Markup {
     let task = task.map(|task| format!("/tasks/{}", url_encode(task))).unwrap_or_default();
     let base = format!("/v1/{SPACE}/jobs/{}{task}", url_encode(job));
     html! { div.deeds { @for (path, word) in deeds { (post_button(&format!("{base}/{path}"), word)) } } }
 }
 
-/// `/work` in the console, of one job with `?job=…`, and of one task with `&task=…`.
+/// Renders `/work` in the console: one job with `?job=…`, and one task with `&task=…`.
 pub(crate) async fn page(host: Host, request: PageRequest) -> Result<Markup, Failure> {
     let orders = Orders::new(host.client());
     let roster = orders.roster().await?;
@@ -65,7 +65,7 @@ async fn all(orders: &Orders, roster: &Roster) -> Result<Markup, Failure> {
     }
     Ok(html! {
         @if jobs.is_empty() {
-            p.soft { "No job was handed in. " code { "flotilla work run greetings -- echo hello" } " has a worker run a program." }
+            p.soft { "No jobs have been submitted. " code { "flotilla work run greetings -- echo hello" } " has a worker run a program." }
         } @else {
             (table("Jobs", &["job", "tasks", "over"], html! { @for (name, tasks) in &rows {
                 tr { td { a href=(job_url(SPACE, name, None)) { (name) } } td { (summary::of_job(tasks, roster)) } td { (bar(tasks)) } }
@@ -85,7 +85,7 @@ async fn all(orders: &Orders, roster: &Roster) -> Result<Markup, Failure> {
     })
 }
 
-/// How many of the tasks are over.
+/// A progress bar of the tasks that have ended.
 fn bar(tasks: &[Known]) -> Markup {
     let over = tasks.iter().filter(|task| task.state.is_over()).count();
     progress_bar(100 * over / tasks.len().max(1))
@@ -149,7 +149,7 @@ mod tests {
         Known { state, ..record.known(None, None, false) }
     }
 
-    /// Names, results and what programs say are text, and addresses lead to what they name.
+    /// Names, results and program output are HTML-escaped, and links are URL-encoded.
     #[test]
     fn text_stays_text() {
         let bad = "<img>/&\"";
@@ -162,7 +162,7 @@ mod tests {
         }
     }
 
-    /// A job is told in the order of what matters.
+    /// A job's summary lists the most important states first.
     #[test]
     fn jobs_are_summed_up() {
         let tasks = [known("a", State::Done { result: json!({"code": 0}) }), known("b", State::Waiting)];

@@ -1,21 +1,21 @@
-//! The stored form of an attempt's output: pieces, each a sequence of entries.
+//! The stored form of an attempt's output: chunks, each a sequence of entries.
 //!
-//! An entry is `HEADER SPACE BYTES LF` and holds one line, or part of one. Entries are numbered from 1, and a piece's key ends with the
-//! number of its first entry. An empty piece marks the end of the output.
+//! An entry is `HEADER SPACE BYTES LF` and holds one line, or part of one. Entries are numbered from 1, and a chunk's key
+//! ends with the number of its first entry. An empty chunk marks the end of the output.
 //!
 //! | Part of the header | Meaning |
 //! |---|---|
 //! | digits | the time in ms since 1970; absent if it equals the previous entry's |
 //! | `e` | the bytes were written to stderr |
 //! | `c` | no line feed follows the bytes in the output |
-//! | `;2;BYTES;LINES` | only in a piece's first entry: the format's version, and how much output precedes the piece |
+//! | `;2;BYTES;LINES` | only in a chunk's first entry: the format's version, and how much output precedes the chunk |
 //!
 //! Version 1 has only the time, in every entry, and no end marker. Its readers show the text of version 2 entries too.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-/// The most bytes that an entry takes beside its output.
+/// The maximum size of an entry without its output.
 pub(crate) const ENTRY_OVERHEAD_BYTES_MAX: usize = 80;
 
 /// Where a program wrote its output.
@@ -54,7 +54,7 @@ impl OutputSize {
     }
 }
 
-/// Encodes one piece.
+/// Encodes one chunk.
 #[derive(Debug, Default)]
 pub(crate) struct Encoder {
     pub(crate) value: Vec<u8>,
@@ -83,14 +83,14 @@ impl Encoder {
     }
 }
 
-/// How much output precedes a piece; `None` for version 1.
+/// How much output precedes a chunk; `None` for version 1.
 pub(crate) fn preceding(piece: &[u8]) -> Option<OutputSize> {
     let (header, _) = split_at_first(piece, b' ');
     let mut numbers = str::from_utf8(header).ok()?.split(';').skip(2).map(|number| number.parse().ok());
     Some(OutputSize { bytes: numbers.next()??, lines: numbers.next()?? })
 }
 
-/// The entries of a piece of either version. Any bytes decode to something.
+/// The entries of a chunk of either version. Decoding never fails.
 pub(crate) fn entries(piece: &[u8]) -> impl Iterator<Item = OutputFragment<'_>> {
     let mut at_ms = 0;
     piece.split_inclusive(|byte| *byte == b'\n').map(move |entry| {
@@ -133,7 +133,7 @@ mod tests {
         assert_eq!(preceding(b"7 a;2;3;4\n"), None);
     }
 
-    /// The longest header fits the room that writers leave for it.
+    /// The longest header fits the space that writers reserve for it.
     #[test]
     fn overhead_is_bounded() {
         let entry = OutputFragment { at_ms: u64::MAX, stream: Stream::Stderr, bytes: b"", ends_line: false };

@@ -1,4 +1,4 @@
-//! The hand that runs people's programs: what they say is the attempt's log, and they end with all that they have started.
+//! The executor for users' programs. Their output is the attempt's log, and they are stopped together with their children.
 
 use crate::hand::{Hand, Trouble};
 use crate::piece::Stream;
@@ -23,27 +23,27 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long a program has to end once it is told to, with what it has started.
+/// The grace period between SIGTERM and SIGKILL for a program and its children.
 const END_TIME: Duration = Duration::from_secs(1);
 
 /// How long a program's children may keep its output open after it has exited, as `tee` does in `exec > >(tee log)`.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long it may take to go once it is killed.
+/// How long to wait for the exit after SIGKILL.
 const KILL_TIME: Duration = Duration::from_millis(100);
 
-/// The pause between looks at what it has left behind, and before a start that met a file that was still being written.
+/// The interval between checks for remaining children, and between tries to start a file that is still being written.
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 
-/// How often a start is tried whose file is busy: another program that begins at this moment still has it open.
+/// How often to try starting a busy executable, which a concurrently spawned program may still have open.
 const STARTS_MAX: u32 = 50;
 
-/// What is read at once, in bytes.
+/// The size of the read buffer, in bytes.
 const READ_BYTES: usize = 16 << 10;
 
-/// Runs programs: orders of the kind `program`, whose `what` is `{"command": [..], "env": {..}, "folder": ".."}`. The last two may be
-/// missing, and a relative folder is meant from the attempt's own. The result is `{"code": 0}`; any other exit code is a failure, and the
-/// attempt's last progress has it.
+/// Runs programs: tasks of the kind `program`, whose `what` is `{"command": [..], "env": {..}, "folder": ".."}`. The last
+/// two are optional, and a relative folder starts from the attempt's own. The result is `{"code": 0}`; any other exit code
+/// is a failure, and is reported as the attempt's last progress.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Program;
 
@@ -58,7 +58,7 @@ struct What {
 }
 
 impl What {
-    /// Makes the directory of [`WORKDIR_VARIABLE`] the folder, unless the order names one; fails with a note if this worker cannot.
+    /// Uses the directory in [`WORKDIR_VARIABLE`], unless the task names a folder; fails with a note if this worker cannot.
     async fn prefer_workdir(&mut self, turn: &Turn) -> Result<(), String> {
         if let Some(directory) = self.env.get(WORKDIR_VARIABLE).filter(|_| self.folder.is_empty()) {
             workdir::prepare(directory, &mut self.command, turn).await?;
@@ -76,7 +76,7 @@ impl Hand for Program {
     fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>> {
         Box::pin(async move {
             let mut what: What = serde_json::from_value(turn.order().what.clone())
-                .map_err(|error| Trouble::Never(format!("this is no program to run: {error}")))?;
+                .map_err(|error| Trouble::Never(format!("invalid program parameters: {error}")))?;
             let note = what.prefer_workdir(&turn).await.err();
             let mut running = start(&what, &turn).await?;
             let (out, err) = (running.child.stdout.take(), running.child.stderr.take());
@@ -113,7 +113,7 @@ fn outcome(status: ExitStatus, turn: &Turn) -> Result<Value, Trouble> {
     }))
 }
 
-/// A program and what it has started. Dropped, all of them are killed.
+/// A program and its children, which are all killed on drop.
 struct RunningProgram {
     group: ProcessGroup,
     child: Child,
@@ -209,8 +209,8 @@ fn locate(program: &str, directory: &Path, turn: &Turn) -> PathBuf {
 }
 
 impl RunningProgram {
-    /// Waits until the program has ended and its output is `copied`, or ends it once the attempt is over; then ends what it has left
-    /// behind.
+    /// Waits until the program has exited and its output is `copied`, or stops it when the attempt is cancelled; then stops
+    /// its remaining children.
     async fn ended(&mut self, turn: &Turn, copied: impl Future) -> std::io::Result<ExitStatus> {
         let mut until = None;
         let status = tokio::select! {
@@ -232,7 +232,7 @@ impl RunningProgram {
         }
         if self.group.is_running() {
             self.group.signal(Signal::KILL);
-            // Who comes next is to find nothing of it.
+            // The next attempt must not overlap with this process.
             drop(timeout(KILL_TIME, self.child.wait()).await);
         }
         self.group.release();
@@ -240,7 +240,7 @@ impl RunningProgram {
     }
 }
 
-/// Waits for the end of the output of a program that has exited, and says so in the output if it does not come.
+/// Waits for the output of an exited program to close, and adds a notice to the output if it does not.
 async fn await_output(turn: &Turn, copied: impl Future) {
     tokio::select! {
         biased;

@@ -1,7 +1,7 @@
-//! The tasks that wait for a worker, as a worker knows them, and which of them it tries to claim.
+//! A worker's view of the waiting tasks, and the order in which it tries to claim them.
 //!
-//! Workers hear of the same tasks at the same moment. Each tries those first for which it draws the highest numbers among the oldest,
-//! so that they seldom reach for the same one.
+//! All workers see the same tasks at the same time. Each orders the oldest tasks by a hash with its own name, so that
+//! workers seldom contend for one.
 
 use crate::names::{Place, QUEUE, queued};
 use crate::record::Open;
@@ -10,29 +10,29 @@ use service_recipes::{Mirror, draw, from_json};
 use std::collections::{BTreeSet, VecDeque};
 use tokio::sync::watch;
 
-/// Of each job, so many tasks are looked at together.
+/// The number of each job's tasks that are considered at once.
 const WINDOW: usize = 64;
 
-/// Jobs that were handed in within so many ms are taken for equally old.
+/// Jobs submitted within this many ms count as equally old.
 const AGE_MS: u64 = 5_000;
 
-/// What a key of the queue says.
+/// The value of a queue key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Item {
     Open(Version, Open),
     Taken,
 }
 
-/// A task that nobody has, as far as is known.
+/// A task that appears to be unclaimed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Free {
     pub(crate) place: Place,
     pub(crate) open: Open,
-    /// How the key that says so is, as long as it is so.
+    /// The condition that its queue key is unchanged.
     pub(crate) expect: Expect,
 }
 
-/// See the module.
+/// A worker's mirror of the queue.
 #[derive(Debug)]
 pub(crate) struct Queue(Mirror<Item>);
 
@@ -46,7 +46,7 @@ impl Queue {
         Self(Mirror::new(item))
     }
 
-    /// Keeps up with the cluster until something is wrong with that.
+    /// Keeps the mirror current until a permanent error occurs.
     pub(crate) async fn follow(&self, client: &Client) -> Error {
         self.0.follow(client, QUEUE).await
     }
@@ -55,11 +55,12 @@ impl Queue {
         self.0.changes()
     }
 
-    /// Whether an attempt that may be followed by `left` others seems to have lost its task: that is to be made sure of.
+    /// Whether an attempt with `left` attempts after it seems to have lost its claim. The caller must confirm that with a
+    /// read.
     pub(crate) fn seems_lost(&self, place: &Place, attempt: u32, left: u32) -> bool {
         match self.0.get(&place.open()) {
             Some(Item::Open(_, open)) if open.attempt < attempt => false,
-            // Called off and wanted again since, it has all attempts ahead.
+            // A task that was cancelled and reopened has all its attempts again.
             Some(Item::Open(_, open)) => {
                 open.attempt > attempt || open.left != left || self.0.get(&place.taken()).is_none()
             }
@@ -67,13 +68,13 @@ impl Queue {
         }
     }
 
-    /// Whether a task is still free, as far as is known.
+    /// Whether the mirror still shows the task as unclaimed.
     pub(crate) fn is_free(&self, free: &Free) -> bool {
         let same = |item| matches!(item, Item::Open(_, open) if open == free.open);
         self.0.get(&free.place.open()).is_some_and(same) && self.0.get(&free.place.taken()).is_none()
     }
 
-    /// What this worker may claim, in the order in which it tries.
+    /// The tasks that this worker may claim, in the order in which it tries them.
     pub(crate) fn free(&self, worker: &str, kinds: &BTreeSet<&str>) -> VecDeque<Free> {
         let mut items = Vec::new();
         self.0.each(QUEUE, |key, item| {
@@ -92,7 +93,7 @@ fn choose(items: Vec<(Place, Item, Revision)>, worker: &str, kinds: &BTreeSet<&s
     for (place, item, revision) in items {
         let Item::Open(version, open) = item else { continue };
         let is_ours = kinds.contains(&*open.kind) && open.on.as_deref().is_none_or(|on| on == worker);
-        // One whose attempts are used up is for whoever sees it: it only remains to be said.
+        // Any worker may take a task without attempts left: it only has to be marked as failed.
         if taken.contains(&place) || !(is_ours || open.left == 0) {
             continue;
         }
@@ -110,7 +111,8 @@ fn choose(items: Vec<(Place, Item, Revision)>, worker: &str, kinds: &BTreeSet<&s
     for job in &mut jobs {
         job.sort_by_cached_key(|free| std::cmp::Reverse(draw(free.place.name.as_bytes(), own)));
     }
-    // The oldest first, as far as all workers do not reach for the same. A job with few tasks does not wait for one with many.
+    // Oldest first, but in a different order for each worker within an age bucket. Jobs take turns, so a small job does not
+    // wait for a large one.
     jobs.sort_by_cached_key(|job| {
         let Free { place, open, .. } = &job[0];
         (open.since_ms / AGE_MS, std::cmp::Reverse(draw(place.job.as_bytes(), own)))
@@ -128,7 +130,8 @@ mod tests {
         (Place::new(job, name), Item::Open(Version(1), open), Revision(1))
     }
 
-    /// A worker tries what is free, of its kinds and not another's, jobs in turns; and others try the same in another order.
+    /// A worker tries unclaimed tasks of its kinds that are not pinned to another, round-robin over jobs; other workers use
+    /// another order.
     #[test]
     fn workers_choose() {
         let mut items: Vec<_> = (0..100).map(|n| open("long", &n.to_string(), "program", None, 3)).collect();

@@ -1,11 +1,11 @@
-//! What the keys of a task hold, as JSON, and what it all comes to.
+//! The JSON values of a task's keys, and the status that follows from them.
 
 use crate::order::{Known, Order, State};
 use client::ClusterTime;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The order, and how it ended. It is written when the task is handed in, when an attempt fails, and when the task is over.
+/// A task's specification and outcome. It is written on submission, when an attempt fails, and when the task ends.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) order: Order,
@@ -17,7 +17,7 @@ pub(crate) struct Record {
     /// The last attempt, once one has failed or the task is over.
     #[serde(default)]
     pub(crate) attempt: u32,
-    /// What the last attempt that has ended told of itself.
+    /// The last progress of the last finished attempt.
     #[serde(default, skip_serializing_if = "Value::is_null")]
     pub(crate) progress: Value,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -26,7 +26,7 @@ pub(crate) struct Record {
     pub(crate) end: Option<End>,
 }
 
-/// How a task was over.
+/// How and when a task ended.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct End {
     pub(crate) at_ms: u64,
@@ -34,7 +34,7 @@ pub(crate) struct End {
     pub(crate) state: State,
 }
 
-/// An attempt that has begun.
+/// A started attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Begun {
     pub(crate) attempt: u32,
@@ -46,13 +46,13 @@ pub(crate) struct Begun {
     pub(crate) cluster_ms: Option<u64>,
 }
 
-/// Who has a task.
+/// The value of a claim: the worker that holds the task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Holder {
     pub(crate) worker: String,
-    /// The number of the lease with which the claim goes.
+    /// The id of the lease that the claim is attached to.
     pub(crate) lease: u64,
-    /// Tells this claim from all others.
+    /// A random number that makes this claim unique.
     pub(crate) draw: u64,
 }
 
@@ -64,9 +64,9 @@ pub(crate) struct Open {
     pub(crate) on: Option<String>,
     /// The last attempt.
     pub(crate) attempt: u32,
-    /// How many more may begin.
+    /// The number of attempts left.
     pub(crate) left: u32,
-    /// When the task was handed in, in cluster time: the oldest are done first.
+    /// When the task was submitted, in cluster time: the oldest run first.
     #[serde(default)]
     pub(crate) since_ms: u64,
 }
@@ -77,7 +77,7 @@ impl Record {
         Self { order, since_ms, cluster_ms, attempt: 0, progress: Value::Null, why: None, end: None }
     }
 
-    /// What workers know of it, where `attempt` was its last one and all that it may have are ahead.
+    /// The task's queue entry, with `attempt` as its last attempt and its full budget of attempts left.
     pub(crate) fn open(&self) -> Open {
         let Order { kind, on, attempts_max, .. } = &self.order;
         Open {
@@ -89,7 +89,7 @@ impl Record {
         }
     }
 
-    /// The task as its keys tell of it.
+    /// Combines the task's keys into its status.
     pub(crate) fn known(self, begun: Option<Begun>, progress: Option<Value>, is_running: bool) -> Known {
         let attempt = begun.as_ref().map_or(0, |begun| begun.attempt).max(self.attempt);
         let (state, until_ms, attempt_started_ms) = match (self.end, begun) {
@@ -126,7 +126,7 @@ mod tests {
     use service_recipes::from_json;
     use service_recipes::to_json;
 
-    /// A task runs as long as its claim is there and it is not over, and its attempts are never counted down.
+    /// A task is running while it has a claim and has not ended, and its attempt number never decreases.
     #[test]
     fn what_keys_come_to() {
         let record = Record::new(Order::new("a", "b", "program", json!(1)), ClusterTime::exactly(5));

@@ -1,4 +1,4 @@
-//! The registered workers, and what they imply for a task that waits. Everything here is for people: no decision rests on it.
+//! The registered workers, and the reasons why tasks wait. This is for display only: no decision depends on it.
 //!
 //! A worker publishes its load every 2 s and stays registered for up to 6 s after it has died, so a reason can be that old.
 
@@ -64,7 +64,7 @@ pub enum WaitReason {
     Busy,
     /// A worker seems to have a free slot, and has not claimed the task yet.
     Unclaimed,
-    /// The same after an earlier attempt: the retry delay may not be over.
+    /// Like `Unclaimed`, after an earlier attempt: the retry delay may not be over.
     Retry,
 }
 

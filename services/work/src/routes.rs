@@ -17,7 +17,7 @@ use service_host::Right::{Read, Write};
 use service_host::{Content, Host, JsonBody, Problem, Routes};
 use std::collections::BTreeMap;
 
-/// The longest list of orders, in bytes.
+/// The maximum size of a list of tasks, in bytes.
 const ORDERS_BYTES_MAX: usize = 8 << 20;
 
 const SCRIPT: &str = include_str!("../assets/live.js");
@@ -28,7 +28,7 @@ struct Overview {
     workers: Vec<WorkerStatus>,
 }
 
-/// A task with what its state does not say.
+/// A task with a description of its status.
 #[derive(Serialize, JsonSchema)]
 struct TaskStatus {
     #[serde(flatten)]
@@ -107,7 +107,7 @@ pub(crate) fn routes() -> Routes {
         .route("POST /jobs/{job}/tasks/{task}/again", Write, retry, "retryTask", "Run a task again")
 }
 
-/// An answer with the exact bytes of one stream, or of both. Its headers say what is missing.
+/// A response with the exact bytes of one stream, or of both. Its headers report what is missing.
 pub fn output_response(output: &Output, stream: Option<Stream>) -> Response {
     let (mut bytes, mut lines) = (0_u64, 0_u64);
     for truncation in &output.truncations {

@@ -9,15 +9,15 @@ use service_cli::CliCommand;
 use service_host::{Failure, Host, Page, Parts, Service, Task};
 use std::sync::Arc;
 
-/// How many tasks the worker of a node in `flotilla dev` does at a time.
+/// The number of slots of a node's worker in `flotilla dev`.
 const SLOTS: usize = 2;
 
-/// Makes the service for the binary's catalog.
+/// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {
     Work::new(|| vec![Arc::new(Program)])
 }
 
-/// The service.
+/// The work service.
 #[derive(Clone, Copy, Debug)]
 pub struct Work {
     hands: fn() -> Vec<Arc<dyn Hand>>,
@@ -25,7 +25,7 @@ pub struct Work {
 }
 
 impl Work {
-    /// Its workers have these hands, and those that linked services add through a [`HandFactory`].
+    /// Its workers have these executors, and those that linked services add through a [`HandFactory`].
     pub fn new(hands: fn() -> Vec<Arc<dyn Hand>>) -> Self {
         Self { hands, services: Vec::new }
     }
@@ -61,7 +61,7 @@ impl Service for Work {
 
     fn parts(&self, host: &Host) -> Parts {
         let parts = Parts::new().routes(routes::routes()).page(Page::new("Work", page::page));
-        // People's programs run only on machines that were started for it.
+        // Users' programs run only on machines that were started for that purpose.
         if host.playground().is_none() {
             return parts;
         }

@@ -8,7 +8,7 @@ use serde_json::Value;
 /// The states of tasks, in the order in which a summary counts them.
 const STATES: [&str; 5] = ["running", "waiting", "done", "failed", "cancelled"];
 
-/// Whether a job is another service's, as `schedule/…`, and seen there.
+/// Whether a job belongs to another service, such as `schedule/…`, and is shown there.
 pub(crate) fn is_served(job: &Job) -> bool {
     job.name.contains('/')
 }
@@ -30,7 +30,7 @@ pub(crate) fn of_job(tasks: &[Known], roster: &Roster) -> String {
     };
     let counts = STATES.iter().filter_map(count).collect::<Vec<_>>().join(", ");
     let reasons = tasks.iter().filter_map(|task| roster.wait_reason(task));
-    // A reason that does not go away by itself comes first.
+    // Prefer a reason that does not resolve itself.
     let rank = |reason: &WaitReason| match reason {
         WaitReason::Retry => 3,
         WaitReason::Unclaimed => 2,
@@ -43,7 +43,7 @@ pub(crate) fn of_job(tasks: &[Known], roster: &Roster) -> String {
     }
 }
 
-/// What there is to know about a task beside the name of its state.
+/// A task's details, without the name of its state.
 pub(crate) fn of_task(task: &Known, roster: &Roster) -> String {
     let text = |value: &Value| match value {
         Value::Null => String::new(),

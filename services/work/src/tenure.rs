@@ -1,5 +1,5 @@
-//! The leases by which a worker holds its tasks: one for each job, in the job's shard, so that a claim and whatever rests on it is a
-//! single commit there. A lease is kept alive as long as a task of the job is held, and a moment longer for the next one.
+//! The leases by which a worker holds its tasks: one per job, in the job's shard, so that a claim and the writes that it
+//! fences commit in one shard. A lease is renewed while a task of the job is held, and briefly afterwards for the next one.
 
 use client::{Client, Error, Lease, LeaseId};
 use std::collections::HashMap;
@@ -9,27 +9,27 @@ use std::time::Duration;
 use tokio::sync::{Mutex, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// For how long a worker that is not heard from keeps its tasks.
+/// The lease's TTL: how long an unreachable worker keeps its tasks.
 pub(crate) const LEASE_TIME: Duration = Duration::from_secs(6);
 
-/// Of that time, the part after which a lease is kept alive, and the part that is left when the worker gives its tasks up. The
-/// rest, 3 s, is the longest pause that a worker always survives with its tasks.
+/// Divisors of the TTL: a lease is renewed after the first fraction, and the worker abandons its tasks when the second is
+/// left. The rest, 3 s, is the longest pause that a worker always survives with its tasks.
 const RENEWAL: u32 = 4;
 const WARNING: u32 = 4;
 
-/// How long a lease is kept for a next task.
+/// How long an idle lease is kept for the next task.
 const LINGER: Duration = Duration::from_secs(10);
 
-/// The pause after a question that was not answered.
+/// The delay after a failed request.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// A lease that is kept alive until it is dropped, or lost.
+/// A lease that is renewed until it is dropped or lost.
 #[derive(Debug)]
 pub(crate) struct Tenure {
     lease: LeaseId,
-    /// When the worker gives its tasks up unless the lease is renewed; `None` once it has.
+    /// When the worker abandons its tasks unless the lease is renewed; `None` once it has.
     deadline: watch::Receiver<Option<Instant>>,
-    /// Dropped, it has the lease be revoked.
+    /// Dropping this revokes the lease.
     _end: oneshot::Sender<()>,
 }
 
@@ -44,11 +44,11 @@ impl Tenure {
                 () = keep(&mut lease, &tell) => {
                     tell.send_replace(None);
                 }
-                // Nobody sends anything: the other end was dropped.
+                // Resolves when the sender is dropped.
                 _ = ended => {}
             }
             if let Err(error) = lease.revoke().await {
-                tracing::debug!(lease = %id, %error, "a lease that nobody wants ends by itself");
+                tracing::debug!(lease = %id, %error, "cannot revoke an unused lease; it will expire");
             }
         });
         Ok(Self { lease: id, deadline, _end: end })
@@ -63,9 +63,9 @@ impl Tenure {
         self.deadline.borrow().is_none_or(|deadline| deadline <= Instant::now())
     }
 
-    /// Resolves when the lease has ended, or will in a moment.
+    /// Resolves when the lease has expired, or is about to.
     pub(crate) async fn lost(&self) {
-        // An error says that nothing keeps the lease alive any more.
+        // An error means that the renewal task has ended.
         drop(self.deadline.clone().wait_for(Option::is_none).await);
     }
 }
@@ -74,7 +74,7 @@ fn deadline_of(lease: &Lease) -> Instant {
     lease.until() - lease.ttl() / WARNING
 }
 
-/// Keeps a lease alive; returns once it has ended or is about to.
+/// Renews a lease; returns once it has expired or is about to.
 async fn keep(lease: &mut Lease, deadline: &watch::Sender<Option<Instant>>) {
     loop {
         let (ttl, until, give_up_at) = (lease.ttl(), lease.until(), deadline_of(lease));
@@ -85,7 +85,7 @@ async fn keep(lease: &mut Lease, deadline: &watch::Sender<Option<Instant>>) {
                     Ok(()) => return true,
                     Err(Error::NotFound) => return false,
                     Err(error) => {
-                        tracing::debug!(lease = %lease.id(), %error, "a lease is not kept alive yet")
+                        tracing::debug!(lease = %lease.id(), %error, "cannot renew a lease; retrying")
                     }
                 }
                 sleep(RETRY_PAUSE).await;
@@ -95,7 +95,7 @@ async fn keep(lease: &mut Lease, deadline: &watch::Sender<Option<Instant>>) {
             is_kept = renewed => is_kept,
             () = sleep_until(give_up_at) => false,
         };
-        // A process that was paused finds out here, too: its timers are late.
+        // This also detects a pause of the process, which makes its timers late.
         if !is_kept || Instant::now() >= lease.until() {
             return;
         }
@@ -107,12 +107,12 @@ fn is_needed(tenure: &Arc<Tenure>, used: Instant, now: Instant) -> bool {
     !tenure.is_lost() && (Arc::strong_count(tenure) > 1 || used + LINGER > now)
 }
 
-/// The worker's leases, by job, and when each was needed last.
+/// The worker's leases by job, each with the time of its last use.
 #[derive(Debug, Default)]
 pub(crate) struct Tenures(Mutex<HashMap<String, (Arc<Tenure>, Instant)>>);
 
 impl Tenures {
-    /// Lets go of leases that no task has needed for a while, also where no other task comes.
+    /// Periodically releases idle leases, even if no further task arrives.
     pub(crate) async fn let_go(&self) -> Infallible {
         loop {
             sleep(LINGER).await;
@@ -121,7 +121,7 @@ impl Tenures {
         }
     }
 
-    /// The lease for a job's tasks, which lives at least as long as what is returned, unless it is lost.
+    /// The lease for a job's tasks. It is renewed at least while the returned handle exists, unless it is lost.
     pub(crate) async fn of(&self, client: &Client, job: &str, near: &str) -> Result<Arc<Tenure>, Error> {
         let mut jobs = self.0.lock().await;
         let now = Instant::now();

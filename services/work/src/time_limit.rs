@@ -1,5 +1,5 @@
-//! Time limits that leave out pauses of this process. After a pause an ordinary timer fires at once, and the worker would report its own
-//! pause as the timeout of a program or a server.
+//! Time limits that exclude pauses of this process. After a pause an ordinary timer fires at once, and the worker would
+//! report its own pause as the timeout of a program or a server.
 
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

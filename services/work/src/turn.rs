@@ -1,4 +1,4 @@
-//! One attempt under way, as the hand that makes it sees it.
+//! The executor's view of a running attempt.
 
 use crate::SPACE;
 use crate::claim::Claim;
@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// One attempt under way. Dropped or told that it is [over](Self::over) where the worker loses its claim: then nothing more of it
-/// takes effect. Clones are the same.
+/// The context of a running attempt. If the worker loses its claim, the attempt is dropped or signalled through
+/// [over](Self::over), and its writes no longer take effect. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Turn(Arc<Inner>);
 
@@ -29,23 +29,23 @@ struct Inner {
     over: watch::Receiver<Option<Cause>>,
 }
 
-/// Why an attempt ends before its hand has.
+/// Why an attempt is stopped before its executor has finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The task is not this worker's any more: it was called off, or another has it.
+    /// The claim is lost: the task was cancelled, or another worker has it.
     Lost,
-    /// It took longer than it may.
+    /// It exceeded its timeout.
     Late,
-    /// The worker stops.
+    /// The worker is shutting down.
     Stopped,
 }
 
-/// What the attempt has told of itself.
+/// The attempt's buffered output and progress.
 #[derive(Debug)]
 struct Told {
     journal: Journal,
     progress: Value,
-    /// The progress that others know.
+    /// The last progress that the cluster has stored.
     known: Value,
 }
 
@@ -62,7 +62,7 @@ impl Turn {
         Self(Arc::new(Inner { claim, worker, environment, client, folder, told, over }))
     }
 
-    /// What was asked.
+    /// The task's specification.
     pub fn order(&self) -> &Order {
         &self.0.claim.record.order
     }
@@ -77,17 +77,17 @@ impl Turn {
         &self.0.worker
     }
 
-    /// What a program finds in its environment that the attempt starts: [`surround`](Environment::surround) each with it.
+    /// The environment for the attempt's programs: apply it to each with [`surround`](Environment::surround).
     pub fn environment(&self) -> &Environment {
         &self.0.environment
     }
 
-    /// The way into the cluster, as the worker was given it.
+    /// The worker's client.
     pub fn client(&self) -> &Client {
         &self.0.client
     }
 
-    /// The attempt's own folder: empty at first but for the order's files, and removed afterwards.
+    /// The attempt's own folder: it starts with only the task's files, and is removed afterwards.
     pub fn folder(&self) -> &Path {
         &self.0.folder
     }
@@ -102,14 +102,15 @@ impl Turn {
         self.0.told.lock().journal.write(self.0.claim.clock.now().wall_ms(), stream, bytes);
     }
 
-    /// Says how far the attempt is, in whatever form. Others are told at most once a second.
+    /// Reports the attempt's progress as any JSON value. It is published at most once a second.
     pub fn progress(&self, now: Value) {
         self.0.told.lock().progress = now;
     }
 
-    /// Resolves when the attempt is to end: the task was called off, is another worker's by now or took too long, or the worker stops.
+    /// Resolves when the attempt must stop: the task was cancelled, claimed by another worker or timed out, or the worker is
+    /// shutting down.
     pub async fn over(&self) {
-        // An error says that the worker is gone, which is the same.
+        // An error means that the worker is gone, which also stops the attempt.
         drop(self.0.over.clone().wait_for(Option::is_some).await);
     }
 
@@ -124,8 +125,8 @@ impl Turn {
         (self.0.claim.key.clone(), self.0.claim.expect)
     }
 
-    /// Begins a transaction that only commits while this attempt holds the task. Say [`Transaction::space`] before the keys that come
-    /// next: they are in `default` unless told otherwise.
+    /// Begins a transaction that only commits while this attempt holds the task. Further keys are in `default` unless
+    /// [`Transaction::space`] selects another space.
     pub fn transaction(&self) -> Transaction {
         let (key, expect) = self.guard();
         self.client().transaction().space(SPACE).when(key, expect).space("default")

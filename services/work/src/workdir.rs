@@ -1,6 +1,7 @@
 //! The preferred working directory of a program: the directory in which a schedule was created, which not every worker has.
 //!
-//! It travels as a variable because workers of older releases refuse unknown fields; they run the program in the attempt's folder.
+//! It is passed as a variable because workers of older releases reject unknown fields; they run the program in the attempt's
+//! folder.
 
 use crate::order::Sent;
 use crate::turn::Turn;
@@ -13,7 +14,7 @@ pub const WORKDIR_VARIABLE: &str = "FLOTILLA_WORKDIR";
 /// If it has the same program too, `command` names that one, so that a script finds the files next to itself.
 ///
 /// # Errors
-/// A note for people on why the program runs in the attempt's folder.
+/// A note for the user on why the program runs in the attempt's folder.
 pub(crate) async fn prepare(directory: &str, command: &mut [String], turn: &Turn) -> Result<(), String> {
     let note = |problem: String| format!("ran in a temporary folder, as worker {} {problem}", turn.worker());
     let path = Path::new(directory);

@@ -1,4 +1,4 @@
-//! A worker: follows what waits, and has as many attempts under way as it has slots.
+//! A worker: watches the queue, and runs as many attempts as it has slots.
 
 use crate::SPACE;
 use crate::attempt::{Bench, attempt};
@@ -24,34 +24,34 @@ use tokio::sync::{OnceCell, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The pause after a question that was not answered.
+/// The delay after a failed request.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// How long attempts have to end once the worker does.
+/// How long attempts have to stop at shutdown.
 const STOP_TIME: Duration = Duration::from_secs(3);
 
-/// How long what was tried in vain is left alone, unless something is heard of it.
+/// How long a task is not tried again after an attempt to claim it, unless its key changes.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// How often files are looked for that no job needs.
+/// How often to remove files that no job needs.
 const SWEEP_PACE: Duration = Duration::from_secs(300);
 
-/// What a worker is.
+/// A worker's settings.
 #[derive(Clone, Debug)]
 pub struct WorkerConfig {
-    /// Its name, which orders may ask for: no other worker should have it.
+    /// A unique name, by which tasks can request this worker.
     pub name: String,
-    /// How many tasks it does at the same time.
+    /// How many tasks it runs concurrently.
     pub slots: usize,
-    /// Where it makes a folder of its own, which it removes when it ends.
+    /// Where it creates its own folder, which it removes on exit.
     pub folder: PathBuf,
 }
 
 impl WorkerConfig {
-    /// Looks whether there is a place to work in.
+    /// Checks that the worker can create its folder.
     ///
     /// # Errors
-    /// Where no folder can be made there.
+    /// If the folder cannot be created.
     pub fn check(&self) -> Result<(), Failure> {
         workshop(&self.folder).map(drop)
     }
@@ -62,7 +62,7 @@ fn workshop(folder: &Path) -> Result<Workshop, Failure> {
     opened.map_err(|error| format!("cannot make a folder in {}: {error}", folder.display()).into())
 }
 
-/// Does tasks, as many at a time as it has slots, of the kinds for which it has hands.
+/// Runs tasks of the kinds for which it has executors, one per slot.
 pub struct Worker {
     client: Client,
     config: WorkerConfig,
@@ -72,29 +72,29 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// A worker with hands. Of two for the same kind, the later one is used.
+    /// A worker with these executors. Of two for the same kind, the later one is used.
     pub fn new(client: &Client, config: WorkerConfig, hands: Vec<Arc<dyn Hand>>) -> Self {
         let (drain, environment) = (Duration::ZERO, Environment::default());
         Self { client: client.clone(), config, hands, drain, environment }
     }
 
-    /// How long attempts may go on once the worker is to stop. Those that have not ended then are told to, and their tasks are for
-    /// other workers. None unless this is called.
+    /// Sets how long attempts may continue after shutdown begins; zero by default. Attempts that still run then are stopped,
+    /// and other workers retry their tasks.
     #[must_use]
     pub fn drain(self, drain: Duration) -> Self {
         Self { drain, ..self }
     }
 
-    /// What programs find in their environment. It is the worker's own but for its token unless this is called.
+    /// Sets the programs' environment. The default is the worker's own, without its token.
     #[must_use]
     pub fn environment(self, environment: Environment) -> Self {
         Self { environment, ..self }
     }
 
-    /// Works until `stopping` resolves.
+    /// Runs until `stopping` resolves.
     ///
     /// # Errors
-    /// Where there is no folder to work in, or the cluster refuses it.
+    /// If the worker cannot create its folder, or the cluster rejects it.
     pub async fn run(self, stopping: impl Future<Output = ()>) -> Result<(), Failure> {
         let Self { client, config: WorkerConfig { name, slots, folder }, hands, drain, environment } = self;
         let needs_folder = hands.iter().any(|hand| hand.needs_folder());
@@ -139,23 +139,23 @@ impl Worker {
     }
 }
 
-/// Removes files that no job needs, now and then. Other workers do the same, which does no harm.
+/// Periodically removes files that no job needs. Other workers may safely do the same.
 async fn sweep(space: &Client) -> Infallible {
     loop {
         sleep(SWEEP_PACE).await;
         match files::sweep(space).await {
             Ok(()) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {}
-            Err(error) => tracing::debug!(%error, "files that no job needs are still there"),
+            Err(error) => tracing::debug!(%error, "cannot remove unused files"),
         }
     }
 }
 
-/// Has others see the worker as long as it works.
+/// Keeps the worker registered while it runs.
 async fn be_known(bench: &Bench, slots: usize) -> Error {
     let key = format!("{WORKERS}{}", bench.name);
     loop {
         match say_so(bench, &key, slots).await {
-            // Nobody has handed anything in yet.
+            // No task has ever been submitted.
             Ok(()) | Err(Error::Rejected { code: Code::UnknownSpace | Code::LeaseEnded, .. }) => {}
             Err(error) if error.retryable() || error.outcome() == client::Outcome::Unknown => {}
             Err(error) => return error,
@@ -167,19 +167,19 @@ async fn be_known(bench: &Bench, slots: usize) -> Error {
 async fn say_so(bench: &Bench, key: &str, slots: usize) -> Result<(), Error> {
     let space = &bench.space;
     let kinds: BTreeSet<String> = bench.hands.keys().map(|kind| (*kind).to_owned()).collect();
-    // Before there is the space, a lease would be for nothing.
+    // Check that the space exists before granting a lease.
     space.get(key).await?;
     let mut lease = space.lease_near(key, LEASE_TIME).await?;
     while lease.keep_alive().await.is_ok() {
         let running = Some(bench.running.load(Ordering::Relaxed));
         let badge = WorkerRecord { slots, kinds: kinds.clone(), running, lease: Some(lease.id().0) };
         let found = space.get(key).await?;
-        // Another worker may have the same name by mistake. Its key must not move to this lease and end with it.
+        // Another worker may have the same name by mistake. Its key must not move to this lease and expire with it.
         let is_own_and_stale = |found: WorkerRecord| found.lease == badge.lease && found != badge;
         if found.as_ref().is_none_or(|found| from_json(&found.bytes).is_some_and(is_own_and_stale)) {
             let unchanged = space.transaction().when(key, Value::unchanged(found.as_ref()));
             match unchanged.put_leased(key, to_json(&badge), lease.id()).commit().await {
-                // The load is only for display: a full cluster that refuses it must not end the worker.
+                // The load is only for display: a full cluster that rejects it must not stop the worker.
                 Err(error @ Error::Rejected { code: Code::InsufficientStorage, .. }) if found.is_some() => {
                     tracing::debug!(%error, "cannot publish the worker's load");
                 }
@@ -191,22 +191,22 @@ async fn say_so(bench: &Bench, key: &str, slots: usize) -> Result<(), Error> {
     Ok(())
 }
 
-/// The attempts that are under way.
+/// The attempts in flight.
 struct Attempts {
     bench: Arc<Bench>,
     running: JoinSet<Place>,
     tried: HashMap<Place, Tried>,
 }
 
-/// A task that this worker has tried to claim, and what was known of it then.
+/// A task that this worker has tried to claim, with its key's version at that time.
 struct Tried {
     expect: Expect,
-    /// Until when nothing is tried unless something else is known of it; `None` while the attempt is under way.
+    /// The task is not tried again before this, unless its key changes; `None` while the attempt is in flight.
     until: Option<Instant>,
 }
 
 impl Attempts {
-    /// Begins one attempt after the other.
+    /// Starts attempts whenever slots are free.
     async fn go_on(&mut self, slots: usize) -> Infallible {
         let mut changes = self.bench.queue.changes();
         let mut free = VecDeque::new();
@@ -226,14 +226,14 @@ impl Attempts {
                 ended = self.running.join_next(), if !self.running.is_empty() => {
                     self.ended(ended.and_then(Result::ok));
                 }
-                // An error would say that the queue is gone, which is here.
+                // This cannot fail: the worker owns the queue.
                 _ = changes.changed(), if !is_full => free.clear(),
                 () = sleep(PATIENCE), if !is_full => free.clear(),
             }
         }
     }
 
-    /// What may be tried now.
+    /// The tasks to try now.
     fn free(&mut self) -> VecDeque<Free> {
         let now = Instant::now();
         self.tried.retain(|_, tried| tried.until.is_none_or(|until| until > now));
@@ -248,7 +248,7 @@ impl Attempts {
     }
 
     fn begin(&mut self, free: Free) {
-        // Since the list was made, another worker may have taken it.
+        // Another worker may have claimed it since the list was made.
         if !self.bench.queue.is_free(&free) {
             return;
         }
@@ -261,7 +261,7 @@ impl Attempts {
                 Err(Error::Rejected { code, message }) if code != Code::LeaseEnded => {
                     tracing::warn!(job, task, error = message, "the cluster rejected a write for a task");
                 }
-                Err(error) => tracing::debug!(job, task, %error, "a task is for another worker"),
+                Err(error) => tracing::debug!(job, task, %error, "an attempt failed; another worker will retry the task"),
             }
             free.place
         });
@@ -269,14 +269,14 @@ impl Attempts {
 
     fn ended(&mut self, place: Option<Place>) {
         match place.and_then(|place| self.tried.get_mut(&place)) {
-            // What this worker hears of the task may be older than what it has done.
+            // The mirror may not yet show this worker's own writes.
             Some(tried) => tried.until = Some(Instant::now() + PATIENCE),
-            // One that panicked does not say which it was.
+            // A panicked attempt does not return its task's id.
             None => self.tried.clear(),
         }
     }
 
-    /// Waits until all have ended.
+    /// Waits until all attempts have ended.
     async fn end(&mut self) {
         while self.running.join_next().await.is_some() {}
     }

@@ -1,5 +1,5 @@
-//! Follows one task until it is over: prints its output as the worker stores it, and says on stderr why it waits. It outlasts the loss of
-//! nodes, and prints no byte twice.
+//! Follows one task until it ends: prints its output as the worker stores it, and explains waits on stderr. It survives the
+//! loss of nodes, and prints no byte twice.
 
 use super::printer::OutputPrinter;
 use crate::order::{Known, Order, State};
@@ -18,10 +18,10 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// How long a task waits before the user is told why.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
-/// The same while a worker seems free: workers publish their load every 2 s.
+/// The delay while a worker seems free: workers publish their load every 2 s.
 const UNCLAIMED_NOTICE_DELAY: Duration = Duration::from_secs(3);
 
-/// See the module.
+/// Polls a task and prints its new output.
 pub(super) struct OutputFollower<'a> {
     orders: &'a Orders,
     order: &'a Order,
@@ -31,7 +31,7 @@ pub(super) struct OutputFollower<'a> {
     position: OutputPosition,
     printer: OutputPrinter,
     waiting_since: Option<Instant>,
-    /// The last notice about why nothing happens.
+    /// The last notice about why the task waits.
     announced: Option<String>,
 }
 
@@ -121,7 +121,7 @@ impl<'a> OutputFollower<'a> {
         while self.attempt <= task.attempt {
             let is_superseded = self.attempt < task.attempt;
             let mut output = self.orders.output_from(&task, self.attempt, self.position).await?;
-            // Said once, when this attempt is left.
+            // Reported once, when the follower moves past this attempt.
             output.is_end_missing &= is_superseded || is_over;
             self.position = output.next;
             self.printer.print(output).await.map_err(PollError::Output)?;

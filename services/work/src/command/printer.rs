@@ -9,7 +9,7 @@ use service_cli::{Failure, output};
 use std::io::{self, IsTerminal};
 use tokio::task::spawn_blocking;
 
-/// See the module.
+/// Tracks the state of stdout and of the current line.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct OutputPrinter {
     /// Whether the reader of stdout has gone away; further output for it is discarded.
@@ -74,7 +74,7 @@ impl OutputPrinter {
     }
 }
 
-/// Prints an attempt's output, each stream to its own, and says on stderr what is missing from it.
+/// Prints an attempt's stdout and stderr to the matching streams, and reports missing output on stderr.
 pub async fn print_log(orders: &Orders, task: &Known, attempt: u32) -> Result<(), Failure> {
     let mut printer = OutputPrinter::default();
     printer.print(orders.output(task, attempt).await?).await?;

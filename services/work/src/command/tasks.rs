@@ -79,7 +79,7 @@ async fn require(orders: &Orders, job: &str, task: Option<&str>) -> Result<(), F
     }
 }
 
-/// A result or a reason must not pass for another line.
+/// Escapes text so that a result or reason cannot forge another line.
 fn one_line(text: &str) -> String {
     escape::line(text.trim_end()) + "\n"
 }

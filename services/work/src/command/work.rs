@@ -92,7 +92,7 @@ pub(super) async fn run(args: WorkArgs) -> Result<(), Failure> {
 }
 
 impl WorkArgs {
-    /// Refuses flags that `action` would ignore.
+    /// Rejects flags that `action` would ignore.
     fn check_flags(&self, action: Option<&str>) -> Result<(), Failure> {
         let flags = [
             ("--on", "run", self.on.is_some()),
@@ -109,7 +109,8 @@ impl WorkArgs {
         }
     }
 
-    /// The order for one attempt at `command`, under the next number in its job. Uploads the files; does not submit the order.
+    /// Builds a task for one attempt at `command`, under the next number in its job. Uploads the files, but does not submit
+    /// the task.
     async fn order(
         &self,
         client: &Client,
@@ -123,7 +124,7 @@ impl WorkArgs {
             let name = file.file_name().ok_or("a file needs a name")?.to_string_lossy();
             files.push(orders.send(&name, bytes, true).await?);
         }
-        // Others may take the same number at the same moment.
+        // The random suffix separates concurrent submissions with the same number.
         let name = format!("{:04}-{:04x}", orders.look(job).await?.len() + 1, rand::random::<u16>());
         let order = Order::new(job, name, "program", json!({ "command": command }));
         Ok(Order {
@@ -170,7 +171,7 @@ impl WorkArgs {
     }
 }
 
-/// Submits the order and follows its task. A signal cancels the task; a second one ends the wait for that.
+/// Submits the task and follows it. A signal cancels the task; a second one ends the wait for that.
 async fn run_attached(orders: &Orders, order: &Order) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
     let mut submitted = pin!(orders.hand_in(std::slice::from_ref(order)));
@@ -210,7 +211,7 @@ fn outcome(task: &Known) -> Result<(), Failure> {
     Err(Failure::failed(format!("the program {status} (job {}, task {})", task.order.job, task.order.name)))
 }
 
-/// What an interrupted `run` says: `stopped` is the task if its end was seen, or why it may not be cancelled.
+/// The error of an interrupted `run`. `stopped` is the task if its end was seen, or the reason why it may not be cancelled.
 fn interrupted(signal: Signal, order: &Order, stopped: Result<Option<Known>, String>) -> Failure {
     let message = match stopped {
         Ok(Some(task)) if task.state != State::Cancelled => {

@@ -86,8 +86,8 @@ impl WorkerArgs {
     }
 }
 
-/// What lets programs reach the cluster as the worker does, overridden by the `--env` variables. Paths become absolute, because programs
-/// start in another directory.
+/// The worker's connection settings for programs, overridden by the `--env` variables. Paths become absolute, because
+/// programs start in another directory.
 fn program_environment(
     nodes: Option<&str>,
     ca_file: Option<&Path>,
@@ -121,7 +121,7 @@ async fn await_cluster(cluster: &client::Config) -> Result<Client, Failure> {
     loop {
         let why = match connect(cluster).await {
             Err(Error::Unavailable { last: why, .. }) => why,
-            // A node answers whose cluster has no leader yet to make the space of tasks.
+            // A node answers, but its cluster has no leader yet to create the space of tasks.
             Err(Error::Rejected { code: Code::UnknownSpace, message: why }) => why,
             connected => return connected.map_err(|error| Failure::from(error).or_exit_code(EXIT_CLUSTER)),
         };
@@ -139,15 +139,15 @@ async fn connect(cluster: &client::Config) -> Result<Client, Error> {
     Ok(client)
 }
 
-/// A variable, with its value where one is said.
+/// Parses `NAME` or `NAME=VALUE`.
 fn parse_variable(text: &str) -> Result<(String, Option<String>), String> {
     let (name, value) = text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value)));
     match (name, value) {
-        ("", _) => Err("a variable has a name".to_owned()),
-        ("FLOTILLA_TOKEN", Some(_)) => {
-            Err("other users read command lines: put the token into a file, and say FLOTILLA_TOKEN_FILE=FILE"
-                .to_owned())
-        }
+        ("", _) => Err("a variable needs a name".to_owned()),
+        ("FLOTILLA_TOKEN", Some(_)) => Err(
+            "other users read command lines: put the token into a file, and pass FLOTILLA_TOKEN_FILE=FILE"
+                .to_owned(),
+        ),
         _ => Ok((name.to_owned(), value.map(str::to_owned))),
     }
 }
@@ -177,7 +177,8 @@ pub(super) async fn run(
 mod tests {
     use super::*;
 
-    /// Programs get the worker's nodes and authority with absolute paths, no token unless `--env` gives one, and `--env` has the last word.
+    /// Programs get the worker's nodes and CA file with absolute paths, and no token unless `--env` gives one; `--env` takes
+    /// precedence.
     #[test]
     fn programs_get_the_connection_settings() {
         let path = |name| std::env::current_dir().unwrap().join(name);
@@ -194,7 +195,7 @@ mod tests {
         assert_eq!(actual(&["FLOTILLA_TOKEN_FILE=token", "FLOTILLA_CA_FILE="]), expected);
     }
 
-    /// Programs are given variables by name and value, and a token by its file alone.
+    /// Variables are given by name and value, and a token only by its file.
     #[test]
     fn variables_are_read() {
         let parsed = |text| parse_variable(text).ok();

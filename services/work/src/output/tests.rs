@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 
-/// A journal, and the pieces that a cluster holds of it.
+/// A log buffer, and the chunks that a cluster holds of it.
 struct StoredLog {
     journal: Journal,
     value_bytes_max: usize,
